@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_broker::{Broker, BrokerOptions, Connection, Listener, Reply};
+use strandline_broker::{Broker, BrokerOptions, Connection, Listener, ResponseAction};
 use strandline_common::clock::SystemClock;
 use strandline_common::principal::Principal;
 use strandline_common::transport::TcpTransport;
@@ -16,7 +16,7 @@ use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use strandline_protocol::messages::add_partitions_to_txn::*;
 use strandline_protocol::messages::add_raft_voter::AddRaftVoterRequest;
@@ -149,7 +149,7 @@ pub(crate) struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn reply<R: Request>(&self, request: &R, version: i16) -> Reply {
+    async fn reply<R: Request>(&self, request: &R, version: i16) -> ResponseAction {
         let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
         let reply = self.server.broker.handle(&self.connection, frame);
         tokio::time::timeout(Duration::from_secs(30), reply).await.unwrap()
@@ -157,7 +157,7 @@ impl Client<'_> {
 
     pub(crate) async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
         match self.reply(request, version).await {
-            Reply::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
+            ResponseAction::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
             other => panic!("{} {version}: {other:?}", R::KEY),
         }
     }
@@ -170,12 +170,12 @@ impl Client<'_> {
 }
 
 /// Collects the error codes of a response, except `NONE` beside others.
-fn collect(fields: &mut dyn Fields, version: i16, codes: &mut BTreeSet<ErrorCode>) {
+fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: &mut BTreeSet<ErrorCode>) {
     fields.each_field(version, &mut |field| match field.value {
-        Value::Error(code) => drop(codes.insert(*code)),
-        Value::Struct(inner) => collect(inner, version, codes),
-        Value::List(list) => list.each_item(&mut |item| {
-            if let Value::Struct(item) = item {
+        FieldValueMut::Error(code) => drop(codes.insert(*code)),
+        FieldValueMut::Struct(inner) => collect(inner, version, codes),
+        FieldValueMut::List(list) => list.each_item(&mut |item| {
+            if let FieldValueMut::Struct(item) = item {
                 collect(item, version, codes);
             }
         }),
@@ -456,13 +456,13 @@ async fn a_forwarded_request_has_the_rights_of_its_client() {
 #[tokio::test]
 async fn a_denied_produce_without_a_response_closes_the_connection() {
     let server = Server::with_authorizer().await;
-    assert!(matches!(server.client("alice").reply(&produce(0), 9).await, Reply::Close(_)));
+    assert!(matches!(server.client("alice").reply(&produce(0), 9).await, ResponseAction::Close(_)));
     server.allow("alice", "WRITE TOPIC t").await;
-    assert!(matches!(server.client("alice").reply(&produce(0), 9).await, Reply::Nothing));
+    assert!(matches!(server.client("alice").reply(&produce(0), 9).await, ResponseAction::Nothing));
     // The part that is allowed is written.
     let mut both = produce(0);
     both.topic_data.push(TopicProduceData { name: "secret".into(), ..both.topic_data[0].clone() });
-    assert!(matches!(server.client("alice").reply(&both, 9).await, Reply::Close(_)));
+    assert!(matches!(server.client("alice").reply(&both, 9).await, ResponseAction::Close(_)));
     let fetched = server.client("admin").call(&fetch(), 12).await;
     assert_eq!(fetched.responses[0].partitions[0].high_watermark, 2);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use strandline_admin::{Admin, topics::NewTopic};
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_client::consumer::Consumer;
 use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
@@ -32,7 +32,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) struct Shore {
     pub(crate) cluster: LocalCluster,
     pub(crate) disk: Arc<MemoryFs>,
-    pub(crate) connector: Connector,
+    pub(crate) connector: ConnectionFactory,
 }
 
 impl Shore {
@@ -54,7 +54,7 @@ impl Shore {
         own.iter().for_each(|(key, value)| settings.set(key, value));
         let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), Path::new("/data")).await.unwrap();
         let runtime = tokio::runtime::Handle::current();
-        let connector = Connector {
+        let connector = ConnectionFactory {
             transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use strandline_admin::doctor::Code;
+use strandline_admin::doctor::DiagnosticCode;
 use strandline_broker::served_apis;
 use strandline_config::docs::{markdown, without_effect};
 use strandline_config::{ConfigScope, names};
@@ -28,7 +28,7 @@ fn versions(min: i16, max: i16) -> String {
 /// Returns the table of the doctor's findings, in the order of its checks.
 fn findings() -> String {
     let mut table = String::from("| Code | Meaning |\n|---|---|\n");
-    for code in Code::ALL {
+    for code in DiagnosticCode::ALL {
         writeln!(table, "| `{}` | {} |", code.name(), code.meaning()).unwrap();
     }
     table

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 
 use strandline_admin::Admin;
-use strandline_admin::doctor::{Code, DiagnosisScope, DiagnosticSeverity, DoctorReport, examine};
-use strandline_client::Connector;
+use strandline_admin::doctor::{DiagnosisScope, DiagnosticCode, DiagnosticReport, DiagnosticSeverity, examine};
+use strandline_client::ConnectionFactory;
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::TopicPartition;
@@ -48,8 +48,8 @@ impl Patient {
         self.broker.as_ref().unwrap().address().to_string()
     }
 
-    fn client(&self) -> (Connector, ConfigValues) {
-        let connector = Connector {
+    fn client(&self) -> (ConnectionFactory, ConfigValues) {
+        let connector = ConnectionFactory {
             transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime: self.runtime.handle().clone(),
@@ -60,7 +60,7 @@ impl Patient {
         (connector, ConfigValues::client(ConfigScope::Admin, [("bootstrap.servers", address.as_str())]).unwrap().0)
     }
 
-    fn examined(&self, topic: Option<&str>, group: Option<&str>) -> DoctorReport {
+    fn examined(&self, topic: Option<&str>, group: Option<&str>) -> DiagnosticReport {
         let (connector, values) = self.client();
         let config = NetworkConfig::new(&connector, &values).unwrap();
         let topics = topic.into_iter().map(str::to_owned).collect();
@@ -78,7 +78,7 @@ impl Drop for Patient {
 }
 
 /// Returns the codes of the findings that are not fine.
-fn codes(report: &DoctorReport) -> Vec<Code> {
+fn codes(report: &DiagnosticReport) -> Vec<DiagnosticCode> {
     report
         .findings
         .iter()
@@ -92,7 +92,7 @@ fn an_unreachable_advertised_address_is_found() {
     let nowhere = format!("127.0.0.1:{}", free_port());
     let patient = Patient::new(&[("advertised.listeners", &format!("PLAINTEXT://{nowhere}"))]);
     let report = patient.examined(None, None);
-    assert_eq!(codes(&report), [Code::AdvertisedUnreachable], "{report}");
+    assert_eq!(codes(&report), [DiagnosticCode::AdvertisedUnreachable], "{report}");
     let text = &report.findings[0].text;
     assert!(text.contains(&format!("advertises {nowhere}")) && text.contains("nothing is listening"), "{text}");
     assert!(text.contains(&format!("such as {}", patient.address())), "{text}");
@@ -110,7 +110,7 @@ fn a_healthy_cluster_has_no_findings_that_matter() {
     for topic in [None, Some("t")] {
         let report = patient.examined(topic, None);
         assert!(codes(&report).is_empty() && report.is_ok(), "{report}");
-        for code in [Code::Reachable, Code::Controller, Code::Topics] {
+        for code in [DiagnosticCode::Reachable, DiagnosticCode::Controller, DiagnosticCode::Topics] {
             assert!(report.findings.iter().any(|finding| finding.code == code), "{}: {report}", code.name());
         }
     }
@@ -130,7 +130,7 @@ fn a_missing_topic_is_found_and_not_created() {
     assert_eq!(patient.wire.create("flights"), ErrorCode::NONE);
     for _ in 0..2 {
         let report = patient.examined(Some("flihgts"), None);
-        assert_eq!(codes(&report), [Code::TopicMissing]);
+        assert_eq!(codes(&report), [DiagnosticCode::TopicMissing]);
         assert!(report.findings[0].text.ends_with("did you mean flights?"), "{report}");
     }
 }
@@ -147,10 +147,10 @@ fn a_group_beyond_the_log_is_found() {
     };
     patient.runtime.block_on(committing);
     let report = patient.examined(None, Some("readers"));
-    assert_eq!(codes(&report), [Code::OffsetBeyondEnd], "{report}");
+    assert_eq!(codes(&report), [DiagnosticCode::OffsetBeyondEnd], "{report}");
     assert!(report.findings[0].text.contains("t-0 at 500, which ends at 0"), "{report}");
     let report = patient.examined(None, Some("raeders"));
-    assert_eq!(codes(&report), [Code::GroupMissing], "{report}");
+    assert_eq!(codes(&report), [DiagnosticCode::GroupMissing], "{report}");
     assert!(report.findings[0].text.ends_with("did you mean readers?"), "{report}");
 }
 
@@ -160,7 +160,7 @@ fn an_open_transaction_is_found_with_its_id() {
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
     assert_eq!(ByHand::new(&mut patient.wire).write("t", "a", 12), ErrorCode::NONE);
     let report = patient.examined(Some("t"), None);
-    assert_eq!(codes(&report), [Code::OpenTransaction], "{report}");
+    assert_eq!(codes(&report), [DiagnosticCode::OpenTransaction], "{report}");
     assert!(report.findings[0].text.contains("strandline transactions abort billing"), "{report}");
 }
 

@@ -18,7 +18,7 @@ use strandline_config::{ConfigScope, ConfigValues, all, properties};
 use strandline_protocol::messages::{ForRequest, for_api};
 use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{ApiKey, Message, Request, decode_request_header, decode_response, encode_request};
-use strandline_protocol::{Str, Wire, encode_response};
+use strandline_protocol::{Str, WireCodec, encode_response};
 use strandline_record::builder::BatchProducerFields;
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, TimestampType, batches};
 

@@ -14,7 +14,7 @@ use strandline_log::fs::memory::MemoryFs;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use strandline_protocol::primitives::{Entropy, SeededRng};
+use strandline_protocol::primitives::{RandomSource, SeededRng};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 

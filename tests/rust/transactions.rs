@@ -10,7 +10,7 @@ use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::MetadataRequestScope;
-use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
 use strandline_protocol::messages::describe_transactions::DescribeTransactionsRequest;
 use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -338,7 +338,7 @@ fn a_transaction_survives_its_coordinator() {
 
         transaction(&producer, "t", 20..30).await;
         let group = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(4))]);
-        producer.send_offsets(&OffsetCommitIdentity::anyone("g"), &group).await.unwrap();
+        producer.send_offsets(&ConsumerGroupMetadata::anyone("g"), &group).await.unwrap();
         producer.flush().await;
         let coordinator = coordinator(&shore).await;
         shore.cluster.kill_broker(coordinator).await.unwrap();

@@ -22,18 +22,18 @@ const HUGE_PAGE: usize = 2 << 20;
 
 /// A buffer to fill.
 #[derive(Debug)]
-pub struct Buffer {
-    memory: BufferStorage,
+pub struct PoolableBytesMut {
+    memory: PoolableBytesStorage,
     len: usize,
 }
 
 #[derive(Debug)]
-enum BufferStorage {
+enum PoolableBytesStorage {
     Small(Vec<u8>),
     Pooled(PooledBuffer),
 }
 
-impl Buffer {
+impl PoolableBytesMut {
     /// Returns its size in bytes.
     pub fn len(&self) -> usize {
         self.len
@@ -47,8 +47,8 @@ impl Buffer {
     /// Returns all of its bytes. Bytes that were not written yet have any value.
     pub fn bytes_mut(&mut self) -> &mut [u8] {
         match &mut self.memory {
-            BufferStorage::Small(vec) => vec,
-            BufferStorage::Pooled(pooled) => pooled.map.as_mut().map_or(&mut [], |map| &mut map[..self.len]),
+            PoolableBytesStorage::Small(vec) => vec,
+            PoolableBytesStorage::Pooled(pooled) => pooled.map.as_mut().map_or(&mut [], |map| &mut map[..self.len]),
         }
     }
 
@@ -57,7 +57,7 @@ impl Buffer {
     /// Its first byte then allocates a whole huge page, so this is not for a size that a client has only announced.
     pub fn prefer_huge_pages(&self) {
         #[cfg(target_os = "linux")]
-        if let BufferStorage::Pooled(PooledBuffer { map: Some(map), .. }) = &self.memory
+        if let PoolableBytesStorage::Pooled(PooledBuffer { map: Some(map), .. }) = &self.memory
             && self.len >= HUGE_PAGE
         {
             // A kernel without huge pages refuses the advice, and the map works all the same.
@@ -68,8 +68,8 @@ impl Buffer {
     /// Returns the filled buffer as shared bytes. Its memory returns to the pool when the last slice is dropped.
     pub fn freeze(self) -> Bytes {
         match self.memory {
-            BufferStorage::Small(vec) => Bytes::from(vec),
-            BufferStorage::Pooled(pooled) => Bytes::from_owner(pooled).slice(..self.len),
+            PoolableBytesStorage::Small(vec) => Bytes::from(vec),
+            PoolableBytesStorage::Pooled(pooled) => Bytes::from_owner(pooled).slice(..self.len),
         }
     }
 }
@@ -154,9 +154,9 @@ impl BufferPool {
     }
 
     /// Returns a buffer for `len` bytes. Fails if the system has no memory for it.
-    pub fn take(&self, len: usize) -> io::Result<Buffer> {
+    pub fn take(&self, len: usize) -> io::Result<PoolableBytesMut> {
         if len < POOLED_FROM {
-            return Ok(Buffer { memory: BufferStorage::Small(vec![0; len]), len });
+            return Ok(PoolableBytesMut { memory: PoolableBytesStorage::Small(vec![0; len]), len });
         }
         let map = match class_of(len) {
             Some(class) => {
@@ -169,7 +169,7 @@ impl BufferPool {
             None => MmapMut::map_anon(len.next_multiple_of(HUGE_PAGE))?,
         };
         let pooled = PooledBuffer { map: Some(map), home: Arc::downgrade(&self.shelf) };
-        Ok(Buffer { memory: BufferStorage::Pooled(pooled), len })
+        Ok(PoolableBytesMut { memory: PoolableBytesStorage::Pooled(pooled), len })
     }
 
     /// Returns the number of unused bytes in the pool.

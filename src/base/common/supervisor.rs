@@ -30,7 +30,7 @@ const PANIC_LOG_VARIABLE: &str = "STRANDLINE_PANIC_LOG";
 /// The source location that started a task, which identifies the kind of task.
 pub type SpawnSite = &'static Location<'static>;
 type PanicPayload = Box<dyn Any + Send>;
-type FailureHook = Box<dyn Fn(&str) + Send + Sync>;
+type TaskFailureCallback = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The payload of a panic that a test has requested.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Supervisor(Arc<SupervisorState>);
 struct SupervisorState {
     /// The description of the first task's panic.
     failure: watch::Sender<Option<String>>,
-    on_failure: OnceLock<FailureHook>,
+    on_failure: OnceLock<TaskFailureCallback>,
     request_panics: AtomicU64,
     /// In a debug build, a trigger for an injected panic in each task.
     triggers: Mutex<Vec<(SpawnSite, oneshot::Sender<()>)>>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::all;
-use super::key::{ConfigScope, KeyDef, SupportLevel, Unit, UpdateMode, ValidRange};
+use super::key::{ConfigScope, ConfigValueUnit, KeyDef, SupportLevel, UpdateMode, ValidRange};
 use super::value::DefaultValue;
 
 /// The scopes whose keys are documented, with the name of their owners.
@@ -68,9 +68,9 @@ pub fn without_effect() -> String {
 
 fn kind(def: &KeyDef) -> String {
     let unit = match def.unit {
-        Unit::Count => "",
-        Unit::Bytes => " (bytes)",
-        Unit::Millis => " (ms)",
+        ConfigValueUnit::Count => "",
+        ConfigValueUnit::Bytes => " (bytes)",
+        ConfigValueUnit::Millis => " (ms)",
     };
     format!("{}{unit}", def.config_type.name())
 }

@@ -93,7 +93,7 @@ impl ConfigType {
 
 /// The unit of a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
+pub enum ConfigValueUnit {
     /// A number without a unit.
     Count,
     /// Bytes.
@@ -186,7 +186,7 @@ pub struct KeyDef {
     /// Kafka's type.
     pub config_type: ConfigType,
     /// The unit of a number.
-    pub unit: Unit,
+    pub unit: ConfigValueUnit,
     /// The default; [`DefaultValue::Required`] if there is none.
     pub default: DefaultValue,
     /// The valid values.

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::key::{ConfigType, KeyDef, Unit, ValidRange};
+use super::key::{ConfigType, ConfigValueUnit, KeyDef, ValidRange};
 
 /// 1,024 bytes.
 pub(crate) const KIB: i64 = 1 << 10;
@@ -95,7 +95,7 @@ pub trait ValueType {
     /// Kafka's type.
     const TYPE: ConfigType;
     /// The unit of a number.
-    const UNIT: Unit;
+    const UNIT: ConfigValueUnit;
     /// The Rust type.
     type Output;
     /// Converts the value to that type; `None` if the value has another type, which never happens with checked values.
@@ -117,7 +117,7 @@ macro_rules! kinds {
 
         impl ValueType for $kind {
             const TYPE: ConfigType = ConfigType::$config_type;
-            const UNIT: Unit = Unit::$unit;
+            const UNIT: ConfigValueUnit = ConfigValueUnit::$unit;
             type Output = $rust;
 
             fn read(value: &Value) -> Option<$rust> {
@@ -178,7 +178,7 @@ kinds! {
 
 impl<K: ValueType> ValueType for Option<K> {
     const TYPE: ConfigType = K::TYPE;
-    const UNIT: Unit = K::UNIT;
+    const UNIT: ConfigValueUnit = K::UNIT;
     type Output = Option<K::Output>;
 
     fn read(value: &Value) -> Option<Option<K::Output>> {
@@ -227,9 +227,9 @@ fn whole(text: &str, least: i64, most: i64, def: &KeyDef) -> Result<Value, Strin
         Ok(number) if (least..=most).contains(&number) => Ok(Value::Long(number)),
         _ => {
             let unit = match def.unit {
-                Unit::Count => "",
-                Unit::Bytes => " of bytes",
-                Unit::Millis => " of milliseconds",
+                ConfigValueUnit::Count => "",
+                ConfigValueUnit::Bytes => " of bytes",
+                ConfigValueUnit::Millis => " of milliseconds",
             };
             Err(match def.range {
                 ValidRange::Any => format!("it must be a whole number{unit}, from {least} to {most}"),
@@ -273,16 +273,20 @@ impl ValidRange {
     }
 
     /// Returns the description of valid values, to follow "it must be".
-    pub fn text(&self, unit: Unit, config_type: ConfigType) -> String {
+    pub fn text(&self, unit: ConfigValueUnit, config_type: ConfigType) -> String {
         let words = |words: &[&str]| {
             let shown: Vec<_> = words.iter().map(|&word| if word.is_empty() { "\"\"" } else { word }).collect();
             shown.join(", ")
         };
         let unit = match unit {
-            Unit::Count => "",
-            Unit::Bytes if matches!(self, ValidRange::AtLeast(1) | ValidRange::SpecialOrAtLeast(_, _, 1)) => " byte",
-            Unit::Bytes => " bytes",
-            Unit::Millis => " ms",
+            ConfigValueUnit::Count => "",
+            ConfigValueUnit::Bytes
+                if matches!(self, ValidRange::AtLeast(1) | ValidRange::SpecialOrAtLeast(_, _, 1)) =>
+            {
+                " byte"
+            }
+            ConfigValueUnit::Bytes => " bytes",
+            ConfigValueUnit::Millis => " ms",
         };
         match self {
             ValidRange::Any => "anything".to_owned(),

@@ -17,7 +17,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyString};
 use strandline_client as client;
 use strandline_client::producer::record_queue::RecordAcceptedCallback;
-use strandline_client::producer::{DeliveredRecord, Delivery as Sent};
+use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::{Awaiting, Settle, running_loop};
 use strandline_python_runtime::convert::untracked;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyType;
-use strandline_client::producer::{DeliveredRecord, Delivery as Sent};
+use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Home, arg, convert, errors};

@@ -2,7 +2,7 @@
 //! small object.
 //!
 //! In an event loop `send` does not wait: a record that cannot be accepted at once waits in its topic's line, see
-//! [`RecordQueue`].
+//! [`ProducerBacklog`].
 
 mod deferred;
 mod tables;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use strandline_client::producer::{Producer as Sender, ProducerRecord, RecordNotAccepted, RecordQueue};
+use strandline_client::producer::{Producer as Sender, ProducerBacklog, ProducerRecord, ProducerTrySendError};
 use strandline_config::ConfigScope;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
@@ -117,7 +117,7 @@ impl Shared {
         let values = source.values(py, ConfigScope::Producer, config, keywords, &[])?;
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
-        let (line, retention) = (RecordQueue::new(sender), Retention::default());
+        let (line, retention) = (ProducerBacklog::new(sender), Retention::default());
         let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;
         Ok(Shared { inner: Home::new("producer", inner), schemas: Arc::default() })
@@ -368,8 +368,8 @@ faces! {
             with_record(topic, value.as_deref(), key.as_deref(), partition, timestamp, headers, |record| {
                 let sent = match inner.sender().try_send(record) {
                     Ok(sent) => Ok(sent),
-                    Err(RecordNotAccepted::Failed(error)) => Err(error),
-                    Err(RecordNotAccepted::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
+                    Err(ProducerTrySendError::Failed(error)) => Err(error),
+                    Err(ProducerTrySendError::WouldBlock) => runtime::wait(py, inner.sender().send_async(record))?,
                 };
                 let delivery = Delivery::new(sent.map_err(errors::client)?);
                 inner.warn_if_old(py, topic, record.timestamp)?;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use strandline_client::producer::failures::{FailedRecords, OBSERVATION_WINDOW};
-use strandline_client::producer::{Producer as Sender, RecordQueue};
+use strandline_client::producer::failures::{OBSERVATION_WINDOW, TopicSendFailureSummary};
+use strandline_client::producer::{Producer as Sender, ProducerBacklog};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::log::Level;
@@ -21,7 +21,7 @@ pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// A producer, and the cluster that it may be the last user of.
 pub struct Inner {
-    pub(crate) line: Arc<RecordQueue>,
+    pub(crate) line: Arc<ProducerBacklog>,
     /// Set when closing begins.
     pub(crate) closed: AtomicBool,
     /// Held during closing.
@@ -127,10 +127,10 @@ impl Close for Inner {
 }
 
 /// Logs the remaining failures of a closed producer after the observation window, or at exit if that comes first.
-struct FinalReport(Arc<RecordQueue>);
+struct FinalReport(Arc<ProducerBacklog>);
 
 impl FinalReport {
-    fn schedule(line: Arc<RecordQueue>) {
+    fn schedule(line: Arc<ProducerBacklog>) {
         let Some(handle) = runtime::running() else { return };
         let report = Arc::new(FinalReport(line));
         let is_registered = runtime::close_at_exit(&report).is_ok();
@@ -151,7 +151,7 @@ impl Close for FinalReport {
     }
 }
 
-fn log_soon(report: Vec<FailedRecords>) {
+fn log_soon(report: Vec<TopicSendFailureSummary>) {
     for failed in report {
         log::soon(Level::Error, failed.to_string());
     }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use pyo3::exceptions::{PyException, PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
-use strandline_client::producer::BulkSender;
+use strandline_client::producer::BulkProducer;
 use strandline_client::producer::bulk::BulkSendReport;
 use strandline_codecs::Error;
 use strandline_codecs::declared::{Declared, EncodedValues, Fit};
@@ -25,9 +25,11 @@ use strandline_python_scan::table_spec::{Batches, TableSpec, uuid_key_warning};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
-use strandline_scan::plan::{KeyOrValueSource, PartitioningStrategy};
+use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 use strandline_scan::source::SharedScanSource;
-use strandline_scan::{KafkaFetchSource, ReplayRate, TableSendError, TableSendOptions, TableSendPlan, TableSender};
+use strandline_scan::{
+    ArrowProduceError, ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer, KafkaFetchSource, ReplayRate,
+};
 
 use crate::declared::{Encoding, Schemas};
 use crate::objects;
@@ -40,7 +42,7 @@ pub(crate) fn options(
     partition: Option<&Bound<'_, PyAny>>,
     timestamp: Option<String>,
     headers: Option<String>,
-) -> PyResult<TableSendOptions> {
+) -> PyResult<ArrowProduceOptions> {
     let partition = match partition {
         None => PartitioningStrategy::ByKey,
         Some(name) if name.is_instance_of::<PyString>() => PartitioningStrategy::Column(name.extract()?),
@@ -58,26 +60,30 @@ pub(crate) fn options(
             return Err(PyTypeError::new_err(format!("partition is {kind}: it must be a number or a column's name")));
         }
     };
-    Ok(TableSendOptions {
-        key: made(key, "key", KeyOrValueSource::Null)?,
-        value: made(value, "value", KeyOrValueSource::Rest)?,
+    Ok(ArrowProduceOptions {
+        key: made(key, "key", KeyOrValueColumnMapping::Null)?,
+        value: made(value, "value", KeyOrValueColumnMapping::Rest)?,
         partition,
         timestamp,
         headers,
-        ..TableSendOptions::default()
+        ..ArrowProduceOptions::default()
     })
 }
 
-fn made(given: Option<&Bound<'_, PyAny>>, what: &str, default: KeyOrValueSource) -> PyResult<KeyOrValueSource> {
+fn made(
+    given: Option<&Bound<'_, PyAny>>,
+    what: &str,
+    default: KeyOrValueColumnMapping,
+) -> PyResult<KeyOrValueColumnMapping> {
     let Some(given) = given else { return Ok(default) };
     if given.is_instance_of::<PyString>() {
-        return given.extract().map(KeyOrValueSource::Column);
+        return given.extract().map(KeyOrValueColumnMapping::Column);
     }
     let kind = given.get_type().name()?;
     let wrong = |_: PyErr| {
         PyTypeError::new_err(format!("{what} is {kind}: it must be a column's name, a list of them, or None"))
     };
-    given.extract().map(KeyOrValueSource::Object).map_err(wrong)
+    given.extract().map(KeyOrValueColumnMapping::Object).map_err(wrong)
 }
 
 /// How long a thread sends a table before it checks whether the call was cancelled.
@@ -103,7 +109,7 @@ enum Rows {
 /// The columns of a table, and their use.
 struct Read {
     batches: Batches,
-    options: TableSendOptions,
+    options: ArrowProduceOptions,
     /// The values if the rows were objects, and whether they have the column of timestamps as a field.
     values: Option<(EncodedValues, bool)>,
 }
@@ -136,7 +142,7 @@ pub(crate) struct Table {
 /// The arguments of `send_table`, beside its data.
 pub(crate) struct Arguments<'a, 'py> {
     pub(crate) topic: String,
-    pub(crate) options: TableSendOptions,
+    pub(crate) options: ArrowProduceOptions,
     pub(crate) keep_key: bool,
     pub(crate) key: Encoding<'a, 'py>,
     pub(crate) value: Encoding<'a, 'py>,
@@ -157,13 +163,13 @@ impl Table {
         let array_arguments = (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !waits);
         let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
         if array_table.is_some() {
-            options.value = KeyOrValueSource::Column("value".to_owned());
+            options.value = KeyOrValueColumnMapping::Column("value".to_owned());
         }
         let data = array_table.as_ref().unwrap_or(data);
 
         let has_default_key_format = key.format.is_none() && key.schema.is_none();
         let is_framed = matches!(key.format, Some("json-schema" | "avro" | "protobuf")) || key.schema.is_some();
-        if is_framed && options.key == KeyOrValueSource::Null {
+        if is_framed && options.key == KeyOrValueColumnMapping::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }
         if options.allow_nan && value.schema.is_some() {
@@ -183,11 +189,11 @@ impl Table {
         let read = match &schemas[1] {
             Schema::Declared(declared) => {
                 let fields = declared.fields().unwrap_or_default();
-                if spec.options.value == KeyOrValueSource::Rest
+                if spec.options.value == KeyOrValueColumnMapping::Rest
                     && key_format != "binary"
                     && spec.options.key.names().iter().any(|it| fields.contains(it))
                 {
-                    spec.options.value = KeyOrValueSource::RestAndKey;
+                    spec.options.value = KeyOrValueColumnMapping::RestAndKey;
                 }
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
@@ -197,7 +203,7 @@ impl Table {
             Schema::OfTopic(kind)
                 if is_list
                     && *kind != SchemaType::Json
-                    && !matches!(spec.options.value, KeyOrValueSource::Column(_)) =>
+                    && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
             {
                 let rows = if waits { Some(data.clone()) } else { objects::copied(data, 0) };
                 rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
@@ -214,7 +220,7 @@ impl Table {
             None => {
                 let read = if is_checked { Read::checked(data, &spec)? } else { Read::new(data, &spec)? };
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
-                    TableSendPlan::new(&read.batches.schema(), &read.options).map_err(error)?;
+                    ArrowProducePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
                 }
                 Rows::Read(read)
             }
@@ -249,7 +255,7 @@ impl Table {
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
         let Table { inner, topic, rows, mut schemas, records, pace, has_default_key_format } = self;
         let registry =
-            || inner.source.registry().ok_or_else(|| TableSendError::Invalid("there is no registry".to_owned()));
+            || inner.source.registry().ok_or_else(|| ArrowProduceError::Invalid("there is no registry".to_owned()));
         let Read { batches, options, values } = match rows {
             Rows::Read(read) => read,
             Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
@@ -280,12 +286,12 @@ impl Table {
                 Schema::OfTopic(kind) if at == 0 => {
                     let latest = thread.wait(Declared::latest(registry()?, (&topic, true), *kind))??;
                     let lacks = || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
-                    Some(Arc::new(latest.ok_or_else(|| TableSendError::Invalid(lacks()))?))
+                    Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(lacks()))?))
                 }
                 _ => None,
             };
         }
-        let mut plan = TableSendPlan::declared(&columns, &options, declared.clone())?;
+        let mut plan = ArrowProducePlan::declared(&columns, &options, declared.clone())?;
         if let Some((values, has_timestamp)) = values {
             plan = plan.with_values(values, has_timestamp);
         }
@@ -305,9 +311,9 @@ impl Table {
         }
         let topic = thread
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
-            .map_err(TableSendError::from)?;
-        let bulk = BulkSender::new(producer, &topic.name).map_err(TableSendError::from)?;
-        let mut sender = TableSender::new(plan, batches, bulk)?.at_pace(pace);
+            .map_err(ArrowProduceError::from)?;
+        let bulk = BulkProducer::new(producer, &topic.name).map_err(ArrowProduceError::from)?;
+        let mut sender = ArrowTableProducer::new(plan, batches, bulk)?.at_pace(pace);
 
         let mut oldest = None;
         let mut is_done = false;
@@ -344,12 +350,12 @@ type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
 
 /// Why a table was not sent to its end. It becomes an exception only where the GIL is held.
 enum Stopped {
-    Send(TableSendError),
+    Send(ArrowProduceError),
     Python(PyErr),
 }
 
-impl From<TableSendError> for Stopped {
-    fn from(error: TableSendError) -> Stopped {
+impl From<ArrowProduceError> for Stopped {
+    fn from(error: ArrowProduceError) -> Stopped {
         Stopped::Send(error)
     }
 }
@@ -376,7 +382,7 @@ impl From<Stopped> for PyErr {
 }
 
 fn cancelled() -> Stopped {
-    TableSendError::Invalid("the call was cancelled".to_owned()).into()
+    ArrowProduceError::Invalid("the call was cancelled".to_owned()).into()
 }
 
 /// The thread that sends a table.
@@ -410,7 +416,7 @@ impl Thread<'_> {
     /// Calls `step` until it has a result, or the call is interrupted or cancelled.
     fn steps(
         &self,
-        step: &mut (dyn FnMut(Duration) -> Option<Result<(), TableSendError>> + Send),
+        step: &mut (dyn FnMut(Duration) -> Option<Result<(), ArrowProduceError>> + Send),
     ) -> Result<(), Stopped> {
         let caller = match self {
             Thread::Caller(py, _) => return Ok(runtime::step_by_step(*py, step)??),
@@ -430,11 +436,11 @@ impl Thread<'_> {
 fn of_objects(rows: &Bound<'_, PyAny>, spec: &TableSpec, declared: &Arc<Declared>, fit: Fit) -> PyResult<Option<Read>> {
     let (py, given) = (rows.py(), &spec.options);
     let mut others = spec.clone();
-    others.options.value = KeyOrValueSource::Null;
+    others.options.value = KeyOrValueColumnMapping::Null;
     others.options.keeps_timestamp = false;
     let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
     let kept = declared.fields().filter(|_| fit == Fit::Exact).unwrap_or_default();
-    let (is_alone, is_declared) = (matches!(given.value, KeyOrValueSource::Column(_)), fit == Fit::Exact);
+    let (is_alone, is_declared) = (matches!(given.value, KeyOrValueColumnMapping::Column(_)), fit == Fit::Exact);
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
@@ -469,9 +475,11 @@ pub(crate) fn _first_misfit(
     format: Option<&str>,
 ) -> PyResult<Option<(u64, String)>> {
     let declared = Encoding::value(format, None).compile(schema, "result")?;
-    let (mut batches, options) =
-        (arrow_input::read(table)?, TableSendOptions { value: KeyOrValueSource::Rest, ..TableSendOptions::default() });
-    let plan = TableSendPlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
+    let (mut batches, options) = (
+        arrow_input::read(table)?,
+        ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() },
+    );
+    let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
     plan.first_misfit(&mut batches).map_err(error)
 }
 
@@ -493,15 +501,15 @@ fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult
     names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
 }
 
-pub(crate) fn error(error: impl Into<TableSendError>) -> PyErr {
+pub(crate) fn error(error: impl Into<ArrowProduceError>) -> PyErr {
     match error.into() {
-        TableSendError::Client(error) => errors::client(error),
-        TableSendError::Registry(error) => errors::registry(error),
-        TableSendError::Data { row, source } => match arrow_input::exception(source) {
+        ArrowProduceError::Client(error) => errors::client(error),
+        ArrowProduceError::Registry(error) => errors::registry(error),
+        ArrowProduceError::Data { row, source } => match arrow_input::exception(source) {
             Ok(exception) => raised(exception, row),
-            Err(source) => PyValueError::new_err(TableSendError::Data { row, source }.to_string()),
+            Err(source) => PyValueError::new_err(ArrowProduceError::Data { row, source }.to_string()),
         },
-        error @ TableSendError::Invalid(_) => PyValueError::new_err(error.to_string()),
+        error @ ArrowProduceError::Invalid(_) => PyValueError::new_err(error.to_string()),
     }
 }
 
@@ -513,7 +521,7 @@ fn raised(exception: PyErr, row: u64) -> PyErr {
             return exception;
         }
         let source = ArrowError::ExternalError(exception.to_string().into());
-        let error = PyValueError::new_err(TableSendError::Data { row, source }.to_string());
+        let error = PyValueError::new_err(ArrowProduceError::Data { row, source }.to_string());
         error.set_cause(py, Some(exception));
         error
     })

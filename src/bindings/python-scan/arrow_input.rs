@@ -15,7 +15,7 @@ use pyo3::types::PyCapsule;
 use strandline_columns::encoder;
 use strandline_python_names as names;
 use strandline_python_runtime::signals::Raised;
-use strandline_scan::plan::{KeyOrValueSource, PartitioningStrategy};
+use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 
 use crate::capsules;
 use crate::table_spec::{Batches, TableSpec};
@@ -29,11 +29,11 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
     let options = &spec.options;
     let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
-        KeyOrValueSource::Column(name) => Some(name),
-        KeyOrValueSource::Null
-        | KeyOrValueSource::Object(_)
-        | KeyOrValueSource::Rest
-        | KeyOrValueSource::RestAndKey => None,
+        KeyOrValueColumnMapping::Column(name) => Some(name),
+        KeyOrValueColumnMapping::Null
+        | KeyOrValueColumnMapping::Object(_)
+        | KeyOrValueColumnMapping::Rest
+        | KeyOrValueColumnMapping::RestAndKey => None,
     }));
     if let PartitioningStrategy::Column(name) = &options.partition {
         whole.push(name);

@@ -16,7 +16,7 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Apart, Home, errors, foreign};
 use strandline_python_source as source;
-use strandline_scan::{DecodeWarnings, Scan, ScanError, ScanProgress, ScanReader};
+use strandline_scan::{DecodeWarnings, ScanError, ScanProgress, ScanReader, TopicScan};
 
 use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
@@ -60,7 +60,7 @@ pub struct Warning {
 }
 
 impl Warning {
-    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> Warning {
+    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> Warning {
         Warning { topic: scan.topic().to_owned(), reader, ended: false }
     }
 }
@@ -104,7 +104,7 @@ pub struct NativeBatches {
 }
 
 impl NativeBatches {
-    pub(crate) fn new(scan: &Scan, reader: ScanReader) -> NativeBatches {
+    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> NativeBatches {
         let (progress, topic) = (reader.progress(), scan.topic().to_owned());
         let inner = Home::new("scan", Batches::new(reader));
         NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false), is_quiet: AtomicBool::new(false) }

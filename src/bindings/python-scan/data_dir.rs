@@ -18,10 +18,10 @@ use strandline_python_source::temporary::TemporaryDir;
 use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
-use strandline_scan::store::data_dir::OfflineTopic;
-use strandline_scan::{LocalLogSource, Scan, ScanOptions, ScanSource as _};
+use strandline_scan::store::data_dir::DataDirTopicSource;
+use strandline_scan::{LocalLogSource, ScanOptions, ScanSource as _, TopicScan};
 use strandline_snapshot::{is_archive, unpack};
-use strandline_tiered::topics::{StoredTopics, is_store};
+use strandline_tiered::topics::{RemoteTopicCatalog, is_store};
 
 use crate::find::{Finished, NativeSearch};
 use crate::origin::{Location, Origin, dir_topic};
@@ -127,7 +127,7 @@ pub fn open_log(
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
     Dir(ReadOnlyDataDir, Location, Option<Arc<TemporaryDir>>),
-    Store(StoredTopics, StoreLocation),
+    Store(RemoteTopicCatalog, StoreLocation),
 }
 
 /// A read-only data directory, snapshot or object store, returned by `open_log`.
@@ -279,7 +279,7 @@ impl DataDir {
 
 /// The logs of a topic.
 enum TopicLogs {
-    Dir(OfflineTopic, ReadOnlyDataDir, Location),
+    Dir(DataDirTopicSource, ReadOnlyDataDir, Location),
     Store(ObjectStoreSource, StoreLocation),
 }
 
@@ -347,7 +347,8 @@ impl DataDirTopic {
             return Ok(offsets);
         }
         let source = self.source()?;
-        let count = runtime::outside(py, || Scan::new(source, ScanOptions::default()).and_then(|scan| scan.count()));
+        let count =
+            runtime::outside(py, || TopicScan::new(source, ScanOptions::default()).and_then(|scan| scan.count()));
         Ok(i64::try_from(count.map_err(errors::scan)?).unwrap_or(i64::MAX))
     }
 

@@ -7,20 +7,20 @@ use arrow_array::{Array, ArrayRef, RecordBatch};
 use pyo3::prelude::*;
 use strandline_python_runtime::{errors, outside};
 use strandline_scan::ScanError;
-use strandline_scan::index::{RowIndex, column};
+use strandline_scan::index::{UpsertRowIndex, column};
 
 use crate::batches::NativeBatch;
 use crate::capsules;
 
 /// An index from keys and groups to row numbers.
 #[pyclass(module = "strandline._strandline")]
-pub struct NativeIndex(RowIndex);
+pub struct NativeIndex(UpsertRowIndex);
 
 #[pymethods]
 impl NativeIndex {
     #[new]
     fn new() -> NativeIndex {
-        NativeIndex(RowIndex::default())
+        NativeIndex(UpsertRowIndex::default())
     }
 
     /// Return the number of live rows.

@@ -8,12 +8,12 @@ use arrow_array::types::{Int32Type, Int64Type};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_python_runtime::{self as runtime, errors};
-use strandline_scan::{Scan, ScanColumn, ScanSchema};
+use strandline_scan::{ScanColumn, ScanSchema, TopicScan};
 
 /// Returns a `uint8` array with one row per record. All values must have the same size, a multiple of `unit`.
 pub(crate) fn stack<'py>(
     py: Python<'py>,
-    scan: &Scan,
+    scan: &TopicScan,
     unit: usize,
     mut row_size: Option<usize>,
 ) -> PyResult<Bound<'py, PyAny>> {

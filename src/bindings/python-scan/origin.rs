@@ -13,7 +13,7 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::store::ObjectStoreSource;
-use strandline_scan::store::data_dir::OfflineTopic;
+use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{Binary, Form, LocalLogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
@@ -23,7 +23,7 @@ pub enum Origin<'a> {
     /// On the brokers of a cluster.
     Cluster(&'a Arc<Source>),
     /// In the logs of this data dir, which another process finds at this location.
-    Logs(&'a OfflineTopic, &'a ReadOnlyDataDir, &'a Location),
+    Logs(&'a DataDirTopicSource, &'a ReadOnlyDataDir, &'a Location),
     /// In this object store.
     Store(&'a ObjectStoreSource, &'a StoreLocation),
 }
@@ -100,13 +100,13 @@ pub(crate) fn dir_topic(
     dir: &ReadOnlyDataDir,
     place: &Location,
     name: &str,
-) -> PyResult<Option<OfflineTopic>> {
+) -> PyResult<Option<DataDirTopicSource>> {
     let options = match place {
         Location::Store(store) => store.options.clone().into_iter().collect(),
         Location::Cluster { .. } | Location::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
     };
     let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
-    let opening = move || OfflineTopic::open(&dir, &name, &options, &handle);
+    let opening = move || DataDirTopicSource::open(&dir, &name, &options, &handle);
     runtime::join(py, &mut runtime::apart(opening)?)?.map_err(errors::storage)
 }
 

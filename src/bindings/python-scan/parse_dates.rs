@@ -5,7 +5,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use strandline_columns::types::{children, item_of};
 use strandline_python_runtime::kinds;
-use strandline_scan::{DateFields, Scan};
+use strandline_scan::{DateFields, TopicScan};
 
 pub(crate) fn from_python(given: Option<&Bound<'_, PyAny>>) -> PyResult<DateFields> {
     let Some(given) = given else { return Ok(DateFields::None) };
@@ -25,7 +25,7 @@ pub(crate) fn to_python(py: Python<'_>, fields: &DateFields) -> PyResult<Py<PyAn
 }
 
 /// Returns a warning for each named field that was not parsed. With `may_be_absent`, a field may belong to another topic.
-pub(crate) fn warnings(scan: &Scan, may_be_absent: bool) -> Vec<String> {
+pub(crate) fn warnings(scan: &TopicScan, may_be_absent: bool) -> Vec<String> {
     let shape = scan.shape();
     let DateFields::Named(names) = &shape.date_fields else { return Vec::new() };
     let values = shape.json.as_ref().map(|schema| schema.fields());

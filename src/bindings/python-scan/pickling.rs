@@ -1,7 +1,7 @@
 //! Pickles scans, and restores them in another process.
 //!
 //! A scan is stored as a dict of plain values: the address of its cluster or the path of its data dir, the options of
-//! its clients, and its [`ScanDescriptor`]. Restoring it opens no connection; reading the first row does.
+//! its clients, and its [`TopicScanSpec`]. Restoring it opens no connection; reading the first row does.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use strandline_python_source::Source;
 use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    FieldPath, Form, KafkaFetchSource, OffsetSelection, PartitionOffsetRange, PayloadDecoding, Scan, ScanColumn,
-    ScanDescriptor, ScanError, ScanSchema, TimeRange, ValueSchemas,
+    FieldPath, Form, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanSchema,
+    SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
 };
 
 use crate::origin::Location;
@@ -35,8 +35,13 @@ use crate::{origin, store_logs};
 const FORMAT: u32 = 1;
 
 /// Converts a scan to a dict.
-pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: bool) -> PyResult<Bound<'py, PyDict>> {
-    let ScanDescriptor { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+pub(crate) fn write<'py>(
+    py: Python<'py>,
+    place: &Location,
+    scan: &TopicScan,
+    auto: bool,
+) -> PyResult<Bound<'py, PyDict>> {
+    let TopicScanSpec { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
         scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
@@ -54,7 +59,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
     }
     dict.set_item("topic", topic)?;
     dict.set_item("topic_id", topic_id.to_string())?;
-    let selected = |all: &OffsetSelection| {
+    let selected = |all: &SelectedOffsetsByPartition| {
         let of = |it: &PartitionOffsetRange| (it.partition, all.within(it.partition, &(it.start..it.end)).to_vec());
         ranges.iter().map(of).collect::<BTreeMap<_, _>>()
     };
@@ -93,7 +98,7 @@ pub(crate) fn write<'py>(py: Python<'py>, place: &Location, scan: &Scan, auto: b
 }
 
 /// Returns the scan of a dict, the place of its topic, and whether the user left the layout to `auto`.
-pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, Location, bool)> {
+pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicScan, Location, bool)> {
     let format: u32 = item(dict, "format")?;
     if format != FORMAT {
         return Err(PyValueError::new_err(format!(
@@ -126,9 +131,9 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
     // Earlier versions stored no times.
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
-    let mut parts = ScanDescriptor {
+    let mut parts = TopicScanSpec {
         times: TimeRange { start, end },
-        selection: optional(dict, "selection")?.map(OffsetSelection::new),
+        selection: optional(dict, "selection")?.map(SelectedOffsetsByPartition::new),
         topic: item(dict, "topic")?,
         topic_id,
         ranges: ranges
@@ -150,7 +155,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
         parts.shape.key_schemas = Some((schemas(Form::Key)?, kind));
     }
-    let scan = Scan::of_parts(source, parts).map_err(errors::scan)?;
+    let scan = TopicScan::of_parts(source, parts).map_err(errors::scan)?;
     Ok((scan, place, binary == "auto"))
 }
 
@@ -158,7 +163,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(Scan, 
 type Opened<'a> = (Location, SharedScanSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
 
 /// Opens the topic in this process: at the cluster's address, or in the data dir.
-fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &ScanDescriptor) -> PyResult<Opened<'py>> {
+fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -> PyResult<Opened<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
         let dir = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
@@ -208,8 +213,8 @@ fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, nam
     value.map(|value| value.extract::<T>().map_err(Into::into)).transpose()
 }
 
-fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<PayloadDecoding> {
-    PayloadDecoding::parse(name, &item::<String>(dict, name)?).map_err(errors::scan)
+fn decoding(dict: &Bound<'_, PyDict>, name: &str) -> PyResult<PrimitiveSerdeFormat> {
+    PrimitiveSerdeFormat::parse(name, &item::<String>(dict, name)?).map_err(errors::scan)
 }
 
 fn columns(dict: &Bound<'_, PyDict>) -> PyResult<Vec<(String, ScanColumn)>> {

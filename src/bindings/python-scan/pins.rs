@@ -14,7 +14,7 @@ use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, errors};
 use strandline_python_source::{self as source, Source};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::{PartitionOffsetRange, Scan};
+use strandline_scan::{PartitionOffsetRange, TopicScan};
 
 use crate::origin::Origin;
 use crate::position;
@@ -51,7 +51,7 @@ impl RangeCheck {
     /// Checks a new scan that ends at offsets. `start` is `None` if the argument was omitted.
     pub(crate) fn check_end(
         &self,
-        scan: &Scan,
+        scan: &TopicScan,
         start: Option<&ScanBound>,
         end: &ScanBound,
         given_end: &Bound<'_, PyAny>,
@@ -103,7 +103,12 @@ impl RangeCheck {
     }
 
     /// Checks the argument of `Scan.within`.
-    pub(crate) fn check_within(&self, py: Python<'_>, scan: &Scan, ranges: &[(i32, Offset, Offset)]) -> PyResult<()> {
+    pub(crate) fn check_within(
+        &self,
+        py: Python<'_>,
+        scan: &TopicScan,
+        ranges: &[(i32, Offset, Offset)],
+    ) -> PyResult<()> {
         let wanted: Vec<_> =
             ranges.iter().map(|&(partition, start, end)| PartitionOffsetRange { partition, start, end }).collect();
         self.report(py, &missing_offsets(py, scan, &wanted)?)?;
@@ -117,7 +122,7 @@ impl RangeCheck {
         }
     }
 
-    fn warn_of_compaction(&self, py: Python<'_>, scan: Scan) -> PyResult<()> {
+    fn warn_of_compaction(&self, py: Python<'_>, scan: TopicScan) -> PyResult<()> {
         let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) else {
             return Ok(());
         };
@@ -139,7 +144,7 @@ impl RangeCheck {
 }
 
 /// Describes the wanted offsets that the topic lacks. Offsets that only the scan excludes are not missing.
-fn missing_offsets(py: Python<'_>, scan: &Scan, wanted: &[PartitionOffsetRange]) -> PyResult<Vec<String>> {
+fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRange]) -> PyResult<Vec<String>> {
     let is_covered = |range: &PartitionOffsetRange| {
         let own = scan.ranges().iter().find(|own| own.partition == range.partition);
         range.start >= range.end || own.is_some_and(|own| own.start <= range.start && range.end <= own.end)

@@ -17,7 +17,7 @@ use strandline_python_runtime::{convert, errors};
 use strandline_python_source as source;
 use strandline_scan::scan::ScanBound;
 use strandline_scan::source::SharedScanSource;
-use strandline_scan::{Scan, ScanError, ScanOptions};
+use strandline_scan::{ScanError, ScanOptions, TopicScan};
 
 use crate::origin::Origin;
 
@@ -158,7 +158,7 @@ fn by_partition(given: &Bound<'_, PyAny>, topic: &str, what: &str) -> PyResult<O
 }
 
 /// Refuses an offset that is far after the end of each partition, and that looks like a time since 1970.
-pub(crate) fn check_offset(scan: &Scan, position: &ScanBound, what: &str) -> PyResult<()> {
+pub(crate) fn check_offset(scan: &TopicScan, position: &ScanBound, what: &str) -> PyResult<()> {
     match position {
         ScanBound::Offset(offset) => check_not_time(scan, *offset, what),
         ScanBound::Offsets(offsets) => offsets.values().try_for_each(|offset| check_not_time(scan, *offset, what)),
@@ -166,7 +166,7 @@ pub(crate) fn check_offset(scan: &Scan, position: &ScanBound, what: &str) -> PyR
     }
 }
 
-fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
+fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> {
     let units = [("s", 1), ("ms", 1_000), ("us", 1_000_000), ("ns", 1_000_000_000)];
     // The largest integers of 32 bits mean "no end".
     let is_time =
@@ -184,7 +184,7 @@ fn check_not_time(scan: &Scan, offset: Offset, what: &str) -> PyResult<()> {
 }
 
 /// Refuses a start that was moved because it is outside the log. A start after another `end` only makes a scan empty.
-pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> PyResult<()> {
+pub(crate) fn check_inside(scan: &TopicScan, start: &ScanBound, end: &ScanBound) -> PyResult<()> {
     scan.ranges().iter().try_for_each(|range| {
         let partition = TopicPartition::new(scan.topic(), range.partition);
         let from = match start {
@@ -211,7 +211,7 @@ pub(crate) fn check_inside(scan: &Scan, start: &ScanBound, end: &ScanBound) -> P
 
 /// A scan with fixed offsets, and what differs from the offsets that it was to start at.
 pub(crate) struct Resumed {
-    pub(crate) scan: Scan,
+    pub(crate) scan: TopicScan,
     /// A warning for each of them that its partition has not reached.
     pub(crate) ahead: Vec<String>,
     /// The least positions after the scan: it may end before its start, at an open transaction.
@@ -225,7 +225,7 @@ pub(crate) fn resumed(
     options: ScanOptions,
     read_to_end: bool,
 ) -> Result<Resumed, ScanError> {
-    let mut scan = Scan::searching(source.clone(), options.clone(), read_to_end)?;
+    let mut scan = TopicScan::searching(source.clone(), options.clone(), read_to_end)?;
     let unchanged = |scan| Resumed { scan, ahead: Vec::new(), least: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
@@ -235,7 +235,7 @@ pub(crate) fn resumed(
     if !matches!(options.end, ScanBound::Time(_) | ScanBound::Latest) {
         let ends = scan.ranges().iter().map(|range| (range.partition, range.end.max(start(range.partition))));
         let options = ScanOptions { end: ScanBound::Offsets(ends.collect()), ..options.clone() };
-        scan = Scan::new(source.clone(), options)?;
+        scan = TopicScan::new(source.clone(), options)?;
     }
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
     let bounds = source.bounds(false)?;
@@ -257,7 +257,12 @@ pub(crate) fn resumed(
 }
 
 /// Warns if records at the offsets of a group, or at saved positions, were deleted before they were read.
-pub(crate) fn warn_of_deleted(py: Python<'_>, scan: &Scan, group: Option<&str>, start: &ScanBound) -> PyResult<()> {
+pub(crate) fn warn_of_deleted(
+    py: Python<'_>,
+    scan: &TopicScan,
+    group: Option<&str>,
+    start: &ScanBound,
+) -> PyResult<()> {
     let ScanBound::Offsets(offsets) = start else { return Ok(()) };
     let reader = group.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
     let deleted = scan.ranges().iter().filter_map(|range| {

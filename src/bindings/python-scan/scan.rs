@@ -27,8 +27,8 @@ use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    Binary, Form, KafkaFetchSource, LatestByKeySearch, PayloadDecoding, Scan, ScanColumn, ScanError, ScanOptions,
-    ScanSchema,
+    Binary, Form, KafkaFetchSource, LatestByKeySearch, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
+    ScanSchema, TopicScan,
 };
 
 use crate::batches::{NativeBatches, Warning};
@@ -67,7 +67,7 @@ pub struct ScanArguments<'a, 'py> {
 
 /// A scan with fixed offsets.
 pub(crate) struct Fixed {
-    pub(crate) scan: Scan,
+    pub(crate) scan: TopicScan,
     /// Whether the user left the layout of bytes to `auto`.
     pub(crate) auto: bool,
     /// Whether the values are JSON, and no record has shown their fields yet.
@@ -119,11 +119,11 @@ pub(crate) fn fix<'py>(
     let value = for_reading(given.value.unwrap_or(if selects_field(columns.as_deref()) { "auto" } else { "binary" }));
     let mut shape = ScanSchema {
         key: match key {
-            "auto" | "json" | "schema" => PayloadDecoding::Binary,
+            "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
             key => decoding("key_format", key, "json, schema, auto")?,
         },
         value: match value {
-            "auto" | "json" | "schema" | "debezium" => PayloadDecoding::Binary,
+            "auto" | "json" | "schema" | "debezium" => PrimitiveSerdeFormat::Binary,
             value => decoding("value_format", value, "json, schema, debezium, auto")?,
         },
         date_fields: parse_dates::from_python(given.parse_dates)?,
@@ -192,7 +192,7 @@ pub(crate) fn fix<'py>(
         let sample = || match follows {
             true => {
                 let (partitions, shape) = (partitions.clone(), scan.shape().clone());
-                Scan::new(source.clone(), ScanOptions { partitions, shape, ..ScanOptions::default() })
+                TopicScan::new(source.clone(), ScanOptions { partitions, shape, ..ScanOptions::default() })
             }
             false => Ok(scan.clone()),
         };
@@ -210,17 +210,17 @@ pub(crate) fn fix<'py>(
             match sample()?.format(Form::Value, &catalog, Some(INFERRED_FROM))? {
                 DetectedPayloadFormat::Schema(found) => (schemas, infer) = (Some(found), true),
                 DetectedPayloadFormat::Json => infer = true,
-                DetectedPayloadFormat::Text if schema.is_none() => shape.value = PayloadDecoding::Utf8,
+                DetectedPayloadFormat::Text if schema.is_none() => shape.value = PrimitiveSerdeFormat::Utf8,
                 DetectedPayloadFormat::Text | DetectedPayloadFormat::Binary => {}
             }
         }
-        let fields_of = |scan: &Scan, rows: Option<usize>| match &schemas {
+        let fields_of = |scan: &TopicScan, rows: Option<usize>| match &schemas {
             Some(schemas) => scan.infer_schemas(schemas, rows),
             None => scan.infer_json(rows.unwrap_or(usize::MAX)),
         };
         if let Some(declared) = schema.as_ref().filter(|_| checks_spelling) {
             // Records that cannot be decoded are reported when they are read.
-            let check = |scan: &Scan, rows| {
+            let check = |scan: &TopicScan, rows| {
                 fields_of(scan, rows).map(|found| misspelled(declared.fields(), found.fields())).unwrap_or_default()
             };
             let sampled = check(&sample()?, Some(INFERRED_FROM));
@@ -239,7 +239,7 @@ pub(crate) fn fix<'py>(
         if lacks_named(&json) {
             let read_committed = scan.parts().read_committed;
             let whole = ScanOptions { read_committed, shape: scan.shape().clone(), ..ScanOptions::default() };
-            json = Some(fields_of(&Scan::new(source.clone(), whole)?, None)?);
+            json = Some(fields_of(&TopicScan::new(source.clone(), whole)?, None)?);
         }
         let lacks_fields = inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
         // The columns of a stream with schemas are fixed when it starts.
@@ -281,8 +281,9 @@ pub(crate) fn fix<'py>(
 }
 
 /// Parses the format of plain bytes. The error names the `others` too.
-fn decoding(what: &str, name: &str, others: &str) -> PyResult<PayloadDecoding> {
-    PayloadDecoding::parse(what, name).map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
+fn decoding(what: &str, name: &str, others: &str) -> PyResult<PrimitiveSerdeFormat> {
+    PrimitiveSerdeFormat::parse(what, name)
+        .map_err(|error| errors::scan(ScanError::Invalid(format!("{error}, {others}"))))
 }
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
@@ -314,7 +315,7 @@ pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeScan {
-    scan: Home<Scan>,
+    scan: Home<TopicScan>,
     /// Whether the user left the layout of bytes to `auto`.
     auto: bool,
     /// How another process finds the topic.
@@ -333,12 +334,12 @@ type StartGroup = Home<(Arc<Source>, String)>;
 
 impl NativeScan {
     /// Returns the scan for a call that contacts the broker.
-    fn readable(&self) -> PyResult<&Scan> {
+    fn readable(&self) -> PyResult<&TopicScan> {
         self.owner.check()?;
         self.scan.get()
     }
 
-    fn with(&self, scan: Scan) -> NativeScan {
+    fn with(&self, scan: TopicScan) -> NativeScan {
         NativeScan {
             scan: Home::new("scan", scan),
             auto: self.auto,
@@ -358,7 +359,7 @@ impl NativeScan {
     }
 
     /// Returns the scan in the layout for libraries without view types, unless the user chose a layout.
-    fn laid_out(&self, views: bool) -> PyResult<Scan> {
+    fn laid_out(&self, views: bool) -> PyResult<TopicScan> {
         let scan = self.scan.get()?;
         if views || !self.auto {
             return Ok(scan.clone());
@@ -533,7 +534,7 @@ impl NativeScan {
     fn keeping(&self, offsets: BTreeMap<i32, Bound<'_, pyo3::types::PyBytes>>) -> PyResult<NativeScan> {
         let numbers = |bytes: &[u8]| bytes.as_chunks().0.iter().copied().map(Offset::from_le_bytes).collect();
         let offsets = offsets.iter().map(|(partition, bytes)| (*partition, numbers(bytes.as_bytes())));
-        let selection = strandline_scan::OffsetSelection::new(offsets.collect());
+        let selection = strandline_scan::SelectedOffsetsByPartition::new(offsets.collect());
         Ok(self.with(self.scan.get()?.with_selection(selection, None)))
     }
 

@@ -13,9 +13,9 @@ use strandline_python_source as source;
 use strandline_python_source::Source;
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
-use strandline_scan::store::joined::StoreAndBrokerSource;
+use strandline_scan::store::joined::ObjectStoreThenBrokerSource;
 use strandline_scan::{KafkaFetchSource, ScanError, ScanSource as _};
-use strandline_tiered::topics::{RemoteTopicLookupError, StoredTopics};
+use strandline_tiered::topics::{RemoteTopicCatalog, RemoteTopicLookupError};
 
 /// How an object store is found, also by another process.
 #[derive(Clone)]
@@ -40,11 +40,11 @@ impl StoreLocation {
     }
 
     /// Lists the topics there.
-    pub(crate) fn list(&self, py: Python<'_>) -> PyResult<StoredTopics> {
+    pub(crate) fn list(&self, py: Python<'_>) -> PyResult<RemoteTopicCatalog> {
         let place = self.clone();
         let listing = async move {
             let options = place.options.into_iter().collect();
-            StoredTopics::list(&place.url, &options, place.cluster_id.as_deref()).await
+            RemoteTopicCatalog::list(&place.url, &options, place.cluster_id.as_deref()).await
         };
         let listed = runtime::wait(py, listing)?;
         listed.map_err(|cause| error(if self.cluster_id.is_none() { cause.without_data_dir() } else { cause }))
@@ -52,7 +52,7 @@ impl StoreLocation {
 }
 
 /// Opens a topic.
-pub(crate) fn topic(py: Python<'_>, topics: &StoredTopics, name: &str) -> PyResult<ObjectStoreSource> {
+pub(crate) fn topic(py: Python<'_>, topics: &RemoteTopicCatalog, name: &str) -> PyResult<ObjectStoreSource> {
     let (looking, wanted) = (topics.clone(), name.to_owned());
     let found = runtime::wait(py, async move { looking.topic(&wanted).await })?.map_err(error)?;
     let found = found.ok_or_else(|| {
@@ -78,7 +78,7 @@ fn error(error: RemoteTopicLookupError) -> PyErr {
 /// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
 pub(crate) fn joined(cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     Ok(match cluster.store()? {
-        Some(files) => Arc::new(StoreAndBrokerSource::new(brokers, files.clone(), runtime::handle()?.clone())),
+        Some(files) => Arc::new(ObjectStoreThenBrokerSource::new(brokers, files.clone(), runtime::handle()?.clone())),
         None => Arc::new(brokers),
     })
 }
@@ -86,7 +86,7 @@ pub(crate) fn joined(cluster: &Source, brokers: KafkaFetchSource) -> PyResult<Sh
 /// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
 pub(crate) fn checked(py: Python<'_>, cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
-    let source = StoreAndBrokerSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
+    let source = ObjectStoreThenBrokerSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
     let checking = source.clone();
     match runtime::join(py, &mut runtime::apart(move || checking.check())?)? {
         Ok(()) => Ok(Arc::new(source)),

@@ -19,7 +19,7 @@ use pyo3::types::{PyCapsule, PyList};
 use strandline_client::consumer::{Consumer, RebalanceEvent};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
@@ -27,8 +27,8 @@ use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
 use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
 use strandline_python_source::Source;
-use strandline_scan::follow::{MAX_WAIT, TopicStream};
-use strandline_scan::{Binary, ScanDescriptor, ScanError, ScanSchema};
+use strandline_scan::follow::{MAX_WAIT, TopicTailReader};
+use strandline_scan::{Binary, ScanError, ScanSchema, TopicScanSpec};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::batches::NativeBatch;
@@ -43,7 +43,7 @@ const CLOSE: Duration = Duration::from_secs(30);
 type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Inner {
-    follow: Arc<tokio::sync::Mutex<TopicStream>>,
+    follow: Arc<tokio::sync::Mutex<TopicTailReader>>,
     on_revoke: Option<Py<PyAny>>,
     /// The partitions that the callbacks know as assigned.
     announced: Mutex<BTreeSet<TopicPartition>>,
@@ -71,7 +71,7 @@ struct Inner {
 }
 
 impl Inner {
-    fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<TopicStream>> {
+    fn follow(&self, py: Python<'_>) -> PyResult<OwnedMutexGuard<TopicTailReader>> {
         self.check_open()?;
         handlers::end_interrupted_waits(py);
         self.follow.clone().try_lock_owned().map_err(|_| {
@@ -79,8 +79,8 @@ impl Inner {
         })
     }
 
-    /// Returns the result of [`TopicStream::next`]; `None` if the stream is closed meanwhile.
-    async fn next(&self, follow: &mut TopicStream, timeout: Option<Duration>) -> Option<Next> {
+    /// Returns the result of [`TopicTailReader::next`]; `None` if the stream is closed meanwhile.
+    async fn next(&self, follow: &mut TopicTailReader, timeout: Option<Duration>) -> Option<Next> {
         let closing = self.closing.notified();
         if self.is_ending.load(Ordering::Acquire) {
             return None;
@@ -96,7 +96,7 @@ impl Inner {
         &self,
         py: Python<'_>,
         topic: &str,
-        mut follow: OwnedMutexGuard<TopicStream>,
+        mut follow: OwnedMutexGuard<TopicTailReader>,
         batch: Option<&RecordBatch>,
     ) -> PyResult<()> {
         self.shape.lock().clone_from(follow.shape());
@@ -118,7 +118,7 @@ impl Inner {
 
     /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
     /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
-    fn check_untyped(&self, follow: &mut TopicStream, batch: &RecordBatch) -> Vec<String> {
+    fn check_untyped(&self, follow: &mut TopicTailReader, batch: &RecordBatch) -> Vec<String> {
         let shape = follow.shape();
         let Some(json) = &shape.json else { return Vec::new() };
         let mut fields = shape.columns.iter().filter_map(|(_, column)| json.fields().get(shape.field_of(*column)?));
@@ -140,7 +140,7 @@ impl Inner {
     fn wait<T: Send + 'static>(
         &self,
         py: Python<'_>,
-        call: impl Fn(OwnedMutexGuard<TopicStream>) -> BoxFuture<'static, T>,
+        call: impl Fn(OwnedMutexGuard<TopicTailReader>) -> BoxFuture<'static, T>,
     ) -> PyResult<T> {
         loop {
             if let Some(output) = handlers::wait_or_yield(py, call(self.follow(py)?))? {
@@ -225,7 +225,7 @@ pub fn make<'py>(
         })?,
     };
     let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
-    let mut parts: ScanDescriptor = scan.parts();
+    let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
         range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
     }
@@ -248,7 +248,7 @@ pub fn make<'py>(
     let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
     let shape = parts.shape.clone();
-    let mut follow = TopicStream::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
+    let mut follow = TopicTailReader::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
     }
@@ -285,7 +285,7 @@ pub fn make<'py>(
 /// object of another class.
 pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
-) -> PyResult<Option<(OffsetCommitIdentity, HashMap<TopicPartition, CommittedOffset>)>> {
+) -> PyResult<Option<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> {
     let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
     native.get().inner.get()?.follow(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
 }

@@ -6,8 +6,8 @@ use arrow_schema::{DataType, Field, Schema};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_columns::encoder::is_uuid;
-use strandline_scan::plan::{KeyOrValueSource, PartitioningStrategy, with_key};
-use strandline_scan::{ReplayRate, TableSendOptions};
+use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy, with_key};
+use strandline_scan::{ArrowProduceOptions, ReplayRate};
 
 /// The batches of a table or stream.
 pub type Batches = Box<dyn RecordBatchReader + Send>;
@@ -19,7 +19,7 @@ const TEXT_KEY: &str = "__key_as_text__";
 #[derive(Clone)]
 pub struct TableSpec {
     /// The use of the columns.
-    pub options: TableSendOptions,
+    pub options: ArrowProduceOptions,
     /// The format of the value.
     pub format: String,
     has_text_key: bool,
@@ -29,8 +29,13 @@ pub struct TableSpec {
 
 impl TableSpec {
     /// Checks the formats of the key and the value against the other options. `keep=True` is
-    /// [`TableSendOptions::keeps_timestamp`], which keeps the key too.
-    pub fn new(mut options: TableSendOptions, key_format: &str, keep_key: bool, format: &str) -> PyResult<TableSpec> {
+    /// [`ArrowProduceOptions::keeps_timestamp`], which keeps the key too.
+    pub fn new(
+        mut options: ArrowProduceOptions,
+        key_format: &str,
+        keep_key: bool,
+        format: &str,
+    ) -> PyResult<TableSpec> {
         let refused = |sentence: String| Err(PyValueError::new_err(sentence));
         let key_format = if key_format == "utf8" { "text" } else { key_format };
         if !matches!(key_format, "binary" | "text") {
@@ -38,20 +43,20 @@ impl TableSpec {
                 "key_format is {key_format:?}: it must be 'binary' or 'text', or 'json', 'json-schema', 'avro' or 'protobuf' with a schema"
             ));
         }
-        if options.key == KeyOrValueSource::Null && (keep_key || key_format == "text") {
+        if options.key == KeyOrValueColumnMapping::Null && (keep_key || key_format == "text") {
             return refused("key_format and keep_key need a key: name its column with key=".to_owned());
         }
-        if options.keeps_timestamp && options.value != KeyOrValueSource::Rest {
+        if options.keeps_timestamp && options.value != KeyOrValueColumnMapping::Rest {
             return refused("keep works only without value: name the columns in value instead".to_owned());
         }
-        if keep_key && options.value != KeyOrValueSource::Rest {
+        if keep_key && options.value != KeyOrValueColumnMapping::Rest {
             return refused("keep_key works only without value: name the key's column in value instead".to_owned());
         }
         if options.allow_nan && format != "json" {
             return refused(format!("allow_nan works only with value_format='json': value_format is {format:?}"));
         }
-        if keep_key || (options.keeps_timestamp && options.key != KeyOrValueSource::Null) {
-            options.value = KeyOrValueSource::RestAndKey;
+        if keep_key || (options.keeps_timestamp && options.key != KeyOrValueColumnMapping::Null) {
+            options.value = KeyOrValueColumnMapping::RestAndKey;
         }
         Ok(TableSpec { options, format: format.to_owned(), has_text_key: key_format == "text", pace: None })
     }
@@ -69,9 +74,9 @@ impl TableSpec {
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
-    pub fn apply(&self, batches: Batches) -> PyResult<(Batches, TableSendOptions)> {
+    pub fn apply(&self, batches: Batches) -> PyResult<(Batches, ArrowProduceOptions)> {
         let (schema, mut options) = (batches.schema(), self.options.clone());
-        let (true, KeyOrValueSource::Column(name)) = (self.has_text_key, &self.options.key) else {
+        let (true, KeyOrValueColumnMapping::Column(name)) = (self.has_text_key, &self.options.key) else {
             return Ok((batches, options));
         };
         // The plan reports a missing column.
@@ -84,21 +89,21 @@ impl TableSpec {
             return Err(PyValueError::new_err(sentence));
         }
         // The original column stays if it has another use.
-        let stays = options.value != KeyOrValueSource::Rest
+        let stays = options.value != KeyOrValueColumnMapping::Rest
             || options.timestamp.as_ref() == Some(name)
             || options.partition == PartitioningStrategy::Column(name.clone());
-        if options.value == KeyOrValueSource::RestAndKey {
-            options.value = KeyOrValueSource::Rest;
+        if options.value == KeyOrValueColumnMapping::RestAndKey {
+            options.value = KeyOrValueColumnMapping::Rest;
         }
-        options.key = KeyOrValueSource::Column(TEXT_KEY.to_owned());
+        options.key = KeyOrValueColumnMapping::Column(TEXT_KEY.to_owned());
         let key = Field::new(TEXT_KEY, DataType::LargeUtf8, true);
         Ok((Box::new(with_key(batches, (index, stays), key)), options))
     }
 }
 
 /// Returns the warning for a key column of UUIDs, which `send` encodes differently.
-pub fn uuid_key_warning(columns: &Schema, options: &TableSendOptions) -> Option<String> {
-    let KeyOrValueSource::Column(name) = &options.key else { return None };
+pub fn uuid_key_warning(columns: &Schema, options: &ArrowProduceOptions) -> Option<String> {
+    let KeyOrValueColumnMapping::Column(name) = &options.key else { return None };
     is_uuid(columns.field_with_name(name).ok()?).then(|| {
         format!(
             "key: the UUIDs in column {name:?} are sent as 16 bytes, but send() writes a UUID as text, so its updates \

@@ -18,7 +18,7 @@ use pyo3::exceptions::PyUserWarning;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyMapping, PyTuple};
 use strandline_admin::Admin;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_cluster::log_source;
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
@@ -212,7 +212,7 @@ impl Source {
     }
 
     /// Returns the clock, network and runtime that its clients use.
-    pub fn connector(&self) -> PyResult<Connector> {
+    pub fn connector(&self) -> PyResult<ConnectionFactory> {
         if self.is_cluster_closed() {
             return Err(errors::closed("cluster"));
         }
@@ -346,9 +346,13 @@ pub fn no_registry() -> PyErr {
     errors::invalid(sentence)
 }
 
-fn connector(transport: &Arc<WatchedTcp>, clock: &SharedClock, tokens: &Option<Arc<Provider>>) -> PyResult<Connector> {
+fn connector(
+    transport: &Arc<WatchedTcp>,
+    clock: &SharedClock,
+    tokens: &Option<Arc<Provider>>,
+) -> PyResult<ConnectionFactory> {
     let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn OAuthTokenSource>);
-    Ok(Connector {
+    Ok(ConnectionFactory {
         transport: transport.clone(),
         clock: clock.clone(),
         runtime: runtime::handle()?.clone(),

@@ -28,15 +28,15 @@ use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
 use strandline_controller::sessions::BrokerSessions;
 use strandline_metadata::plan::{
-    DamageReport, DamageReports, RepairAction, ReportedReplicaLogEnd, ReportedReplicaLogEnds,
+    CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction, ReportedReplicaLogEnd, ReportedReplicaLogEnds,
 };
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
 use tokio::sync::Notify;
 
 use super::Connection;
-use super::clock_skew::ClusterClocks;
+use super::clock_skew::ClockSkewTracker;
 use super::metadata::ClusterMetadata;
-use super::node::Node;
+use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::probe;
 
@@ -62,7 +62,7 @@ const AWAKE: Duration = Duration::from_millis(100);
 /// The duties of the active controller, and the sessions of the brokers while this node is it.
 #[derive(Debug)]
 pub(super) struct ActiveController {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
     others: Arc<InterBrokerChannel>,
     sessions: Mutex<BrokerSessions>,
@@ -71,8 +71,8 @@ pub(super) struct ActiveController {
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
     pub(super) log_ends: Arc<Mutex<ReportedReplicaLogEnds>>,
     /// The damaged replicas. Lock this after the image, never before it.
-    damage: Arc<Mutex<DamageReports>>,
-    pub(super) clocks: Mutex<ClusterClocks>,
+    damage: Arc<Mutex<CorruptReplicaReports>>,
+    pub(super) clocks: Mutex<ClockSkewTracker>,
 }
 
 /// Starts the task that monitors the brokers whenever this node is the active controller.
@@ -114,7 +114,7 @@ impl ActiveController {
 
     /// Runs the duties of the active controller. It ends only when it is dropped.
     async fn in_office(self: &Arc<Self>) {
-        *self.damage.lock() = DamageReports::default();
+        *self.damage.lock() = CorruptReplicaReports::default();
         tokio::join!(
             self.watch_over_brokers(),
             self.balance_leaders(),
@@ -191,7 +191,11 @@ impl ActiveController {
     }
 
     /// Records a broker's damaged replicas, moves their leadership, and returns what the broker must do with each.
-    pub(super) async fn plan_repairs(&self, id: NodeId, reports: Vec<DamageReport>) -> Vec<RepairAction> {
+    pub(super) async fn plan_repairs(
+        &self,
+        id: NodeId,
+        reports: Vec<CorruptReplicaReport>,
+    ) -> Vec<ReplicaRepairAction> {
         let damage = self.damage.clone();
         damage.lock().update(id, &reports);
 

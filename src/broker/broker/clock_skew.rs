@@ -19,15 +19,15 @@ const MAX_READING_AGE: Duration = Duration::from_secs(30);
 
 /// A wall clock time, and when this node received it on its monotonic clock.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ClockReading {
+pub(crate) struct NodeWallClockSample {
     time: Timestamp,
     received_at: Duration,
 }
 
-impl ClockReading {
+impl NodeWallClockSample {
     /// Returns `None` for 0, which means that the sender did not report a time.
-    pub(crate) fn new(time: Timestamp, received_at: Duration) -> Option<ClockReading> {
-        (time != 0).then_some(ClockReading { time, received_at })
+    pub(crate) fn new(time: Timestamp, received_at: Duration) -> Option<NodeWallClockSample> {
+        (time != 0).then_some(NodeWallClockSample { time, received_at })
     }
 
     /// Returns what the clock shows `now`.
@@ -39,14 +39,14 @@ impl ClockReading {
 
 /// The clocks of the nodes, as the active controller knows them.
 #[derive(Debug, Default)]
-pub(crate) struct ClusterClocks {
-    readings: HashMap<NodeId, ClockReading>,
+pub(crate) struct ClockSkewTracker {
+    readings: HashMap<NodeId, NodeWallClockSample>,
 }
 
-impl ClusterClocks {
+impl ClockSkewTracker {
     pub(crate) fn report(&mut self, node: NodeId, time: Timestamp, now: Duration) {
         self.readings.retain(|_, reading| now < reading.received_at + MAX_READING_AGE);
-        self.readings.extend(ClockReading::new(time, now).map(|reading| (node, reading)));
+        self.readings.extend(NodeWallClockSample::new(time, now).map(|reading| (node, reading)));
     }
 
     /// Returns the median of at least two clocks. A tie goes to the earlier time, which never expires records early.

@@ -24,7 +24,7 @@ const MAX_BATCHES: usize = 64;
 pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingProduceAck)>);
 
 /// The batches of a request, with its version and its `acks`.
-pub(super) struct CoalescibleBatches {
+pub(super) struct CoalescibleProduceRequest {
     pub(super) version_and_acks: (i16, i16),
     pub(super) batches: Vec<(ProducePartitionKey, Bytes)>,
 }
@@ -78,7 +78,7 @@ impl ProduceCoalescer {
     }
 
     /// Registers a request's batches. Returns `false` if its version or `acks` differs from the burst's.
-    fn try_add(&mut self, CoalescibleBatches { version_and_acks, batches }: CoalescibleBatches) -> bool {
+    fn try_add(&mut self, CoalescibleProduceRequest { version_and_acks, batches }: CoalescibleProduceRequest) -> bool {
         if *self.version_and_acks.get_or_insert(version_and_acks) != version_and_acks {
             return false;
         }
@@ -120,7 +120,7 @@ impl Connection {
     /// open or the request cannot be coalesced with it.
     pub(super) async fn join_burst(
         &self,
-        collect_batches: impl FnOnce() -> Option<CoalescibleBatches>,
+        collect_batches: impl FnOnce() -> Option<CoalescibleProduceRequest>,
     ) -> Option<Arc<Mutex<ProduceCoalescer>>> {
         let burst = self.burst.lock().clone()?;
         let is_added = collect_batches().is_some_and(|request| burst.lock().try_add(request));
@@ -158,7 +158,7 @@ mod tests {
         let mut coalescer = ProduceCoalescer::default();
         for batch in &sent {
             let batches = vec![(partition.clone(), batch.clone())];
-            assert!(coalescer.try_add(CoalescibleBatches { version_and_acks: (9, 1), batches }));
+            assert!(coalescer.try_add(CoalescibleProduceRequest { version_and_acks: (9, 1), batches }));
         }
 
         let CoalescedAppendAction::AppendCoalesced(batches) = coalescer.next_step(&partition) else {

@@ -20,7 +20,7 @@ use crate::fetching::config::FetchConfigCache;
 
 /// What happens in response to a request.
 #[derive(Debug)]
-pub enum Reply {
+pub enum ResponseAction {
     /// Sends these bytes.
     Send(Frame),
     /// Sends these bytes, if there are any, and then reads nothing from the connection for this long.
@@ -37,7 +37,7 @@ pub enum Reply {
 }
 
 /// The future of a response.
-pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
+pub type ResponseActionFuture = Pin<Box<dyn Future<Output = ResponseAction> + Send>>;
 
 /// The broker's view of one client connection.
 #[derive(Debug)]

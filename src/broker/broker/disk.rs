@@ -13,7 +13,7 @@
 //! Any other failed write counts, whether of a partition's log, the metadata log or a checkpoint. So does any read that
 //! returns an error ([`ErrorReportingFs`](strandline_log::fs::watched::ErrorReportingFs)).
 //!
-//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskProbe`]), unless the
+//! A disk that hangs returns no error. So a broker that has others regularly syncs a small file ([`DiskLatencyProbe`]), unless the
 //! disk is visibly taking its records. It asks to be fenced while that sync or an append takes too long (`lifecycle`).
 
 use std::io::{self, IoSlice};
@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use super::Broker;
 use super::lifecycle::BrokerLifecycle;
-use super::node::Node;
+use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 
 /// The file that the probe writes. Its content means nothing.
@@ -54,7 +54,7 @@ pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
 pub(super) async fn watch_room(
     partitions: Arc<LocalPartitions>,
     lifecycle: Arc<BrokerLifecycle>,
-    failures: DiskFailures,
+    failures: LogDirFailureChannel,
 ) {
     let (node, room) = (&partitions.node, &partitions.room);
     let pause = |time| node.shutdown.unless_begun(node.socket_clock.sleep(time));
@@ -82,14 +82,14 @@ pub(super) async fn watch_room(
 
 /// Measures the disk's latency while nothing else is written.
 #[derive(Debug, Clone)]
-pub(super) struct DiskProbe {
+pub(super) struct DiskLatencyProbe {
     partitions: Arc<LocalPartitions>,
     fs: SharedFs,
 }
 
-impl DiskProbe {
-    pub(super) fn new(partitions: Arc<LocalPartitions>, fs: SharedFs) -> DiskProbe {
-        DiskProbe { partitions, fs }
+impl DiskLatencyProbe {
+    pub(super) fn new(partitions: Arc<LocalPartitions>, fs: SharedFs) -> DiskLatencyProbe {
+        DiskLatencyProbe { partitions, fs }
     }
 
     /// Probes the log dir until the broker stops, whenever another broker could take over its partitions.
@@ -125,16 +125,16 @@ impl DiskProbe {
 }
 
 /// Returns whether an append or a probe has been waiting for the disk for [`HANGING`].
-pub(super) fn has_hung_write(node: &Node, replicas: &ReplicaManager) -> bool {
+pub(super) fn has_hung_write(node: &LocalNode, replicas: &ReplicaManager) -> bool {
     // With a data dir in an object store, the append may be waiting for the network.
     node.bucket.is_none() && replicas.longest_pending_write() >= HANGING
 }
 
 /// The description of the last write or read that failed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct DiskFailures(Arc<watch::Sender<Option<String>>>);
+pub(super) struct LogDirFailureChannel(Arc<watch::Sender<Option<String>>>);
 
-impl DiskFailures {
+impl LogDirFailureChannel {
     /// Wraps a file system, so that its failures are recorded here, and the reserve of `room` is kept.
     pub(super) fn watch(&self, under: SharedFs, room: Arc<DiskSpace>) -> SharedFs {
         let failures = self.clone();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_config::broker as key;
-use strandline_metadata::plan::{DamageReport, RepairAction};
+use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 use strandline_protocol::messages::broker_heartbeat::{ReplicaDamage, ReplicaRepair};
-use strandline_replica::{DamagedReplica, ScrubPass};
+use strandline_replica::{CorruptReplica, LogScrubProgress};
 
 use super::lifecycle::BrokerLifecycle;
 use super::partitions::LocalPartitions;
@@ -83,11 +83,11 @@ async fn scrub(partitions: Arc<LocalPartitions>) {
 
 impl LocalPartitions {
     /// Continues a pass, or starts one. Returns it unless it is complete.
-    fn scrub_step(&self, pass: Option<ScrubPass>, budget: u64) -> Option<ScrubPass> {
+    fn scrub_step(&self, pass: Option<LogScrubProgress>, budget: u64) -> Option<LogScrubProgress> {
         let mut pass = pass.unwrap_or_else(|| {
             let spec = |id: &TopicPartition| self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
             self.replicas.open_stored(|id| spec(id).filter(|_| !self.node.shutdown.has_begun()));
-            ScrubPass::new(&self.replicas, u128::from_be_bytes(Uuid::random().0) as usize)
+            LogScrubProgress::new(&self.replicas, u128::from_be_bytes(Uuid::random().0) as usize)
         });
 
         pass.step(&self.replicas, budget.min(MAX_SCRUB_STEP_BYTES));
@@ -96,10 +96,10 @@ impl LocalPartitions {
 
     /// Carries out the controller's decisions, which are in the order of `damaged`. A controller of an earlier release sends
     /// none.
-    pub(super) fn repair(&self, damaged: &[DamagedReplica], repairs: &[ReplicaRepair]) {
-        for (index, DamagedReplica { partition, .. }) in damaged.iter().enumerate() {
+    pub(super) fn repair(&self, damaged: &[CorruptReplica], repairs: &[ReplicaRepair]) {
+        for (index, CorruptReplica { partition, .. }) in damaged.iter().enumerate() {
             let id = partition.id();
-            let action = repairs.get(index).map_or(RepairAction::Keep, decode_action);
+            let action = repairs.get(index).map_or(ReplicaRepairAction::Keep, decode_action);
             let current = || self.metadata.read(|image| self.spec(image, &id.topic, id.partition));
             if let Err(error) = self.replicas.repair(partition, action, current) {
                 tracing::error!(partition = %id, %error, "could not repair a damaged log");
@@ -108,7 +108,7 @@ impl LocalPartitions {
     }
 }
 
-pub(super) fn encode_report(report: DamageReport) -> ReplicaDamage {
+pub(super) fn encode_report(report: CorruptReplicaReport) -> ReplicaDamage {
     ReplicaDamage {
         topic_id: report.topic_id,
         partition_index: report.partition,
@@ -118,8 +118,8 @@ pub(super) fn encode_report(report: DamageReport) -> ReplicaDamage {
     }
 }
 
-pub(super) fn decode_report(damage: &ReplicaDamage) -> DamageReport {
-    DamageReport {
+pub(super) fn decode_report(damage: &ReplicaDamage) -> CorruptReplicaReport {
+    CorruptReplicaReport {
         topic_id: damage.topic_id,
         partition: damage.partition_index,
         max_fetch_epoch: damage.max_fetch_epoch,
@@ -128,17 +128,17 @@ pub(super) fn decode_report(damage: &ReplicaDamage) -> DamageReport {
     }
 }
 
-pub(super) fn encode_action(action: RepairAction) -> ReplicaRepair {
+pub(super) fn encode_action(action: ReplicaRepairAction) -> ReplicaRepair {
     ReplicaRepair {
-        replace_in_epoch: if let RepairAction::Replace(epoch) = action { epoch } else { -1 },
-        accept_missing_start: action == RepairAction::AcceptMissingStart,
+        replace_in_epoch: if let ReplicaRepairAction::Replace(epoch) = action { epoch } else { -1 },
+        accept_missing_start: action == ReplicaRepairAction::AcceptMissingStart,
     }
 }
 
-fn decode_action(repair: &ReplicaRepair) -> RepairAction {
+fn decode_action(repair: &ReplicaRepair) -> ReplicaRepairAction {
     match repair.replace_in_epoch {
-        epoch @ 0.. => RepairAction::Replace(epoch),
-        _ if repair.accept_missing_start => RepairAction::AcceptMissingStart,
-        _ => RepairAction::Keep,
+        epoch @ 0.. => ReplicaRepairAction::Replace(epoch),
+        _ if repair.accept_missing_start => ReplicaRepairAction::AcceptMissingStart,
+        _ => ReplicaRepairAction::Keep,
     }
 }

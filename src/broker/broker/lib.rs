@@ -6,7 +6,7 @@
 //!
 //! | part | what it does | where |
 //! |---|---|---|
-//! | [`Node`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
+//! | [`LocalNode`] | has the identity, configs and clocks of this node, and the signal that ends its tasks | `node` |
 //! | `ClusterMetadata` | reads the metadata, and changes it as the active controller | `metadata/` |
 //! | `LocalPartitions` | finds and opens the partitions of this broker, and copies them from their leaders | `partitions/` |
 //! | `RemoteSegments` | copies remote segments to the object store, and reads them there | `tiered/` |
@@ -17,7 +17,7 @@
 //! | `AccessControl` | decides what clients may do, and how much | `access/` |
 //! | `ControllerChannel`, `InterBrokerChannel` | send requests to the active controller and to other brokers | `peers/` |
 //! | `SchemaRegistry` | has the schemas of the cluster, in the topic `_schemas` | `schemas/` |
-//! | [`TableService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
+//! | [`IcebergSinkService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
 //! | `BrokerLifecycle` | joins the cluster, stays in it and leaves it | `lifecycle` |
 //! | `LeaderLease` | knows when this broker may have been replaced as a leader | `leadership/` |
 //! | `HealthMonitor` | knows what this node can do now, for `/readyz`, the metrics and clients | `health/` |
@@ -87,7 +87,7 @@ use strandline_security::{SecurityConfigError, nodes};
 use access::AccessControl;
 use active_controller::ActiveController;
 use coordinators::Coordinators;
-use disk::{DiskFailures, DiskProbe};
+use disk::{DiskLatencyProbe, LogDirFailureChannel};
 use fetching::fetch_session::FetchSessions;
 use fetching::follower_sessions::FollowerFetchSessions;
 use health::HealthMonitor;
@@ -102,21 +102,21 @@ use shares::SharePartitionManager;
 use telemetry::ClientMetricsManager;
 
 pub use coalescing::ProduceCoalescingGuard;
-pub use connection::{ClientIdentity, Connection, Reply, ReplyFuture};
+pub use connection::{ClientIdentity, Connection, ResponseAction, ResponseActionFuture};
 pub use coordinators::copy_finalizer::{
-    ClusterGroupOffsets, PointInTimeRestore, SnapshotRecoveryError, SnapshotRecoveryReport, UnrecoveredSnapshot,
+    ClusterGroupOffsets, PointInTimeRestore, SnapshotRecoveryError, SnapshotRecoveryInput, SnapshotRecoveryReport,
     expiring_groups, settle, write_positions,
 };
 pub use handlers::{can_be_refused, can_be_refused_for_a_topic};
-pub use node::Node;
+pub use node::LocalNode;
 pub use releases::{AdvertisedKafkaRelease, KafkaRelease};
 pub use request_faults::{RequestFault, RequestFaultEffect, RequestFaultFilter, RequestFaults, TransportFault};
-pub use request_log::{LoggedRequest, LoggedTopicPartition, RequestLog};
+pub use request_log::{RequestLog, RequestLogEntry, RequestLogPartitionEntry};
 pub use snapshot::{BrokerSnapshot, BrokerSnapshotPartition, is_copied};
 pub use start::{BrokerOptions, BrokerStartError, has_started_before};
 pub use store_checkpoint::ObjectStoreCheckpoint;
 pub use strandline_config::listener::ListenerRole as Listener;
-pub use tables::{BrokerHandle, TableService, TableServiceFactory};
+pub use tables::{BrokerHandle, IcebergSinkService, IcebergSinkServiceFactory};
 pub use tiered::is_tiered;
 
 /// Returns the APIs that a broker serves to clients, and so advertises.
@@ -127,7 +127,7 @@ pub fn served_apis() -> impl Iterator<Item = ApiKey> {
 /// One broker.
 #[derive(Debug)]
 pub struct Broker {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
     partitions: Arc<LocalPartitions>,
     coordinators: Coordinators,
@@ -136,7 +136,7 @@ pub struct Broker {
     to_controller: Arc<ControllerChannel>,
     other_brokers: Arc<InterBrokerChannel>,
     schemas: Arc<SchemaRegistry>,
-    tables: Option<Arc<dyn TableService>>,
+    tables: Option<Arc<dyn IcebergSinkService>>,
     lifecycle: Arc<BrokerLifecycle>,
     health: Arc<HealthMonitor>,
     active_controller: Arc<ActiveController>,
@@ -144,9 +144,9 @@ pub struct Broker {
     follower_sessions: FollowerFetchSessions,
     /// How far groups were behind when the metrics were last read.
     lags: tokio::sync::Mutex<Arc<GroupLags>>,
-    disk_failures: DiskFailures,
+    disk_failures: LogDirFailureChannel,
     /// `None` if the data dir is temporary or in an object store.
-    disk_probe: Option<DiskProbe>,
+    disk_probe: Option<DiskLatencyProbe>,
     request_faults: RequestFaults,
     request_log: RequestLog,
     release: AdvertisedKafkaRelease,
@@ -222,17 +222,22 @@ impl Broker {
     }
 
     /// Handles one request.
-    pub fn handle(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+    pub fn handle(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
         self.begin(connection, frame, Duration::ZERO)
     }
 
     /// Handles a request that waited for earlier ones since it arrived, by the socket clock.
-    pub fn handle_late(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, arrived: Duration) -> ReplyFuture {
+    pub fn handle_late(
+        self: &Arc<Self>,
+        connection: &Arc<Connection>,
+        frame: Bytes,
+        arrived: Duration,
+    ) -> ResponseActionFuture {
         let now = self.node.metrics.counters().map(|_| self.node.socket_clock.monotonic());
         self.begin(connection, frame, now.unwrap_or_default().saturating_sub(arrived))
     }
 
-    fn begin(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, waited: Duration) -> ReplyFuture {
+    fn begin(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, waited: Duration) -> ResponseActionFuture {
         connection.waited.store(u64::try_from(waited.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
         if let Some(login) = &connection.login
             && let Some(reply) = self.access.before_login(login, connection, &frame)
@@ -243,7 +248,7 @@ impl Broker {
     }
 
     /// Returns this node: its identity, configs and clocks.
-    pub fn node(&self) -> &Node {
+    pub fn node(&self) -> &LocalNode {
         &self.node
     }
 
@@ -282,7 +287,7 @@ impl Broker {
     }
 
     /// Returns the service that writes Iceberg tables, if the broker was started with one.
-    pub fn tables(&self) -> Option<&dyn TableService> {
+    pub fn tables(&self) -> Option<&dyn IcebergSinkService> {
         self.tables.as_deref()
     }
 
@@ -324,7 +329,7 @@ impl Broker {
 }
 
 impl LocalController for Weak<Broker> {
-    fn answer(&self, frame: Bytes) -> Option<ReplyFuture> {
+    fn answer(&self, frame: Bytes) -> Option<ResponseActionFuture> {
         let broker = self.upgrade()?;
         Some(handlers::answer_here(&broker, &broker.connect_self(), frame))
     }

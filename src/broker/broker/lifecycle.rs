@@ -28,16 +28,16 @@ use strandline_protocol::messages::broker_heartbeat::{
 use strandline_protocol::messages::broker_registration::{
     BrokerRegistrationRequest, BrokerRegistrationResponse, Feature, Listener,
 };
-use strandline_replica::{DamagedReplica, ReplicaManager};
+use strandline_replica::{CorruptReplica, ReplicaManager};
 use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
-use super::clock_skew::ClockReading;
+use super::clock_skew::NodeWallClockSample;
 use super::disk::{self, HANGING};
-use super::leadership::Referrals;
+use super::leadership::LeaderRedirects;
 use super::metadata::ClusterMetadata;
-use super::node::Node;
+use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 use super::peers::controller_channel::ControllerChannel;
 use super::{health, integrity};
@@ -57,7 +57,7 @@ const LEAVING: Duration = Duration::from_secs(10);
 /// The registration of this start of the broker.
 #[derive(Debug)]
 pub(super) struct BrokerLifecycle {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
@@ -286,7 +286,7 @@ impl BrokerLifecycle {
     }
 
     /// Carries out the controller's decisions in another task, so that a slow disk does not delay the heartbeats.
-    fn start_repairs(&self, damaged: Vec<DamagedReplica>, repairs: &[ReplicaRepair]) {
+    fn start_repairs(&self, damaged: Vec<CorruptReplica>, repairs: &[ReplicaRepair]) {
         if damaged.is_empty() {
             return;
         }
@@ -325,12 +325,12 @@ impl BrokerLifecycle {
         let remaining = self.session_timeout().saturating_sub(contact.metadata_age);
         self.node.lease.renew(sent_at + remaining);
         if self.node.has_lease() {
-            *self.node.referrals.lock() = Referrals::default();
+            *self.node.referrals.lock() = LeaderRedirects::default();
         }
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
-        let reading = ClockReading::new(response.cluster_time_ms, self.node.socket_clock.monotonic());
+        let reading = NodeWallClockSample::new(response.cluster_time_ms, self.node.socket_clock.monotonic());
         // The last reading stays in use while the peers are down, or a new controller has not heard from them.
         let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
         if reading.is_some() || !has_peers {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_bucket::Bucket;
+use strandline_bucket::ObjectStoreFs;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::shutdown::Shutdown;
@@ -18,13 +18,13 @@ use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use tokio::sync::watch;
 
-use super::clock_skew::ClockReading;
-use super::leadership::{LeaderLease, Referrals};
-use super::{Listener, TableServiceFactory};
+use super::clock_skew::NodeWallClockSample;
+use super::leadership::{LeaderLease, LeaderRedirects};
+use super::{IcebergSinkServiceFactory, Listener};
 
 /// This node of the cluster.
 #[derive(Debug)]
-pub struct Node {
+pub struct LocalNode {
     /// `node.id`.
     pub id: NodeId,
     /// The cluster's id, from meta.properties.
@@ -40,9 +40,9 @@ pub struct Node {
     /// Whether the disk hung at the last heartbeat.
     pub(super) disk_hangs: watch::Sender<bool>,
     pub(super) lease: LeaderLease,
-    pub(super) referrals: Mutex<Referrals>,
+    pub(super) referrals: Mutex<LeaderRedirects>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.
-    pub(super) cluster_time: Mutex<Option<ClockReading>>,
+    pub(super) cluster_time: Mutex<Option<NodeWallClockSample>>,
     /// The endpoints of this broker, once it has joined.
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.
@@ -58,12 +58,12 @@ pub struct Node {
     pub(super) metrics: Metrics,
     /// The signal that ends its tasks.
     pub shutdown: Shutdown,
-    pub(super) tables: Option<TableServiceFactory>,
+    pub(super) tables: Option<IcebergSinkServiceFactory>,
     /// The data dir, if it is in an object store.
-    pub bucket: Option<Arc<Bucket>>,
+    pub bucket: Option<Arc<ObjectStoreFs>>,
 }
 
-impl Node {
+impl LocalNode {
     /// Returns the broker's current configs.
     pub fn values(&self) -> Arc<ConfigValues> {
         self.values.borrow().clone()

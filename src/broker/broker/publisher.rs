@@ -23,7 +23,7 @@ use super::coordinators::topics::InternalTopic;
 use super::lifecycle::BrokerLifecycle;
 use super::metadata::ClusterMetadata;
 use super::metadata::configs::{ThrottledReplicaLists, log_config, throttle_rates, warn_of_refused};
-use super::node::Node;
+use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::telemetry::ClientMetricsManager;
@@ -89,7 +89,7 @@ type AppliedTopicMetadata = BTreeMap<Uuid, (String, usize)>;
 
 /// Carries out the changes on this broker.
 pub(super) struct MetadataPublisher {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) partitions: Arc<LocalPartitions>,
     pub(super) coordinators: Coordinators,

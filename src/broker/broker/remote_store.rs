@@ -6,7 +6,7 @@
 use strandline_config::{ConfigValues, broker as key};
 use strandline_store::{self as store, ObjectStoreOptions, OpenStoreError, Store};
 
-use crate::Node;
+use crate::LocalNode;
 
 /// Opens the store, if there is one. `values` are the `properties` with the dynamic configs applied on top.
 ///
@@ -37,7 +37,7 @@ pub(super) fn configure(store: &Store, values: &ConfigValues) {
 }
 
 /// Lets a data directory in an object store fall back to the credentials in the dynamic configs.
-pub(super) fn offer_credentials(node: &Node, values: &ConfigValues) {
+pub(super) fn offer_credentials(node: &LocalNode, values: &ConfigValues) {
     let is_dynamic = values.get(key::OBJECT_STORE_OPTIONS) != node.properties.get(key::OBJECT_STORE_OPTIONS);
     let Some(bucket) = node.bucket.as_ref().filter(|_| is_dynamic) else { return };
     if let Err(error) = options(values).and_then(|options| bucket.offer_credentials(options)) {

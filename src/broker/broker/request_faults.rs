@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::watch;
 
-use crate::request_log::LoggedTopicPartition;
+use crate::request_log::RequestLogPartitionEntry;
 
 /// What a fault does to a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,13 +61,13 @@ pub struct RequestFaultFilter {
 }
 
 impl RequestFaultFilter {
-    fn matches(&self, topic: Option<&str>, parts: &[LoggedTopicPartition]) -> bool {
-        let is_selected = |part: &LoggedTopicPartition| {
+    fn matches(&self, topic: Option<&str>, parts: &[RequestLogPartitionEntry]) -> bool {
+        let is_selected = |part: &RequestLogPartitionEntry| {
             topic.is_none_or(|topic| part.topic.as_deref() == Some(topic))
                 && self.partition.is_none_or(|partition| part.partition == Some(partition))
                 && self.min_offset.is_none_or(|least| part.offset.is_some_and(|offset| offset >= least))
         };
-        is_selected(&LoggedTopicPartition::default()) || parts.iter().any(is_selected)
+        is_selected(&RequestLogPartitionEntry::default()) || parts.iter().any(is_selected)
     }
 }
 
@@ -159,7 +159,7 @@ impl RequestFaults {
         &self,
         api: ApiKey,
         client_id: &str,
-        parts: &[LoggedTopicPartition],
+        parts: &[RequestLogPartitionEntry],
     ) -> Option<(u64, TransportFault)> {
         if !self.is_any() {
             return None;
@@ -285,7 +285,7 @@ mod tests {
             faults.interrupt(
                 ApiKey::Produce,
                 "",
-                &[LoggedTopicPartition { topic, partition, offset, ..Default::default() }],
+                &[RequestLogPartitionEntry { topic, partition, offset, ..Default::default() }],
             )
         };
         assert_eq!([taken("u", 1, 5), taken("t", 0, 5), taken("t", 1, 4), taken("t", 1, 5)], [None; 4]);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Timestamp, Uuid};
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::fetch::FetchResponse;
 use strandline_protocol::messages::produce::ProduceRequest;
 use strandline_protocol::{AnyMessage, Records};
@@ -21,7 +21,7 @@ const KEPT: usize = 100_000;
 
 /// What a request and its response contain about one topic or partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoggedTopicPartition {
+pub struct RequestLogPartitionEntry {
     /// The topic.
     pub topic: Option<String>,
     /// The partition.
@@ -36,7 +36,7 @@ pub struct LoggedTopicPartition {
 
 /// A request of a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoggedRequest {
+pub struct RequestLogEntry {
     /// Its position among the recorded requests, from 0.
     pub number: u64,
     /// When it arrived, by the system clock.
@@ -54,7 +54,7 @@ pub struct LoggedRequest {
     /// The first transactional id that it names.
     pub transactional_id: Option<String>,
     /// Its topics and partitions.
-    pub parts: Vec<LoggedTopicPartition>,
+    pub parts: Vec<RequestLogPartitionEntry>,
     /// The error code of the whole response, if it has an error.
     pub error: Option<i16>,
     /// The name of the fault that interrupted it.
@@ -66,11 +66,11 @@ pub struct LoggedRequest {
 /// Returns the name of the topic with an id.
 type TopicNameLookup<'a> = &'a dyn Fn(Uuid) -> Option<String>;
 
-impl LoggedRequest {
+impl RequestLogEntry {
     /// Returns what a request or a response names.
-    pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> LoggedRequest {
-        let mut found = LoggedRequest { version, ..Default::default() };
-        found.read(message, "", LoggedTopicPartition::default(), names);
+    pub(crate) fn of(message: &mut dyn AnyMessage, version: i16, names: TopicNameLookup<'_>) -> RequestLogEntry {
+        let mut found = RequestLogEntry { version, ..Default::default() };
+        found.read(message, "", RequestLogPartitionEntry::default(), names);
         let message: &dyn Any = message;
         let mut records: Vec<Option<&Records>> = Vec::new();
         if let Some(request) = message.downcast_ref::<ProduceRequest>() {
@@ -87,31 +87,37 @@ impl LoggedRequest {
     }
 
     /// Adds the parts in a struct, which is an item of the list `list` and belongs to `outer`.
-    fn read(&mut self, fields: &mut dyn Fields, list: &str, outer: LoggedTopicPartition, names: TopicNameLookup<'_>) {
+    fn read(
+        &mut self,
+        fields: &mut dyn VisitMessageFields,
+        list: &str,
+        outer: RequestLogPartitionEntry,
+        names: TopicNameLookup<'_>,
+    ) {
         let is_topic = list.contains("topic") || list == "responses";
         let (mut part, mut lists, mut last) = (outer.clone(), Vec::new(), None);
         fields.each_field(self.version, &mut |field| {
             let text = match &field.value {
-                Value::Text(text) => Some(text.to_string()),
-                Value::NullableText(text) => text.as_deref().map(str::to_owned),
+                FieldValueMut::Text(text) => Some(text.to_string()),
+                FieldValueMut::NullableText(text) => text.as_deref().map(str::to_owned),
                 _ => None,
             };
             let text = text.filter(|text| !text.is_empty());
             match (field.name, field.value) {
                 ("name" | "topic" | "topic_name", _) if is_topic && text.is_some() => part.topic = text,
-                ("topic_id", Value::Id(id)) if part.topic.is_none() => part.topic = names(*id),
-                ("partition" | "partition_index" | "index", Value::I32(index)) => part.partition = Some(*index),
-                ("committed_offset" | "fetch_offset" | "base_offset" | "first_offset", Value::I64(offset)) => {
+                ("topic_id", FieldValueMut::Id(id)) if part.topic.is_none() => part.topic = names(*id),
+                ("partition" | "partition_index" | "index", FieldValueMut::I32(index)) => part.partition = Some(*index),
+                ("committed_offset" | "fetch_offset" | "base_offset" | "first_offset", FieldValueMut::I64(offset)) => {
                     part.offset = Some(*offset).filter(|offset| *offset >= 0);
                 }
-                ("last_offset", Value::I64(offset)) => last = Some(*offset),
+                ("last_offset", FieldValueMut::I64(offset)) => last = Some(*offset),
                 ("group_id", _) if self.group_id.is_none() => self.group_id = text,
                 ("transactional_id" | "v3_and_below_transactional_id", _) if self.transactional_id.is_none() => {
                     self.transactional_id = text;
                 }
-                (_, Value::Error(code)) if !code.is_none() => part.error = Some(code.code()),
+                (_, FieldValueMut::Error(code)) if !code.is_none() => part.error = Some(code.code()),
                 ("forgotten_topics_data" | "aborted_transactions", _) => {}
-                (name, Value::List(items)) => lists.push((name, items)),
+                (name, FieldValueMut::List(items)) => lists.push((name, items)),
                 _ => {}
             }
         });
@@ -124,12 +130,12 @@ impl LoggedRequest {
         let before = self.parts.len();
         for (name, items) in lists {
             items.each_item(&mut |item| match item {
-                Value::Struct(inner) => self.read(inner, name, part.clone(), names),
-                Value::I32(index) if name.starts_with("partition") => {
-                    self.parts.push(LoggedTopicPartition { partition: Some(*index), ..part.clone() });
+                FieldValueMut::Struct(inner) => self.read(inner, name, part.clone(), names),
+                FieldValueMut::I32(index) if name.starts_with("partition") => {
+                    self.parts.push(RequestLogPartitionEntry { partition: Some(*index), ..part.clone() });
                 }
-                Value::Text(topic) if name.contains("topic") => {
-                    self.parts.push(LoggedTopicPartition { topic: Some(topic.to_string()), ..part.clone() });
+                FieldValueMut::Text(topic) if name.contains("topic") => {
+                    self.parts.push(RequestLogPartitionEntry { topic: Some(topic.to_string()), ..part.clone() });
                 }
                 _ => {}
             });
@@ -140,12 +146,12 @@ impl LoggedRequest {
     }
 
     /// Adds what the response contains.
-    fn complete(&mut self, response: LoggedRequest) {
+    fn complete(&mut self, response: RequestLogEntry) {
         self.error = response.error;
         let named = self.parts.len();
         for part in response.parts {
             let is_same =
-                |own: &&mut LoggedTopicPartition| (&own.topic, own.partition) == (&part.topic, part.partition);
+                |own: &&mut RequestLogPartitionEntry| (&own.topic, own.partition) == (&part.topic, part.partition);
             match self.parts[..named].iter_mut().find(is_same) {
                 Some(own) => {
                     own.offset = own.offset.or(part.offset);
@@ -172,17 +178,17 @@ fn count(records: &Records) -> i64 {
 #[derive(Debug, Default)]
 pub struct RequestLog {
     is_on: AtomicBool,
-    recording: Mutex<RecordedRequests>,
+    recording: Mutex<RequestLogBuffer>,
 }
 
 #[derive(Debug, Default)]
-struct RecordedRequests {
+struct RequestLogBuffer {
     /// How many recordings have begun.
     count: u64,
-    requests: VecDeque<LoggedRequest>,
+    requests: VecDeque<RequestLogEntry>,
 }
 
-impl RecordedRequests {
+impl RequestLogBuffer {
     /// Returns the position of a request, or of the oldest one if it was dropped.
     fn position(&self, number: u64) -> usize {
         self.requests.partition_point(|request| request.number < number)
@@ -190,20 +196,20 @@ impl RecordedRequests {
 }
 
 /// Identifies a request in the log: its recording and its number.
-pub(crate) type LoggedRequestId = (u64, u64);
+pub(crate) type RequestLogEntryId = (u64, u64);
 
 impl RequestLog {
     /// Begins an empty list, or stops adding to the list.
     pub fn record(&self, is_on: bool) {
         let mut recording = self.recording.lock();
         if is_on {
-            *recording = RecordedRequests { count: recording.count + 1, requests: VecDeque::new() };
+            *recording = RequestLogBuffer { count: recording.count + 1, requests: VecDeque::new() };
         }
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// Returns the requests from the number `start` on; `None` if no recording has begun.
-    pub fn since(&self, start: u64) -> Option<Vec<LoggedRequest>> {
+    pub fn since(&self, start: u64) -> Option<Vec<RequestLogEntry>> {
         let recording = self.recording.lock();
         (recording.count > 0).then(|| recording.requests.range(recording.position(start)..).cloned().collect())
     }
@@ -214,18 +220,18 @@ impl RequestLog {
     }
 
     /// Appends a request, if requests are recorded.
-    pub(crate) fn add(&self, request: LoggedRequest) -> Option<LoggedRequestId> {
+    pub(crate) fn add(&self, request: RequestLogEntry) -> Option<RequestLogEntryId> {
         let mut recording = self.is_on().then(|| self.recording.lock())?;
         let number = recording.requests.back().map_or(0, |last| last.number + 1);
         if recording.requests.len() == KEPT {
             recording.requests.pop_front();
         }
-        recording.requests.push_back(LoggedRequest { number, ..request });
+        recording.requests.push_back(RequestLogEntry { number, ..request });
         Some((recording.count, number))
     }
 
     /// Marks a request as done, with the content of its response.
-    pub(crate) fn finish(&self, (count, number): LoggedRequestId, response: Option<LoggedRequest>) {
+    pub(crate) fn finish(&self, (count, number): RequestLogEntryId, response: Option<RequestLogEntry>) {
         let mut recording = self.recording.lock();
         let (is_current, at) = (recording.count == count, recording.position(number));
         if let Some(request) = recording.requests.get_mut(at).filter(|found| is_current && found.number == number) {
@@ -242,11 +248,11 @@ mod tests {
     #[test]
     fn a_response_completes_only_the_request_of_its_own_recording() {
         let log = RequestLog::default();
-        assert_eq!((log.add(LoggedRequest::default()), log.since(0)), (None, None));
+        assert_eq!((log.add(RequestLogEntry::default()), log.since(0)), (None, None));
         log.record(true);
-        let earlier = log.add(LoggedRequest::default()).unwrap();
+        let earlier = log.add(RequestLogEntry::default()).unwrap();
         log.record(true);
-        let entries = [(); 2].map(|()| log.add(LoggedRequest::default()).unwrap());
+        let entries = [(); 2].map(|()| log.add(RequestLogEntry::default()).unwrap());
         log.finish(earlier, None);
         log.finish(entries[1], None);
         let done = |start| log.since(start).unwrap().iter().map(|request| request.is_done).collect::<Vec<_>>();
@@ -257,15 +263,15 @@ mod tests {
     fn concurrent_requests_beyond_the_limit_evict_the_oldest() {
         let log = &RequestLog::default();
         log.record(true);
-        let evicted = log.add(LoggedRequest::default()).unwrap();
+        let evicted = log.add(RequestLogEntry::default()).unwrap();
         for _ in 1..KEPT {
-            log.add(LoggedRequest::default()).unwrap();
+            log.add(RequestLogEntry::default()).unwrap();
         }
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(move || {
                     for _ in 0..100 {
-                        let id = log.add(LoggedRequest::default()).unwrap();
+                        let id = log.add(RequestLogEntry::default()).unwrap();
                         log.finish(id, None);
                         log.finish(evicted, None);
                     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use strandline_log::StorageError;
 use strandline_log::fs::FileSystem;
-use strandline_replica::{Partition, PartitionSnapshot, ReplicaManager, ReplicaSnapshot};
+use strandline_replica::{LeaderPartitionSnapshot, Partition, ReplicaManager, ReplicaManagerSnapshot};
 
 use super::Broker;
 use super::coordinators::topics::InternalTopic;
@@ -53,7 +53,7 @@ impl BrokerSnapshotPartition {
 
 /// The partitions of a broker at the moment of a cut.
 #[derive(Debug, Default)]
-pub struct BrokerSnapshot(ReplicaSnapshot);
+pub struct BrokerSnapshot(ReplicaManagerSnapshot);
 
 impl BrokerSnapshot {
     /// Returns the state of the logs of several brokers at the same moment. Blocks until all are locked.
@@ -90,8 +90,8 @@ impl BrokerSnapshot {
         topics: Option<&[String]>,
         earlier: Option<&Path>,
     ) -> Result<Vec<BrokerSnapshotPartition>, StorageError> {
-        let is_wanted = |cut: &&PartitionSnapshot| is_copied(&cut.id.topic, topics);
-        let write = |cut: &PartitionSnapshot| {
+        let is_wanted = |cut: &&LeaderPartitionSnapshot| is_copied(&cut.id.topic, topics);
+        let write = |cut: &LeaderPartitionSnapshot| {
             let name = cut.id.to_string();
             let earlier = earlier.map(|earlier| earlier.join(&name));
             cut.log.write(fs, &dir.join(&name), cut.topic_id, earlier.as_deref())?;

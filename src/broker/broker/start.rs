@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, OptionFuture};
-use strandline_bucket::{Bucket, BucketError};
+use strandline_bucket::{BucketError, ObjectStoreFs};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, ConfigValues, broker as key, bucket, listener, rules};
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTimeouts, SnapshotThresholds,
 };
@@ -33,7 +33,7 @@ use super::access::authorizer::Authorizer;
 use super::active_controller::ActiveController;
 use super::clock_skew::MAX_SKEW_MS;
 use super::coordinators::Coordinators;
-use super::disk::DiskFailures;
+use super::disk::LogDirFailureChannel;
 use super::fetching::fetch_session::FetchSessions;
 use super::fetching::follower_sessions::FollowerFetchSessions;
 use super::health::HealthMonitor;
@@ -49,10 +49,10 @@ use super::request_faults::RequestFaults;
 use super::request_log::RequestLog;
 use super::schemas::SchemaRegistry;
 use super::shares::SharePartitionManager;
-use super::tables::{BrokerHandle, TableServiceFactory};
+use super::tables::{BrokerHandle, IcebergSinkServiceFactory};
 use super::telemetry::ClientMetricsManager;
 use super::tiered::{self, RemoteSegments};
-use super::{Broker, Node, active_controller, disk, remote_store, takeover};
+use super::{Broker, LocalNode, active_controller, disk, remote_store, takeover};
 
 /// How often a slow stop logs what it waits for.
 const LONG: Duration = Duration::from_secs(5);
@@ -93,7 +93,7 @@ pub struct BrokerOptions {
     /// The store of remote segments and tables, instead of `object.store.url`.
     pub object_store: Option<Store>,
     /// Creates the service that writes Iceberg tables. Without one, no table is written.
-    pub tables: Option<TableServiceFactory>,
+    pub tables: Option<IcebergSinkServiceFactory>,
 }
 
 /// The reason why a broker cannot start.
@@ -145,12 +145,12 @@ impl Broker {
     /// As [`Broker::open`], after a data dir in an object store was claimed.
     fn open_in(
         options: BrokerOptions,
-        bucket: Option<Arc<Bucket>>,
+        bucket: Option<Arc<ObjectStoreFs>>,
     ) -> BoxFuture<'static, Result<Arc<Broker>, BrokerStartError>> {
         Box::pin(async move {
             let BrokerOptions { properties, clock, socket_clock, transport, metrics, file_system, durable, .. } =
                 options;
-            let disk_failures = DiskFailures::default();
+            let disk_failures = LogDirFailureChannel::default();
             let root = PathBuf::from(rules::data_dirs(&properties).first().cloned().unwrap_or_default());
             let has_file = durable && bucket.is_none();
             let room = Arc::new(DiskSpace::new(file_system.clone(), root, disk::reserve(&properties), has_file));
@@ -164,8 +164,13 @@ impl Broker {
                 nodes::check(&to_brokers).map_err(wrong)?;
             }
             let runtime = tokio::runtime::Handle::current();
-            let connector =
-                Connector { transport, clock: socket_clock.clone(), runtime, tokens: None, security: to_controllers };
+            let connector = ConnectionFactory {
+                transport,
+                clock: socket_clock.clone(),
+                runtime,
+                tokens: None,
+                security: to_controllers,
+            };
             let node_id = rules::node_id(&properties);
             let alone = options.voters.iter().all(|voter| voter.id == node_id) && servers.is_empty();
             let itself = listener::names_itself_alone(&properties).map_err(BrokerStartError::Unsupported)?;
@@ -234,7 +239,7 @@ impl Broker {
             if let Some(tables) = options.tables {
                 (tables.check)(&properties).map_err(BrokerStartError::Unsupported)?;
             }
-            let node = Arc::new(Node {
+            let node = Arc::new(LocalNode {
                 id: node_id,
                 cluster_id: Str::from(meta.cluster_id),
                 directory_id: meta.directory_id,
@@ -300,7 +305,7 @@ impl Broker {
                 remote_segments,
                 store_checkpoint,
             });
-            let connector_to_brokers = Connector { security: to_brokers, ..connector.clone() };
+            let connector_to_brokers = ConnectionFactory { security: to_brokers, ..connector.clone() };
             let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), connector_to_brokers));
             let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
             let access = Arc::new(AccessControl::new(metadata.clone(), authorizer));
@@ -324,7 +329,7 @@ impl Broker {
                     access,
                     active_controller: Arc::new(ActiveController::new(metadata.clone(), other_brokers.clone())),
                     health: Arc::new(HealthMonitor::new(partitions.clone())),
-                    disk_probe: has_file.then(|| disk::DiskProbe::new(partitions.clone(), unwatched)),
+                    disk_probe: has_file.then(|| disk::DiskLatencyProbe::new(partitions.clone(), unwatched)),
                     lifecycle: Arc::new(BrokerLifecycle::new(&partitions, to_controller.clone())),
                     node,
                     metadata,

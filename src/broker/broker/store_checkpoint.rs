@@ -36,7 +36,7 @@ pub struct ObjectStoreCheckpoint {
     path: PathBuf,
     files: RemoteSegmentStore,
     metadata: Arc<ClusterMetadata>,
-    seen: Mutex<ObservedStoreDirectories>,
+    seen: Mutex<RemoteDirChangeTracker>,
     /// The count of changes that the file has. It is locked while the file is written.
     saved: Mutex<u64>,
     /// Whether the store had the latest change, and has lacked nothing since.
@@ -44,25 +44,25 @@ pub struct ObjectStoreCheckpoint {
 }
 
 #[derive(Debug, Default)]
-struct ObservedStoreDirectories {
-    folders: HashMap<String, NewestStoreFile>,
+struct RemoteDirChangeTracker {
+    folders: HashMap<String, LatestRemoteFileVersion>,
     changes: u64,
 }
 
 /// The newest file of a folder.
 #[derive(Debug, Clone, Copy)]
-struct NewestStoreFile {
+struct LatestRemoteFileVersion {
     topic_id: Uuid,
     number: u64,
     /// The count of changes when it was seen.
     change: u64,
 }
 
-impl ObservedStoreDirectories {
+impl RemoteDirChangeTracker {
     fn note(&mut self, topic_id: Uuid, folder: &str, number: u64) {
         if self.folders.get(folder).is_none_or(|known| known.number < number) {
             self.changes += 1;
-            self.folders.insert(folder.to_owned(), NewestStoreFile { topic_id, number, change: self.changes });
+            self.folders.insert(folder.to_owned(), LatestRemoteFileVersion { topic_id, number, change: self.changes });
         }
     }
 }
@@ -87,7 +87,7 @@ impl ObjectStoreCheckpoint {
         store: Store,
         metadata: Arc<ClusterMetadata>,
     ) -> ObjectStoreCheckpoint {
-        let (path, mut seen) = (root.join(STORE_CHECKPOINT), ObservedStoreDirectories::default());
+        let (path, mut seen) = (root.join(STORE_CHECKPOINT), RemoteDirChangeTracker::default());
         let text = read_file(fs.as_ref(), &path, MAX_LEN).unwrap_or_else(|error| {
             tracing::warn!(path = %path.display(), %error, "could not read what this broker has seen in the object store");
             None
@@ -186,8 +186,9 @@ impl ObjectStoreCheckpoint {
             (seen.changes, seen.folders.clone().into_iter().collect::<Vec<_>>())
         });
         folders.sort_unstable_by_key(|(_, known)| known.change);
-        let line =
-            |(folder, known): &(String, NewestStoreFile)| format!("{} {} {folder}\n", known.topic_id, known.number);
+        let line = |(folder, known): &(String, LatestRemoteFileVersion)| {
+            format!("{} {} {folder}\n", known.topic_id, known.number)
+        };
         let text: String = folders.iter().map(line).collect();
         match replace_file(self.fs.as_ref(), &self.path, text.as_bytes(), FsyncMode::Synced) {
             Ok(()) => *saved = changes,

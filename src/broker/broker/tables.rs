@@ -1,7 +1,7 @@
 //! The boundary between a broker and the service that writes its topics as Iceberg tables.
 //!
 //! The service needs Arrow, Parquet and a client, which the broker does not. So the code that starts a broker passes a
-//! [`TableServiceFactory`], and the service sees the broker only through a [`BrokerHandle`].
+//! [`IcebergSinkServiceFactory`], and the service sees the broker only through a [`BrokerHandle`].
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_common::principal::Principal;
 use strandline_config::ConfigValues;
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_metadata::MetadataImage;
 use strandline_metrics::samples::MetricSamples;
 use strandline_protocol::ErrorCode;
@@ -24,10 +24,10 @@ use crate::access::AccessControl;
 use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
-use crate::{Node, ObjectStoreCheckpoint};
+use crate::{LocalNode, ObjectStoreCheckpoint};
 
 /// The service that writes tables, as a broker uses it.
-pub trait TableService: Any + Debug + Send + Sync {
+pub trait IcebergSinkService: Any + Debug + Send + Sync {
     /// Starts its tasks, which end with the broker.
     fn start(self: Arc<Self>);
 
@@ -41,18 +41,18 @@ pub trait TableService: Any + Debug + Send + Sync {
     fn add_metrics(&self, samples: &mut MetricSamples);
 }
 
-/// Creates the [`TableService`] of a broker. The error of each function is a sentence with the config key.
+/// Creates the [`IcebergSinkService`] of a broker. The error of each function is a sentence with the config key.
 #[derive(Debug, Clone, Copy)]
-pub struct TableServiceFactory {
+pub struct IcebergSinkServiceFactory {
     /// Checks the configs of catalogs, at the start and before they change.
     pub check: fn(&ConfigValues) -> Result<(), String>,
     /// Creates the service, before the log cleaner and retention run for the first time.
-    pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedTableService, String>,
+    pub create: fn(BrokerHandle, Option<Store>) -> Result<SharedIcebergSinkService, String>,
 }
 
-type SharedTableService = Arc<dyn TableService>;
+type SharedIcebergSinkService = Arc<dyn IcebergSinkService>;
 
-/// What a [`TableService`] may use of its broker.
+/// What an [`IcebergSinkService`] may use of its broker.
 #[derive(Debug)]
 pub struct BrokerHandle {
     pub(crate) partitions: Arc<LocalPartitions>,
@@ -62,7 +62,7 @@ pub struct BrokerHandle {
 
 impl BrokerHandle {
     /// Returns the node: its identity, configs, clock and shutdown signal.
-    pub fn node(&self) -> &Arc<Node> {
+    pub fn node(&self) -> &Arc<LocalNode> {
         &self.partitions.node
     }
 
@@ -101,7 +101,7 @@ impl BrokerHandle {
     }
 
     /// Returns what opens connections to the other brokers.
-    pub fn connector(&self) -> &Connector {
+    pub fn connector(&self) -> &ConnectionFactory {
         self.others.connector()
     }
 

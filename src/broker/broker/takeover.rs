@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use strandline_bucket::{Bucket, BucketOptions};
+use strandline_bucket::{BucketOptions, ObjectStoreFs};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key, listener, rules};
 use strandline_controller::{QuorumNode, replay_metadata};
@@ -21,16 +21,20 @@ use crate::{BrokerOptions, BrokerStartError, remote_store, tiered};
 const MAX_OPEN_FILES: usize = 16;
 
 /// Validates the settings, and then claims the data directory at `url`. Blocks until it is writable, or `cancel` begins.
-pub(super) fn claim(url: &str, options: &BrokerOptions, cancel: Shutdown) -> Result<Arc<Bucket>, BrokerStartError> {
+pub(super) fn claim(
+    url: &str,
+    options: &BrokerOptions,
+    cancel: Shutdown,
+) -> Result<Arc<ObjectStoreFs>, BrokerStartError> {
     check_properties(options).map_err(BrokerStartError::Unsupported)?;
     let opening =
         BucketOptions::of(url, &options.properties, options.file_system.clone(), options.socket_clock.clone());
     let opening =
         BucketOptions { cancel, ..opening.map_err(|error| BrokerStartError::Unsupported(error.to_string()))? };
-    if let Some(preview) = Bucket::preview_takeover(opening.clone())? {
+    if let Some(preview) = ObjectStoreFs::preview_takeover(opening.clone())? {
         check_stored_state(options, &preview)?;
     }
-    Ok(Bucket::open(opening)?)
+    Ok(ObjectStoreFs::open(opening)?)
 }
 
 fn check_properties(options: &BrokerOptions) -> Result<(), String> {
@@ -48,7 +52,7 @@ fn check_properties(options: &BrokerOptions) -> Result<(), String> {
 }
 
 /// Checks the settings that must match the stored cluster. Writes to `preview` never leave this machine.
-fn check_stored_state(options: &BrokerOptions, preview: &Arc<Bucket>) -> Result<(), BrokerStartError> {
+fn check_stored_state(options: &BrokerOptions, preview: &Arc<ObjectStoreFs>) -> Result<(), BrokerStartError> {
     let properties = &options.properties;
     let node_id = rules::node_id(properties);
     let dir = LogDir::open(FileCache::new(preview.clone(), MAX_OPEN_FILES), preview.root(), "preview")?;

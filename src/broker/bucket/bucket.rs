@@ -28,7 +28,7 @@ use tokio::sync::{Notify, watch};
 use crate::cache::CacheDirectory;
 use crate::clients::ObjectStoreClients;
 use crate::error::{BucketError, BucketErrorKind};
-use crate::files::FileTree;
+use crate::files::DataDirInodeTable;
 use crate::format::{self, WriterEpochOwner};
 use crate::names::ChunkObjectName;
 use crate::options::BucketOptions;
@@ -36,7 +36,7 @@ use crate::plan::{DataDirChangeSet, LIMITS};
 use crate::protocol::{self, JournalReadOutcome, WriterEpochClaim};
 use crate::requests::{RetryPolicy, RetryingStoreClient};
 use crate::scheduler::UploadScheduler;
-use crate::table::FileTable;
+use crate::table::DataDirManifest;
 use crate::writer::JournalWriter;
 
 /// Above this many bytes that are not stored, producers are refused.
@@ -50,16 +50,16 @@ const PREVIEW_WAIT: Duration = Duration::from_secs(1);
 
 /// A data dir in an object store. It is the [file system](crate::fs) of its broker.
 #[derive(Debug)]
-pub struct Bucket {
-    pub(crate) shared: Arc<BucketState>,
+pub struct ObjectStoreFs {
+    pub(crate) shared: Arc<ObjectStoreFsState>,
     runtime: Mutex<Option<Runtime>>,
 }
 
 /// A data dir that is only read, and a sentence if its state may not last.
-type ReadOnlyBucket = (Arc<Bucket>, Option<String>);
+type ReadOnlyObjectStoreFs = (Arc<ObjectStoreFs>, Option<String>);
 
 /// What the file system, the open files and the tasks share.
-pub(crate) struct BucketState {
+pub(crate) struct ObjectStoreFsState {
     pub(crate) url: String,
     pub(crate) clock: SharedClock,
     pub(crate) runtime: Handle,
@@ -76,9 +76,9 @@ pub(crate) struct BucketState {
     pub(crate) brief: RetryingStoreClient,
     pub(crate) cache: Arc<CacheDirectory>,
     pub(crate) cache_bytes: u64,
-    pub(crate) table: Arc<Mutex<FileTable>>,
+    pub(crate) table: Arc<Mutex<DataDirManifest>>,
     /// Lock this after the copy of a file, never before it.
-    pub(crate) files: Mutex<FileTree>,
+    pub(crate) files: Mutex<DataDirInodeTable>,
     /// Notified when the next round may be due earlier.
     pub(crate) wake: Arc<Notify>,
     /// Locked while a round runs, because the bytes that it has noted must not change.
@@ -96,14 +96,14 @@ pub(crate) struct UploadRoundProgress {
     ended: Option<Result<(), BucketErrorKind>>,
 }
 
-impl Bucket {
+impl ObjectStoreFs {
     /// Claims the data dir, or creates it. A broker that has it open is fenced. Blocks until it can be written.
     ///
     /// # Errors
     /// [`BucketError`]. Nothing has changed but the claim.
-    pub fn open(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
+    pub fn open(options: BucketOptions) -> Result<Arc<ObjectStoreFs>, BucketError> {
         let pace = UploadScheduler::new(options.interval);
-        let bucket = Bucket::new(options)?;
+        let bucket = ObjectStoreFs::new(options)?;
         bucket.shared.run_step(bucket.shared.clone().start(pace))?;
         Ok(bucket)
     }
@@ -113,8 +113,8 @@ impl Bucket {
     ///
     /// # Errors
     /// [`BucketError`].
-    pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyBucket>, BucketError> {
-        let bucket = Bucket::new(options)?;
+    pub fn read(options: BucketOptions) -> Result<Option<ReadOnlyObjectStoreFs>, BucketError> {
+        let bucket = ObjectStoreFs::new(options)?;
         let (table, note) = match bucket.shared.run_step(bucket.shared.clone().read_state(READER_WAITS.0))? {
             JournalReadOutcome::Absent => return Ok(None),
             JournalReadOutcome::Certain(table) => (table, None),
@@ -131,12 +131,12 @@ impl Bucket {
         Ok(Some((bucket, note)))
     }
 
-    /// Like [`Bucket::read`], but returns `None` unless another broker may be running on the data directory.
+    /// Like [`ObjectStoreFs::read`], but returns `None` unless another broker may be running on the data directory.
     ///
     /// # Errors
     /// [`BucketError`].
-    pub fn preview_takeover(options: BucketOptions) -> Result<Option<Arc<Bucket>>, BucketError> {
-        let bucket = Bucket::new(options)?;
+    pub fn preview_takeover(options: BucketOptions) -> Result<Option<Arc<ObjectStoreFs>>, BucketError> {
+        let bucket = ObjectStoreFs::new(options)?;
         let shared = bucket.shared.clone();
         let reading = bucket.shared.run_step(async move {
             match protocol::may_have_writer(&shared.brief).await? {
@@ -164,7 +164,7 @@ impl Bucket {
         self.shared.clients.offer(options)
     }
 
-    fn new(options: BucketOptions) -> Result<Arc<Bucket>, BucketError> {
+    fn new(options: BucketOptions) -> Result<Arc<ObjectStoreFs>, BucketError> {
         let BucketOptions { url, store, local, clock, cache_dir, cache_bytes, timeout, cancel, .. } = options;
         let fail = |cause| BucketError { url: url.clone(), cause };
         let runtime = Builder::new_multi_thread().worker_threads(2).thread_name("bucket").enable_all().build();
@@ -178,14 +178,14 @@ impl Bucket {
         };
         let wake = Arc::new(Notify::new());
         let clients = Arc::new(ObjectStoreClients::new(store));
-        let shared = BucketState {
+        let shared = ObjectStoreFsState {
             lasting: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Until(timeout)),
             brief: RetryingStoreClient::new(clients.clone(), clock.clone(), RetryPolicy::Startup(timeout)),
             is_writer: AtomicBool::new(false),
             live_chunks: tokio::sync::Mutex::default(),
             clients,
             cancel,
-            files: Mutex::new(FileTree::of(&FileTable::default(), wake.clone())),
+            files: Mutex::new(DataDirInodeTable::of(&DataDirManifest::default(), wake.clone())),
             runtime: runtime.handle().clone(),
             tasks: Shutdown::new(),
             table: Arc::default(),
@@ -206,7 +206,7 @@ impl Bucket {
                 shared.end(Err(BucketErrorKind::Failed(cause.to_owned())));
             }
         });
-        Ok(Arc::new(Bucket { shared, runtime: Mutex::new(Some(runtime)) }))
+        Ok(Arc::new(ObjectStoreFs { shared, runtime: Mutex::new(Some(runtime)) }))
     }
 
     /// Returns the URL of the data dir, with which the paths of its files begin.
@@ -258,7 +258,7 @@ impl Bucket {
         ended
     }
 
-    /// As [`Bucket::close`], but blocks.
+    /// As [`ObjectStoreFs::close`], but blocks.
     ///
     /// # Errors
     /// The last round was not confirmed.
@@ -287,13 +287,13 @@ impl Bucket {
     }
 }
 
-impl Drop for Bucket {
+impl Drop for ObjectStoreFs {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
-impl RemoteFs for Bucket {
+impl RemoteFs for ObjectStoreFs {
     fn request_round(&self) {
         self.shared.files.lock().need_round(self.shared.clock.monotonic());
     }
@@ -314,7 +314,7 @@ impl RemoteFs for Bucket {
     }
 }
 
-impl BucketState {
+impl ObjectStoreFsState {
     pub(crate) fn error(&self, cause: BucketErrorKind) -> BucketError {
         BucketError { url: self.url.clone(), cause }
     }
@@ -386,8 +386,8 @@ impl BucketState {
     }
 
     /// Makes a loaded table the state of the data dir.
-    fn adopt(&self, table: FileTable) {
-        *self.files.lock() = FileTree::of(&table, self.wake.clone());
+    fn adopt(&self, table: DataDirManifest) {
+        *self.files.lock() = DataDirInodeTable::of(&table, self.wake.clone());
         *self.table.lock() = table;
     }
 
@@ -431,9 +431,9 @@ impl BucketState {
     }
 }
 
-impl std::fmt::Debug for BucketState {
+impl std::fmt::Debug for ObjectStoreFsState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BucketState").field("url", &self.url).finish_non_exhaustive()
+        f.debug_struct("ObjectStoreFsState").field("url", &self.url).finish_non_exhaustive()
     }
 }
 
@@ -457,7 +457,8 @@ pub fn read_dir(url: &str, keys: ObjectStoreOptions) -> Result<Option<ReadOnlyDa
     let Ok(mut options) = options else { return Ok(None) };
     // A reader reports an outage within seconds.
     options.timeout = Duration::ZERO;
-    let read = Bucket::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
+    let read =
+        ObjectStoreFs::read(options).map_err(|error| StorageError::io("reading", Path::new(url))(error.into()))?;
     let Some((bucket, note)) = read else { return Ok(None) };
     Ok(Some(ReadOnlyDataDir::open(bucket, Path::new(url))?.with_note(note)))
 }

@@ -22,8 +22,8 @@ use strandline_common::supervisor::Supervisor;
 use strandline_log::dir::LOCK;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 
-use crate::copy::LocalFileCopy;
-use crate::table::{FileId, StoredFile};
+use crate::copy::DiskCacheFile;
+use crate::table::{FileId, UploadedFile};
 
 const PREFIX: &str = "strandline-bucket-";
 
@@ -114,7 +114,7 @@ fn remove_in_background(fs: SharedFs, folders: Vec<PathBuf>) -> Option<JoinHandl
     Supervisor::default().spawn_thread("bucket-tidying", remove).ok()
 }
 
-/// A file. Its numbers change only under the lock of [`FileTree`](crate::files::FileTree).
+/// A file. Its numbers change only under the lock of [`DataDirInodeTable`](crate::files::DataDirInodeTable).
 #[derive(Debug)]
 pub(crate) struct CachedInode {
     pub(crate) id: AtomicU64,
@@ -134,7 +134,7 @@ pub(crate) struct CachedInode {
     /// How many handles and maps there are.
     pub(crate) users: AtomicUsize,
     /// Locked while the copy is loaded, written or dropped.
-    pub(crate) copy: DiskMutex<Option<LocalFileCopy>>,
+    pub(crate) copy: DiskMutex<Option<DiskCacheFile>>,
 }
 
 impl CachedInode {
@@ -156,7 +156,7 @@ impl CachedInode {
     }
 
     /// Returns a file that is only in the store.
-    pub(crate) fn stored(id: FileId, file: &StoredFile) -> Arc<CachedInode> {
+    pub(crate) fn stored(id: FileId, file: &UploadedFile) -> Arc<CachedInode> {
         let inode = CachedInode::empty(id, file.modified);
         inode.len.store(file.len, Relaxed);
         inode.stored_len.store(file.len, Relaxed);

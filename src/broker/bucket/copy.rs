@@ -20,9 +20,9 @@ const COPY_BUFFER_BYTES: u64 = 1 << 20;
 
 /// A copy. Dropping it removes it from the disk; slices of its map stay valid.
 #[derive(Debug)]
-pub(crate) struct LocalFileCopy {
+pub(crate) struct DiskCacheFile {
     path: PathBuf,
-    /// The position in the original file of the first byte of [`LocalFileCopy::file`] and [`LocalFileCopy::map`].
+    /// The position in the original file of the first byte of [`DiskCacheFile::file`] and [`DiskCacheFile::map`].
     pub(crate) start: u64,
     len: u64,
     /// They are closed while the file has no users.
@@ -31,11 +31,11 @@ pub(crate) struct LocalFileCopy {
     cache: Arc<CacheDirectory>,
 }
 
-impl LocalFileCopy {
-    pub(crate) fn create(cache: &Arc<CacheDirectory>, start: u64) -> io::Result<LocalFileCopy> {
+impl DiskCacheFile {
+    pub(crate) fn create(cache: &Arc<CacheDirectory>, start: u64) -> io::Result<DiskCacheFile> {
         let path = cache.dir.join(cache.copies.fetch_add(1, Relaxed).to_string());
         let file = cache.fs.open(&path, OpenMode::Fresh)?;
-        Ok(LocalFileCopy { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
+        Ok(DiskCacheFile { path, start, len: 0, file: Some(file), map: None, cache: cache.clone() })
     }
 
     /// Returns the local file, open for reading and writing.
@@ -84,7 +84,7 @@ impl LocalFileCopy {
     }
 
     /// Copies the bytes that both have in common from another copy of the same file.
-    pub(crate) fn fill_from(&mut self, other: &mut LocalFileCopy) -> io::Result<()> {
+    pub(crate) fn fill_from(&mut self, other: &mut DiskCacheFile) -> io::Result<()> {
         let source = other.file()?.clone();
         let target = self.file()?.clone();
         let end = other.start + other.len;
@@ -100,7 +100,7 @@ impl LocalFileCopy {
     }
 }
 
-impl Drop for LocalFileCopy {
+impl Drop for DiskCacheFile {
     fn drop(&mut self) {
         self.set_end(self.start);
         self.close();

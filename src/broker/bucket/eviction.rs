@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::bucket::BucketState;
+use crate::bucket::ObjectStoreFsState;
 use crate::cache::CachedInode;
-use crate::copy::LocalFileCopy;
-use crate::files::FileTreeNode;
+use crate::copy::DiskCacheFile;
+use crate::files::DataDirEntry;
 use crate::plan::LIMITS;
 
 /// How many files and bytes are loaded in advance at most.
@@ -31,7 +31,7 @@ fn kind(name: &str) -> (&str, &str) {
     (folder, file.split_once('.').map_or("", |(_, suffix)| suffix))
 }
 
-impl BucketState {
+impl ObjectStoreFsState {
     /// Returns half of the space that the disk has for the copies.
     fn disk_limit(&self) -> u64 {
         let usable = self.cache.fs.volume(&self.cache.dir).map_or(u64::MAX, |volume| volume.usable);
@@ -42,9 +42,9 @@ impl BucketState {
 
     /// Returns about how many cached bytes the store also has.
     pub(crate) fn evictable_bytes(&self) -> u64 {
-        let unstored = |node: &FileTreeNode| match node {
-            FileTreeNode::File(inode) => inode.len().saturating_sub(inode.stored_len.load(Relaxed)),
-            FileTreeNode::Folder => 0,
+        let unstored = |node: &DataDirEntry| match node {
+            DataDirEntry::File(inode) => inode.len().saturating_sub(inode.stored_len.load(Relaxed)),
+            DataDirEntry::Folder => 0,
         };
         let unstored: u64 = self.files.lock().names.values().map(unstored).sum();
         self.cache.bytes.load(Relaxed).saturating_sub(unstored)
@@ -57,7 +57,7 @@ impl BucketState {
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
         let in_folder = later.take_while(|(other, _)| kind(other).0 == kind(name).0);
         for (other, node) in in_folder.filter(|(other, _)| kind(other) == kind(name)).take(AHEAD.0) {
-            let FileTreeNode::File(inode) = node else { continue };
+            let DataDirEntry::File(inode) = node else { continue };
             let Some(left) = room.checked_sub(inode.len()) else { break };
             room = left;
             // The table has the bytes of a smaller file.
@@ -90,7 +90,7 @@ impl BucketState {
         let mut cached = Vec::new();
         for (name, node) in &self.files.lock().names {
             match node {
-                FileTreeNode::File(inode) if inode.is_cached.load(Relaxed) => {
+                DataDirEntry::File(inode) if inode.is_cached.load(Relaxed) => {
                     cached.push((inode.used_at.load(Relaxed), name.clone(), inode.clone()));
                 }
                 _ => {}
@@ -135,7 +135,7 @@ impl BucketState {
         // Under continuous appends a file is never completely stored, so its end moves to a new copy.
         let chunked = self.table.lock().files.get(&inode.id()).map_or(0, |file| file.chunked);
         if chunked > copy.start {
-            let mut shorter = LocalFileCopy::create(&self.cache, chunked)?;
+            let mut shorter = DiskCacheFile::create(&self.cache, chunked)?;
             shorter.fill_from(copy)?;
             shorter.close();
             *slot = Some(shorter);

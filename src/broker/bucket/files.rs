@@ -16,13 +16,13 @@ use strandline_log::dir::LOCK;
 use tokio::sync::Notify;
 
 use crate::cache::CachedInode;
-use crate::plan::{ChangedFile, DataDirChangeSet};
+use crate::plan::{DataDirChangeSet, FilePendingUpload};
 use crate::scheduler::PendingUploadChanges;
-use crate::table::{FileId, FileTable, FileTableEntry};
+use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 
 /// What a name stands for.
 #[derive(Debug, Clone)]
-pub(crate) enum FileTreeNode {
+pub(crate) enum DataDirEntry {
     Folder,
     File(Arc<CachedInode>),
 }
@@ -39,8 +39,8 @@ pub(crate) fn is_stored(name: &str) -> bool {
 
 /// The files and folders of a data dir. The name of the data dir itself is empty.
 #[derive(Debug)]
-pub(crate) struct FileTree {
-    pub(crate) names: BTreeMap<String, FileTreeNode>,
+pub(crate) struct DataDirInodeTable {
+    pub(crate) names: BTreeMap<String, DataDirEntry>,
     changed_names: BTreeSet<String>,
     grown: BTreeMap<FileId, Arc<CachedInode>>,
     last_id: FileId,
@@ -55,16 +55,16 @@ pub(crate) struct FileTree {
     wake: Arc<Notify>,
 }
 
-impl FileTree {
+impl DataDirInodeTable {
     /// Returns the files of a table. None is on the local disk.
-    pub(crate) fn of(table: &FileTable, wake: Arc<Notify>) -> FileTree {
-        let node = |entry: &FileTableEntry| match entry {
-            FileTableEntry::Folder => Some(FileTreeNode::Folder),
-            FileTableEntry::File(id) => {
-                table.files.get(id).map(|file| FileTreeNode::File(CachedInode::stored(*id, file)))
+    pub(crate) fn of(table: &DataDirManifest, wake: Arc<Notify>) -> DataDirInodeTable {
+        let node = |entry: &DataDirManifestEntry| match entry {
+            DataDirManifestEntry::Folder => Some(DataDirEntry::Folder),
+            DataDirManifestEntry::File(id) => {
+                table.files.get(id).map(|file| DataDirEntry::File(CachedInode::stored(*id, file)))
             }
         };
-        FileTree {
+        DataDirInodeTable {
             names: table.names.iter().filter_map(|(name, entry)| Some((name.clone(), node(entry)?))).collect(),
             changed_names: BTreeSet::new(),
             grown: BTreeMap::new(),
@@ -77,12 +77,12 @@ impl FileTree {
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&FileTreeNode> {
-        if name.is_empty() { Some(&FileTreeNode::Folder) } else { self.names.get(name) }
+    pub(crate) fn get(&self, name: &str) -> Option<&DataDirEntry> {
+        if name.is_empty() { Some(&DataDirEntry::Folder) } else { self.names.get(name) }
     }
 
     /// Returns everything in a folder and below it, with the rest of each name.
-    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a FileTreeNode)> + use<'a> {
+    pub(crate) fn below<'a>(&'a self, folder: &str) -> impl Iterator<Item = (&'a str, &'a DataDirEntry)> + use<'a> {
         let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         let from = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
         from.map_while(move |(name, node)| Some((name.strip_prefix(&prefix)?, node)))
@@ -96,8 +96,8 @@ impl FileTree {
     /// Checks that the folder of a new name exists.
     pub(crate) fn check_parent(&self, name: &str) -> io::Result<()> {
         match self.get(name.rsplit_once('/').map_or("", |(parent, _)| parent)) {
-            Some(FileTreeNode::Folder) => Ok(()),
-            Some(FileTreeNode::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            Some(DataDirEntry::Folder) => Ok(()),
+            Some(DataDirEntry::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -108,28 +108,28 @@ impl FileTree {
     }
 
     /// Gives a name to a node that has none. Returns the node that had this name.
-    pub(crate) fn insert(&mut self, name: &str, node: FileTreeNode, now: Duration) -> Option<FileTreeNode> {
+    pub(crate) fn insert(&mut self, name: &str, node: DataDirEntry, now: Duration) -> Option<DataDirEntry> {
         let replaced = self.remove(name, now);
         match &node {
-            FileTreeNode::Folder => self.name_changed(name, 0, now),
-            FileTreeNode::File(inode) if is_stored(name) => {
+            DataDirEntry::Folder => self.name_changed(name, 0, now),
+            DataDirEntry::File(inode) if is_stored(name) => {
                 inode.has_stored_name.store(true, Relaxed);
                 // A file is counted when it first gets such a name, and then as it grows.
                 let bytes = if inode.is_counted.swap(true, Relaxed) { 0 } else { inode.len() };
                 self.name_changed(name, bytes, now);
             }
-            FileTreeNode::File(_) => {}
+            DataDirEntry::File(_) => {}
         }
         self.names.insert(name.to_owned(), node);
         replaced
     }
 
     /// Takes the name from a node, and returns the node.
-    pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<FileTreeNode> {
+    pub(crate) fn remove(&mut self, name: &str, now: Duration) -> Option<DataDirEntry> {
         let node = self.names.remove(name)?;
         let was_stored = match &node {
-            FileTreeNode::Folder => true,
-            FileTreeNode::File(inode) => inode.has_stored_name.swap(false, Relaxed),
+            DataDirEntry::Folder => true,
+            DataDirEntry::File(inode) => inode.has_stored_name.swap(false, Relaxed),
         };
         if was_stored {
             self.name_changed(name, 0, now);
@@ -138,7 +138,7 @@ impl FileTree {
     }
 
     /// Takes the names from a node and all below it. Returns the nodes, with what followed `name` in their names.
-    pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, FileTreeNode)> {
+    pub(crate) fn remove_tree(&mut self, name: &str, now: Duration) -> Vec<(String, DataDirEntry)> {
         let mut ends = vec![String::new()];
         ends.extend(self.below(name).map(|(rest, _)| format!("/{rest}")));
         let remove = |end: String| self.remove(&format!("{name}{end}"), now).map(|node| (end, node));
@@ -160,7 +160,7 @@ impl FileTree {
         self.grown.remove(&inode.id());
         inode.id.store(self.next_id(), Relaxed);
         inode.stored_len.store(0, Relaxed);
-        let is_it = |node: &FileTreeNode| matches!(node, FileTreeNode::File(other) if Arc::ptr_eq(other, inode));
+        let is_it = |node: &DataDirEntry| matches!(node, DataDirEntry::File(other) if Arc::ptr_eq(other, inode));
         if let Some(name) = self.names.iter().find(|(_, node)| is_it(node)).map(|(name, _)| name.clone()) {
             self.name_changed(&name, inode.len(), now);
         }
@@ -198,17 +198,20 @@ impl FileTree {
         let mut names = Vec::with_capacity(self.changed_names.len());
         for name in std::mem::take(&mut self.changed_names) {
             let entry = match self.names.get(&name) {
-                Some(FileTreeNode::Folder) => Some(FileTableEntry::Folder),
-                Some(FileTreeNode::File(inode)) if is_stored(&name) => {
+                Some(DataDirEntry::Folder) => Some(DataDirManifestEntry::Folder),
+                Some(DataDirEntry::File(inode)) if is_stored(&name) => {
                     inodes.insert(inode.id(), inode.clone());
-                    Some(FileTableEntry::File(inode.id()))
+                    Some(DataDirManifestEntry::File(inode.id()))
                 }
-                Some(FileTreeNode::File(_)) | None => None,
+                Some(DataDirEntry::File(_)) | None => None,
             };
             names.push((name, entry));
         }
-        let noted =
-            |inode: &Arc<CachedInode>| ChangedFile { id: inode.id(), len: inode.len(), modified: inode.modified() };
+        let noted = |inode: &Arc<CachedInode>| FilePendingUpload {
+            id: inode.id(),
+            len: inode.len(),
+            modified: inode.modified(),
+        };
         self.bytes_in_round = std::mem::take(&mut self.pending).bytes;
         self.rounds += 1;
         (DataDirChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)

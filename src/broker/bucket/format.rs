@@ -23,7 +23,7 @@ use strandline_common::ids::Timestamp;
 
 use crate::error::BucketErrorKind;
 use crate::names::{ChunkObjectName, JournalObjectName, ObjectName};
-use crate::table::{FileTableChange, FileTableEntry, StoredFileChunk};
+use crate::table::{DataDirManifestEdit, DataDirManifestEntry, UploadedFileChunk};
 
 const MAGIC: &[u8] = b"SLBJ";
 const VERSION: u16 = 1;
@@ -50,13 +50,13 @@ pub(crate) fn decode_claim(bytes: &[u8]) -> WriterEpochOwner {
 
 /// The content of a journal object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JournalPayload {
+pub(crate) struct ManifestJournalRecord {
     pub(crate) is_closed: bool,
-    pub(crate) changes: Vec<FileTableChange>,
+    pub(crate) changes: Vec<DataDirManifestEdit>,
 }
 
 /// Returns the bytes of a journal object.
-pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[FileTableChange]) -> Bytes {
+pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[DataDirManifestEdit]) -> Bytes {
     let mut out = MAGIC.to_vec();
     out.put_u16(VERSION);
     out.put_u64(name.epoch);
@@ -70,28 +70,28 @@ pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[FileTa
     out.into()
 }
 
-fn put_change(out: &mut Vec<u8>, change: &FileTableChange) {
+fn put_change(out: &mut Vec<u8>, change: &DataDirManifestEdit) {
     match change {
-        FileTableChange::Name(name, None) => {
+        DataDirManifestEdit::Name(name, None) => {
             out.put_u8(1);
             put_sized(out, name.as_bytes());
         }
-        FileTableChange::Name(name, Some(FileTableEntry::Folder)) => {
+        DataDirManifestEdit::Name(name, Some(DataDirManifestEntry::Folder)) => {
             out.put_u8(2);
             put_sized(out, name.as_bytes());
         }
-        FileTableChange::Name(name, Some(FileTableEntry::File(id))) => {
+        DataDirManifestEdit::Name(name, Some(DataDirManifestEntry::File(id))) => {
             out.put_u8(3);
             put_sized(out, name.as_bytes());
             out.put_u64(*id);
         }
-        FileTableChange::Bytes(id, modified, bytes) => {
+        DataDirManifestEdit::Bytes(id, modified, bytes) => {
             out.put_u8(4);
             out.put_u64(*id);
             out.put_i64(*modified);
             put_sized(out, bytes);
         }
-        FileTableChange::Chunk(id, modified, chunk) => {
+        DataDirManifestEdit::Chunk(id, modified, chunk) => {
             out.put_u8(5);
             out.put_u64(*id);
             out.put_i64(*modified);
@@ -110,7 +110,7 @@ fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Reads a journal object.
-pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<JournalPayload, BucketErrorKind> {
+pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<ManifestJournalRecord, BucketErrorKind> {
     let object = ObjectName::Journal(name);
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
         return Err(BucketErrorKind::Damaged(format!("{object} is not a journal object")));
@@ -136,7 +136,7 @@ impl From<TryGetError> for BucketFormatError {
     }
 }
 
-fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<JournalPayload, BucketFormatError> {
+fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<ManifestJournalRecord, BucketFormatError> {
     if bytes.try_get_u64()? != name.epoch || bytes.try_get_u64()? != name.number {
         return Err(BucketFormatError);
     }
@@ -145,23 +145,23 @@ fn get_content(name: JournalObjectName, mut bytes: Bytes) -> Result<JournalPaylo
     while bytes.has_remaining() {
         changes.push(get_change(&mut bytes)?);
     }
-    Ok(JournalPayload { is_closed, changes })
+    Ok(ManifestJournalRecord { is_closed, changes })
 }
 
-fn get_change(bytes: &mut Bytes) -> Result<FileTableChange, BucketFormatError> {
+fn get_change(bytes: &mut Bytes) -> Result<DataDirManifestEdit, BucketFormatError> {
     Ok(match bytes.try_get_u8()? {
-        1 => FileTableChange::Name(get_name(bytes)?, None),
-        2 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::Folder)),
-        3 => FileTableChange::Name(get_name(bytes)?, Some(FileTableEntry::File(bytes.try_get_u64()?))),
-        4 => FileTableChange::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
-        5 => FileTableChange::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
+        1 => DataDirManifestEdit::Name(get_name(bytes)?, None),
+        2 => DataDirManifestEdit::Name(get_name(bytes)?, Some(DataDirManifestEntry::Folder)),
+        3 => DataDirManifestEdit::Name(get_name(bytes)?, Some(DataDirManifestEntry::File(bytes.try_get_u64()?))),
+        4 => DataDirManifestEdit::Bytes(bytes.try_get_u64()?, bytes.try_get_i64()?, get_sized(bytes)?),
+        5 => DataDirManifestEdit::Chunk(bytes.try_get_u64()?, bytes.try_get_i64()?, get_chunk(bytes)?),
         _ => return Err(BucketFormatError),
     })
 }
 
-fn get_chunk(bytes: &mut Bytes) -> Result<StoredFileChunk, BucketFormatError> {
+fn get_chunk(bytes: &mut Bytes) -> Result<UploadedFileChunk, BucketFormatError> {
     let name = ChunkObjectName { epoch: bytes.try_get_u64()?, number: bytes.try_get_u64()? };
-    Ok(StoredFileChunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
+    Ok(UploadedFileChunk { name, len: bytes.try_get_u32()?, crc: bytes.try_get_u32()? })
 }
 
 fn get_sized(bytes: &mut Bytes) -> Result<Bytes, BucketFormatError> {
@@ -184,21 +184,25 @@ mod tests {
 
     const NAME: JournalObjectName = JournalObjectName { epoch: 3, number: 7, is_checkpoint: false };
 
-    fn change() -> impl Strategy<Value = FileTableChange> {
+    fn change() -> impl Strategy<Value = DataDirManifestEdit> {
         let entry = prop_oneof![
             Just(None),
-            Just(Some(FileTableEntry::Folder)),
-            any::<u64>().prop_map(|id| Some(FileTableEntry::File(id)))
+            Just(Some(DataDirManifestEntry::Folder)),
+            any::<u64>().prop_map(|id| Some(DataDirManifestEntry::File(id)))
         ];
-        let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| StoredFileChunk {
+        let chunk = any::<(u64, u64, u32, u32)>().prop_map(|(epoch, number, len, crc)| UploadedFileChunk {
             name: ChunkObjectName { epoch, number },
             len,
             crc,
         });
         prop_oneof![
-            ("[a-zé]{1,9}(/[0-9a-z]{1,9})?", entry).prop_map(|(name, entry)| FileTableChange::Name(name, entry)),
-            any::<(u64, i64, Vec<u8>)>().prop_map(|(id, time, bytes)| FileTableChange::Bytes(id, time, bytes.into())),
-            (any::<(u64, i64)>(), chunk).prop_map(|((id, time), chunk)| FileTableChange::Chunk(id, time, chunk)),
+            ("[a-zé]{1,9}(/[0-9a-z]{1,9})?", entry).prop_map(|(name, entry)| DataDirManifestEdit::Name(name, entry)),
+            any::<(u64, i64, Vec<u8>)>().prop_map(|(id, time, bytes)| DataDirManifestEdit::Bytes(
+                id,
+                time,
+                bytes.into()
+            )),
+            (any::<(u64, i64)>(), chunk).prop_map(|((id, time), chunk)| DataDirManifestEdit::Chunk(id, time, chunk)),
         ]
     }
 
@@ -208,7 +212,7 @@ mod tests {
             changes in prop::collection::vec(change(), 0..8), is_closed: bool, at: usize, flip in 1..=255_u8,
         ) {
             let bytes = encode(NAME, is_closed, &changes);
-            prop_assert_eq!(decode(NAME, bytes.clone()), Ok(JournalPayload { is_closed, changes }));
+            prop_assert_eq!(decode(NAME, bytes.clone()), Ok(ManifestJournalRecord { is_closed, changes }));
             let at = at % bytes.len();
             prop_assert!(decode(NAME, bytes.slice(..at)).is_err());
             let other_name = JournalObjectName { number: 8, ..NAME };
@@ -235,7 +239,11 @@ mod tests {
 
     #[test]
     fn a_name_outside_the_data_dir_is_refused() {
-        let bytes = encode(NAME, false, &[FileTableChange::Name("a/../../b".to_owned(), Some(FileTableEntry::Folder))]);
+        let bytes = encode(
+            NAME,
+            false,
+            &[DataDirManifestEdit::Name("a/../../b".to_owned(), Some(DataDirManifestEntry::Folder))],
+        );
         assert!(matches!(decode(NAME, bytes), Err(BucketErrorKind::Damaged(_))));
     }
 }

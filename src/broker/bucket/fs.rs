@@ -14,14 +14,14 @@ use strandline_log::fs::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, VolumeSpace, WeakMmapRef,
 };
 
-use crate::bucket::{Bucket, BucketState};
+use crate::bucket::{ObjectStoreFs, ObjectStoreFsState};
 use crate::cache::CachedInode;
-use crate::files::{FileTreeNode, is_stored};
+use crate::files::{DataDirEntry, is_stored};
 
 /// The largest file that is compared with the one that it replaces.
 const MAX_COMPARED: u64 = 4 << 20;
 
-impl Bucket {
+impl ObjectStoreFs {
     /// Returns the name of a path in the data dir; `None` for a path outside.
     fn name(&self, path: &Path) -> Option<String> {
         let inside = path.strip_prefix(&self.shared.url).ok()?;
@@ -36,18 +36,18 @@ impl Bucket {
         let shared = &self.shared;
         let mut files = shared.files.lock();
         let inode = match (files.get(&name), mode) {
-            (Some(FileTreeNode::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(FileTreeNode::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
+            (Some(DataDirEntry::Folder), _) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(DataDirEntry::File(inode)), OpenMode::Read | OpenMode::Create) => inode.clone(),
             (None, OpenMode::Read) => return Err(io::ErrorKind::NotFound.into()),
             (_, OpenMode::Create | OpenMode::Fresh) => {
                 files.check_parent(&name)?;
                 let inode = CachedInode::empty(files.next_id(), shared.clock.now());
-                files.insert(&name, FileTreeNode::File(inode.clone()), shared.clock.monotonic());
+                files.insert(&name, DataDirEntry::File(inode.clone()), shared.clock.monotonic());
                 inode
             }
         };
         drop(files);
-        Ok(Arc::new(BucketFile { user: BucketFileRef::of(shared, inode, name), mode }))
+        Ok(Arc::new(BucketFile { user: OpenFileHandle::of(shared, inode, name), mode }))
     }
 
     fn rename_inside(&self, from: &str, to: &str) -> io::Result<()> {
@@ -58,10 +58,10 @@ impl Bucket {
         files.check_parent(to)?;
         match (files.get(from), files.get(to)) {
             (None, _) => return Err(io::ErrorKind::NotFound.into()),
-            (Some(FileTreeNode::File(_)), Some(FileTreeNode::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
-            (Some(FileTreeNode::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Some(DataDirEntry::File(_)), Some(DataDirEntry::Folder)) => return Err(io::ErrorKind::IsADirectory.into()),
+            (Some(DataDirEntry::Folder), Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
             // Its bytes may be only in the store, from which they would be deleted.
-            (Some(FileTreeNode::File(_)), _) if is_stored(from) && !is_stored(to) => {
+            (Some(DataDirEntry::File(_)), _) if is_stored(from) && !is_stored(to) => {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             _ => {}
@@ -81,7 +81,7 @@ impl Bucket {
     /// Returns whether two small files on the local disk are equal. So a checkpoint file of an idle broker is no change.
     fn has_same_bytes(&self, one: &str, other: &str) -> bool {
         let cached = |name: &str| match self.shared.files.lock().get(name) {
-            Some(FileTreeNode::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
+            Some(DataDirEntry::File(inode)) if inode.is_cached.load(Relaxed) && inode.len() <= MAX_COMPARED => {
                 Some(inode.clone())
             }
             _ => None,
@@ -96,7 +96,7 @@ impl Bucket {
     }
 }
 
-impl FileSystem for Bucket {
+impl FileSystem for ObjectStoreFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         match self.name(path) {
             Some(name) => self.open_inside(name, mode),
@@ -108,21 +108,21 @@ impl FileSystem for Bucket {
         let Some(name) = self.name(dir) else { return self.local().list(dir) };
         let files = self.shared.files.lock();
         match files.get(&name) {
-            Some(FileTreeNode::Folder) => {}
-            Some(FileTreeNode::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+            Some(DataDirEntry::Folder) => {}
+            Some(DataDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             None => return Err(io::ErrorKind::NotFound.into()),
         }
         let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
         Ok(children
-            .map(|(rest, node)| DirEntry { name: rest.to_owned(), is_dir: matches!(node, FileTreeNode::Folder) })
+            .map(|(rest, node)| DirEntry { name: rest.to_owned(), is_dir: matches!(node, DataDirEntry::Folder) })
             .collect())
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let Some(name) = self.name(path) else { return self.local().stat(path) };
-        let stat = |node: &FileTreeNode| match node {
-            FileTreeNode::Folder => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
-            FileTreeNode::File(inode) => {
+        let stat = |node: &DataDirEntry| match node {
+            DataDirEntry::Folder => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
+            DataDirEntry::File(inode) => {
                 let id = (u64::MAX, Arc::as_ptr(inode).addr() as u64);
                 FileStat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
             }
@@ -135,9 +135,9 @@ impl FileSystem for Bucket {
         let mut files = self.shared.files.lock();
         for end in name.match_indices('/').map(|(end, _)| end).chain([name.len()]) {
             match files.get(&name[..end]) {
-                Some(FileTreeNode::Folder) => {}
-                Some(FileTreeNode::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                None => drop(files.insert(&name[..end], FileTreeNode::Folder, self.shared.clock.monotonic())),
+                Some(DataDirEntry::Folder) => {}
+                Some(DataDirEntry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+                None => drop(files.insert(&name[..end], DataDirEntry::Folder, self.shared.clock.monotonic())),
             }
         }
         Ok(())
@@ -168,7 +168,7 @@ impl FileSystem for Bucket {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let Some(name) = self.name(path) else { return self.local().remove_file(path) };
         let mut files = self.shared.files.lock();
-        if let Some(FileTreeNode::Folder) = files.get(&name) {
+        if let Some(DataDirEntry::Folder) = files.get(&name) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let removed = files.remove(&name, self.shared.clock.monotonic());
@@ -235,7 +235,7 @@ impl FileLock for BucketLock {
     }
 }
 
-impl BucketState {
+impl ObjectStoreFsState {
     /// Returns bytes that a file has.
     pub(crate) fn read(self: &Arc<Self>, inode: &CachedInode, name: &str, range: Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -262,21 +262,21 @@ impl BucketState {
 
 /// A handle or a map of a file. It does not keep the copy on the disk, but loads it again.
 #[derive(Debug)]
-struct BucketFileRef {
-    shared: Arc<BucketState>,
+struct OpenFileHandle {
+    shared: Arc<ObjectStoreFsState>,
     inode: Arc<CachedInode>,
     /// The name by which the file was opened.
     name: String,
 }
 
-impl BucketFileRef {
-    fn of(shared: &Arc<BucketState>, inode: Arc<CachedInode>, name: String) -> BucketFileRef {
+impl OpenFileHandle {
+    fn of(shared: &Arc<ObjectStoreFsState>, inode: Arc<CachedInode>, name: String) -> OpenFileHandle {
         inode.users.fetch_add(1, Relaxed);
-        BucketFileRef { shared: shared.clone(), inode, name }
+        OpenFileHandle { shared: shared.clone(), inode, name }
     }
 }
 
-impl Drop for BucketFileRef {
+impl Drop for OpenFileHandle {
     fn drop(&mut self) {
         self.inode.users.fetch_sub(1, Relaxed);
         self.inode.close_if_unused();
@@ -285,7 +285,7 @@ impl Drop for BucketFileRef {
 
 #[derive(Debug)]
 struct BucketFile {
-    user: BucketFileRef,
+    user: OpenFileHandle,
     mode: OpenMode,
 }
 
@@ -298,7 +298,7 @@ impl BucketFile {
         len: impl FnOnce(u64) -> u64,
         write: impl FnOnce(&dyn File, u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let BucketFileRef { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.user;
         if self.mode == OpenMode::Read {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -338,7 +338,7 @@ impl File for BucketFile {
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let BucketFileRef { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.user;
         let len = inode.len().saturating_sub(position).min(buffer.len() as u64) as usize;
         if len == 0 {
             return Ok(0);
@@ -360,21 +360,21 @@ impl File for BucketFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        let BucketFileRef { shared, inode, name } = &self.user;
-        Ok(Arc::new(BucketMappedFile { user: BucketFileRef::of(shared, inode.clone(), name.clone()), len }))
+        let OpenFileHandle { shared, inode, name } = &self.user;
+        Ok(Arc::new(BucketMappedFile { user: OpenFileHandle::of(shared, inode.clone(), name.clone()), len }))
     }
 }
 
 #[derive(Debug)]
 struct BucketMappedFile {
-    user: BucketFileRef,
+    user: OpenFileHandle,
     len: u64,
 }
 
 impl BucketMappedFile {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
     fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
-        let BucketFileRef { shared, inode, name } = &self.user;
+        let OpenFileHandle { shared, inode, name } = &self.user;
         // An empty slice at the very end still needs a map that is not empty.
         let from = position.min(self.len.saturating_sub(1));
         shared.with_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))

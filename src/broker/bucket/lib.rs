@@ -1,6 +1,6 @@
 //! A data dir in an object store, for one broker on a machine that may disappear.
 //!
-//! A [`Bucket`] is a file system whose local disk is only a cache. A *round* notes the names and lengths of all files at one
+//! An [`ObjectStoreFs`] is a file system whose local disk is only a cache. A *round* notes the names and lengths of all files at one
 //! moment, and stores what has changed since the last round. So the store always has a state that `kill -9` could have left,
 //! and logs, transactions and groups recover from it as they do from a disk. The broker acknowledges and serves nothing before
 //! its round is confirmed.
@@ -45,6 +45,6 @@ mod tests;
 mod transfer_limiter;
 mod writer;
 
-pub use bucket::{Bucket, read_dir};
+pub use bucket::{ObjectStoreFs, read_dir};
 pub use error::{BucketError, BucketErrorKind};
 pub use options::BucketOptions;

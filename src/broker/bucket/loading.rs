@@ -8,24 +8,24 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::blocking::in_place;
 use strandline_log::fs::File;
 
-use crate::bucket::{BucketState, READER_WAITS};
+use crate::bucket::{ObjectStoreFsState, READER_WAITS};
 use crate::cache::CachedInode;
-use crate::copy::LocalFileCopy;
+use crate::copy::DiskCacheFile;
 use crate::error::BucketErrorKind;
 use crate::protocol::{self, JournalReadOutcome};
-use crate::table::StoredFileChunk;
+use crate::table::UploadedFileChunk;
 
 /// How many chunks of one file are requested concurrently.
 const CONCURRENT_CHUNKS: usize = 32;
 
-impl BucketState {
+impl ObjectStoreFsState {
     /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
     pub(crate) fn with_copy<T>(
         self: &Arc<Self>,
         inode: &CachedInode,
         name: &str,
         from: u64,
-        work: impl FnOnce(&mut LocalFileCopy) -> io::Result<T>,
+        work: impl FnOnce(&mut DiskCacheFile) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut slot = inode.copy.lock();
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
@@ -43,9 +43,9 @@ impl BucketState {
         inode: &CachedInode,
         name: &str,
         from: u64,
-        slot: &'a mut Option<LocalFileCopy>,
-    ) -> io::Result<&'a mut LocalFileCopy> {
-        if let Some(Err(error)) = slot.as_mut().map(LocalFileCopy::file) {
+        slot: &'a mut Option<DiskCacheFile>,
+    ) -> io::Result<&'a mut DiskCacheFile> {
+        if let Some(Err(error)) = slot.as_mut().map(DiskCacheFile::file) {
             // Some systems remove old files from the temporary directory.
             if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
                 return Err(error);
@@ -71,11 +71,11 @@ impl BucketState {
         inode: &CachedInode,
         name: &str,
         from: u64,
-        shorter: Option<&mut LocalFileCopy>,
-    ) -> io::Result<LocalFileCopy> {
+        shorter: Option<&mut DiskCacheFile>,
+    ) -> io::Result<DiskCacheFile> {
         self.check_open()?;
         if inode.len() == 0 {
-            return LocalFileCopy::create(&self.cache, 0);
+            return DiskCacheFile::create(&self.cache, 0);
         }
         let Some(stored) = self.table.lock().files.get(&inode.id()).cloned() else {
             return Err(self.error(BucketErrorKind::Superseded(name.to_owned())).into());
@@ -92,7 +92,7 @@ impl BucketState {
                 missing.push(chunk);
             }
         }
-        let mut copy = LocalFileCopy::create(&self.cache, start)?;
+        let mut copy = DiskCacheFile::create(&self.cache, start)?;
         let file = copy.file()?.clone();
         // The copy counts towards the cache before it takes up space.
         copy.set_end(inode.len());
@@ -109,7 +109,7 @@ impl BucketState {
 
     async fn download_chunks(
         self: Arc<Self>,
-        chunks: Vec<StoredFileChunk>,
+        chunks: Vec<UploadedFileChunk>,
         file: Arc<dyn File>,
         name: String,
     ) -> io::Result<()> {
@@ -124,7 +124,7 @@ impl BucketState {
 
     async fn download_chunk(
         self: &Arc<Self>,
-        chunk: StoredFileChunk,
+        chunk: UploadedFileChunk,
         position: u64,
         file: &dyn File,
         name: &str,
@@ -142,7 +142,7 @@ impl BucketState {
     }
 
     /// Returns whether the newest state refers to a chunk. Otherwise the broker was entitled to delete it.
-    async fn is_live(self: &Arc<Self>, chunk: StoredFileChunk) -> Result<bool, BucketErrorKind> {
+    async fn is_live(self: &Arc<Self>, chunk: UploadedFileChunk) -> Result<bool, BucketErrorKind> {
         if self.is_writer.load(Relaxed) {
             return Ok(self.table.lock().chunks().contains(&chunk.name));
         }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use strandline_common::ids::Timestamp;
 
-use crate::table::{FileId, FileTable, FileTableEntry};
+use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 
 /// The sizes in bytes, and the number of objects, by which rounds are planned.
 #[derive(Debug, Clone, Copy)]
@@ -40,16 +40,16 @@ pub(crate) const LIMITS: UploadRoundLimits = UploadRoundLimits {
 #[derive(Debug, Default)]
 pub(crate) struct DataDirChangeSet {
     /// The names that were set or removed.
-    pub(crate) names: Vec<(String, Option<FileTableEntry>)>,
+    pub(crate) names: Vec<(String, Option<DataDirManifestEntry>)>,
     /// The files that have grown or got a name.
-    pub(crate) files: Vec<ChangedFile>,
+    pub(crate) files: Vec<FilePendingUpload>,
     /// Whether the data dir is closed after this round.
     pub(crate) is_last: bool,
 }
 
 /// A file at that moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ChangedFile {
+pub(crate) struct FilePendingUpload {
     pub(crate) id: FileId,
     pub(crate) len: u64,
     pub(crate) modified: Timestamp,
@@ -57,14 +57,14 @@ pub(crate) struct ChangedFile {
 
 /// Bytes of a file that a round stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FileExtent {
+pub(crate) struct FileRangeToUpload {
     pub(crate) file: FileId,
     pub(crate) modified: Timestamp,
     pub(crate) bytes: Range<u64>,
     pub(crate) is_chunk: bool,
 }
 
-impl FileExtent {
+impl FileRangeToUpload {
     pub(crate) fn len(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -72,11 +72,11 @@ impl FileExtent {
 
 /// Returns the pieces of a round. Those of a file are in the order of its bytes.
 pub(crate) fn pieces(
-    table: &FileTable,
+    table: &DataDirManifest,
     noted: &DataDirChangeSet,
     is_checkpoint: bool,
     limits: &UploadRoundLimits,
-) -> Vec<FileExtent> {
+) -> Vec<FileRangeToUpload> {
     let mut pieces = Vec::new();
     let mut grown = BTreeSet::new();
     for file in &noted.files {
@@ -89,7 +89,12 @@ pub(crate) fn pieces(
         if file.len - len >= limits.growth || is_checkpoint && file.len - chunked >= limits.tail {
             pieces.extend(chunks(*file, chunked, limits));
         } else {
-            pieces.push(FileExtent { file: file.id, modified: file.modified, bytes: len..file.len, is_chunk: false });
+            pieces.push(FileRangeToUpload {
+                file: file.id,
+                modified: file.modified,
+                bytes: len..file.len,
+                is_chunk: false,
+            });
         }
     }
     if is_checkpoint {
@@ -98,7 +103,7 @@ pub(crate) fn pieces(
             let least = if file.has_grown { limits.tail } else { limits.resting_tail };
             if file.len - file.chunked >= least && !grown.contains(id) && !removed.contains(id) {
                 pieces.extend(chunks(
-                    ChangedFile { id: *id, len: file.len, modified: file.modified },
+                    FilePendingUpload { id: *id, len: file.len, modified: file.modified },
                     file.chunked,
                     limits,
                 ));
@@ -109,27 +114,29 @@ pub(crate) fn pieces(
 }
 
 /// Returns the chunks of a file from the position `from` to its end.
-fn chunks(file: ChangedFile, from: u64, limits: &UploadRoundLimits) -> impl Iterator<Item = FileExtent> {
+fn chunks(file: FilePendingUpload, from: u64, limits: &UploadRoundLimits) -> impl Iterator<Item = FileRangeToUpload> {
     let size = limits.chunk;
     (from..file.len).step_by(size as usize).map(move |start| {
         let bytes = start..file.len.min(start + size);
-        FileExtent { file: file.id, modified: file.modified, bytes, is_chunk: true }
+        FileRangeToUpload { file: file.id, modified: file.modified, bytes, is_chunk: true }
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::FileTableChange;
+    use crate::table::DataDirManifestEdit;
 
     const MIB: u64 = 1 << 20;
 
     /// Returns the pieces for a file with a tail of `stored` bytes, which has grown to `len`.
     fn planned(stored: u64, has_grown: bool, len: u64, is_checkpoint: bool) -> Vec<(Range<u64>, bool)> {
-        let mut table = FileTable::default();
-        table.apply(&[FileTableChange::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
-        let noted =
-            DataDirChangeSet { files: vec![ChangedFile { id: 1, len, modified: 0 }], ..DataDirChangeSet::default() };
+        let mut table = DataDirManifest::default();
+        table.apply(&[DataDirManifestEdit::Bytes(1, 0, vec![0; stored as usize].into())], !has_grown);
+        let noted = DataDirChangeSet {
+            files: vec![FilePendingUpload { id: 1, len, modified: 0 }],
+            ..DataDirChangeSet::default()
+        };
         pieces(&table, &noted, is_checkpoint, &LIMITS).into_iter().map(|piece| (piece.bytes, piece.is_chunk)).collect()
     }
 

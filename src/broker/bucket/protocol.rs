@@ -23,7 +23,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use crate::error::BucketErrorKind;
 use crate::format::{self, WriterEpochOwner};
 use crate::names::{CHUNKS, ChunkObjectName, JOURNAL, JournalObjectName, ObjectName, WriterEpoch};
-use crate::table::{FileTable, StoredFileChunk};
+use crate::table::{DataDirManifest, UploadedFileChunk};
 
 /// How many objects of the journal are read at once.
 const READ_AT_ONCE: usize = 32;
@@ -31,27 +31,27 @@ const READ_AT_ONCE: usize = 32;
 const MAX_CONFLICTS: usize = 20;
 
 /// The result of a request.
-pub(crate) type ObjectStoreReply<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
+pub(crate) type ObjectStoreFuture<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
 
 /// The requests to a store. A request that has failed or was dropped may still have its effect, at any later time.
 pub(crate) trait ObjectStoreOperations: Send + Sync {
     /// Returns the bytes of an object of about `len` bytes; `None` if it is absent.
-    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>>;
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreFuture<'_, Option<Bytes>>;
 
     /// Writes an object.
-    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()>;
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()>;
 
     /// Writes an object if it is absent. `false` leaves open whether this request has written it, and whether it exists.
-    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool>;
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool>;
 
     /// Returns the objects in a folder with their lengths, without names of another form.
-    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>>;
+    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
 
     /// Returns whether there is no object with any name.
-    fn is_empty(&self) -> ObjectStoreReply<'_, bool>;
+    fn is_empty(&self) -> ObjectStoreFuture<'_, bool>;
 
     /// Deletes objects, in any order. Absent ones are no error.
-    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()>;
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()>;
 }
 
 /// The claim of a running broker.
@@ -114,7 +114,7 @@ impl WriterEpochClaim {
     pub(crate) async fn load(
         &self,
         objects: &dyn ObjectStoreOperations,
-    ) -> Result<Option<LoadedJournal>, BucketErrorKind> {
+    ) -> Result<Option<RecoveredManifest>, BucketErrorKind> {
         let loaded = match load(objects).await {
             Ok(None) => refuse_chunks(objects).await.map(|()| None),
             loaded => loaded,
@@ -159,15 +159,15 @@ async fn refuse_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), Bucket
 
 /// The state in the newest object of the journal.
 #[derive(Debug, Default)]
-pub(crate) struct LoadedJournal {
-    pub(crate) table: FileTable,
+pub(crate) struct RecoveredManifest {
+    pub(crate) table: DataDirManifest,
     pub(crate) epoch: WriterEpoch,
     /// Whether its broker has closed the data dir.
     pub(crate) is_closed: bool,
 }
 
 /// Reads the newest checkpoint and the changes after it. Returns `None` if the journal is empty.
-async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<LoadedJournal>, BucketErrorKind> {
+async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredManifest>, BucketErrorKind> {
     let chain = newest_chain(objects.list(JOURNAL).await?)?;
     let Some(epoch) = chain.first().map(|(name, _)| name.epoch) else { return Ok(None) };
     let read = |(name, len): (JournalObjectName, u64)| async move {
@@ -176,7 +176,7 @@ async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<LoadedJourna
         Ok::<_, BucketErrorKind>((name, content))
     };
     let mut contents = stream::iter(chain).map(read).buffered(READ_AT_ONCE);
-    let mut loaded = LoadedJournal { epoch, ..LoadedJournal::default() };
+    let mut loaded = RecoveredManifest { epoch, ..RecoveredManifest::default() };
     while let Some((name, content)) = contents.try_next().await? {
         loaded.table.apply(&content.changes, name.is_checkpoint);
         loaded.is_closed = content.is_closed;
@@ -216,9 +216,9 @@ pub(crate) enum JournalReadOutcome {
     /// There is no data dir.
     Absent,
     /// The table has all that was confirmed before the attempt, and every successor continues it.
-    Certain(FileTable),
+    Certain(DataDirManifest),
     /// The next epoch is claimed and has no checkpoint yet, so it may drop the last round of this table.
-    Uncertain(FileTable, WriterEpochOwner),
+    Uncertain(DataDirManifest, WriterEpochOwner),
 }
 
 /// Reads the state, and writes nothing. [`BucketErrorKind::Damaged`] may mean that a checkpoint was replaced meanwhile.
@@ -246,7 +246,7 @@ pub(crate) async fn may_have_writer(objects: &dyn ObjectStoreOperations) -> Resu
 /// Returns the bytes of a chunk of the file with this name.
 pub(crate) async fn read_chunk(
     objects: &dyn ObjectStoreOperations,
-    chunk: StoredFileChunk,
+    chunk: UploadedFileChunk,
     file: &str,
 ) -> Result<Bytes, BucketErrorKind> {
     let object = ObjectName::Chunk(chunk.name);

@@ -16,7 +16,7 @@ use crate::clients::ObjectStoreClients;
 use crate::error::BucketErrorKind;
 use crate::names::ObjectName;
 use crate::plan::LIMITS;
-use crate::protocol::{ObjectStoreOperations, ObjectStoreReply};
+use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
 use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, time_for};
 
 /// How often the deadline of a slow transfer is recomputed.
@@ -225,7 +225,7 @@ fn describe(error: &Error) -> String {
 }
 
 impl ObjectStoreOperations for RetryingStoreClient {
-    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         let get = move || async move {
             match self.store().objects().get(&self.path(&object.to_string())).await {
                 Ok(found) => found.bytes().await.map(Some),
@@ -236,14 +236,14 @@ impl ObjectStoreOperations for RetryingStoreClient {
         Box::pin(self.repeat(Some(&self.downloads).filter(|_| len > 0), len, get))
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             self.repeat(Some(&self.uploads), bytes.len() as u64, || self.write(&path, &bytes)).await
         })
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
         Box::pin(async move {
             let path = self.path(&object.to_string());
             let create = || async {
@@ -257,7 +257,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         Box::pin(async move {
             let path = self.path(folder);
             let list = || self.store().objects().list(Some(&path)).try_collect::<Vec<_>>();
@@ -268,7 +268,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
@@ -282,7 +282,7 @@ impl ObjectStoreOperations for RetryingStoreClient {
         Box::pin(self.repeat(None, 0, list))
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
         Box::pin(async move {
             for page in objects.chunks(256) {
                 let delete = || async {

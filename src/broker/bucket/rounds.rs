@@ -10,7 +10,7 @@ use std::time::Duration;
 use strandline_common::blocking::in_place;
 use tokio::sync::mpsc;
 
-use crate::bucket::BucketState;
+use crate::bucket::ObjectStoreFsState;
 use crate::error::BucketErrorKind;
 use crate::names::{ChunkObjectName, ObjectName};
 use crate::protocol::{self, WriterEpochClaim};
@@ -25,7 +25,7 @@ const BETWEEN_DELETIONS: Duration = Duration::from_secs(30);
 /// How long a closed data dir goes on deleting. The next start deletes the rest.
 const LAST_DELETIONS: Duration = Duration::from_secs(2);
 
-impl BucketState {
+impl ObjectStoreFsState {
     /// Stores the changes until the data dir is closed or fails. The first checkpoint is confirmed, and has these `chunks`.
     pub(crate) async fn run(
         self: Arc<Self>,

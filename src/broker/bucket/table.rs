@@ -15,14 +15,14 @@ pub(crate) type FileId = u64;
 
 /// What a name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FileTableEntry {
+pub(crate) enum DataDirManifestEntry {
     Folder,
     File(FileId),
 }
 
 /// A part of a file that is an object of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StoredFileChunk {
+pub(crate) struct UploadedFileChunk {
     pub(crate) name: ChunkObjectName,
     pub(crate) len: u32,
     pub(crate) crc: u32,
@@ -30,9 +30,9 @@ pub(crate) struct StoredFileChunk {
 
 /// The content of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct StoredFile {
+pub(crate) struct UploadedFile {
     pub(crate) modified: Timestamp,
-    pub(crate) chunks: Vec<StoredFileChunk>,
+    pub(crate) chunks: Vec<UploadedFileChunk>,
     /// The length of all chunks.
     pub(crate) chunked: u64,
     pub(crate) tail: Vec<Bytes>,
@@ -43,28 +43,28 @@ pub(crate) struct StoredFile {
 
 /// A change of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum FileTableChange {
+pub(crate) enum DataDirManifestEdit {
     /// Sets or removes a name, which is relative to the data dir and has `/` between its parts.
-    Name(String, Option<FileTableEntry>),
+    Name(String, Option<DataDirManifestEntry>),
     /// Appends to the tail of a file, and creates the file if it is new.
     Bytes(FileId, Timestamp, Bytes),
     /// Replaces the tail of a file by a chunk, and creates the file if it is new.
-    Chunk(FileId, Timestamp, StoredFileChunk),
+    Chunk(FileId, Timestamp, UploadedFileChunk),
 }
 
 /// The state of a data dir at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FileTable {
-    pub(crate) names: BTreeMap<String, FileTableEntry>,
-    pub(crate) files: BTreeMap<FileId, StoredFile>,
+pub(crate) struct DataDirManifest {
+    pub(crate) names: BTreeMap<String, DataDirManifestEntry>,
+    pub(crate) files: BTreeMap<FileId, UploadedFile>,
 }
 
-impl FileTable {
+impl DataDirManifest {
     /// Applies the changes of one round. Returns the chunks of the files that have lost their name.
-    pub(crate) fn apply(&mut self, changes: &[FileTableChange], is_checkpoint: bool) -> Vec<ChunkObjectName> {
+    pub(crate) fn apply(&mut self, changes: &[DataDirManifestEdit], is_checkpoint: bool) -> Vec<ChunkObjectName> {
         let names = changes.iter().filter_map(|change| match change {
-            FileTableChange::Name(name, entry) => Some((name, *entry)),
-            FileTableChange::Bytes(..) | FileTableChange::Chunk(..) => None,
+            DataDirManifestEdit::Name(name, entry) => Some((name, *entry)),
+            DataDirManifestEdit::Bytes(..) | DataDirManifestEdit::Chunk(..) => None,
         });
         let removed = self.removed_by(names);
         for change in changes {
@@ -77,20 +77,20 @@ impl FileTable {
         removed.flat_map(|file| file.chunks).map(|chunk| chunk.name).collect()
     }
 
-    fn apply_one(&mut self, change: &FileTableChange) {
+    fn apply_one(&mut self, change: &DataDirManifestEdit) {
         match change {
-            FileTableChange::Name(name, Some(entry)) => {
+            DataDirManifestEdit::Name(name, Some(entry)) => {
                 self.names.insert(name.clone(), *entry);
             }
-            FileTableChange::Name(name, None) => {
+            DataDirManifestEdit::Name(name, None) => {
                 self.names.remove(name);
             }
-            FileTableChange::Bytes(id, modified, bytes) => {
+            DataDirManifestEdit::Bytes(id, modified, bytes) => {
                 let file = self.grow(*id, *modified);
                 file.len += bytes.len() as u64;
                 file.tail.push(bytes.clone());
             }
-            FileTableChange::Chunk(id, modified, chunk) => {
+            DataDirManifestEdit::Chunk(id, modified, chunk) => {
                 let file = self.grow(*id, *modified);
                 file.chunks.push(*chunk);
                 file.chunked += u64::from(chunk.len);
@@ -100,7 +100,7 @@ impl FileTable {
         }
     }
 
-    fn grow(&mut self, id: FileId, modified: Timestamp) -> &mut StoredFile {
+    fn grow(&mut self, id: FileId, modified: Timestamp) -> &mut UploadedFile {
         let file = self.files.entry(id).or_default();
         file.modified = modified;
         file.has_grown = true;
@@ -110,15 +110,15 @@ impl FileTable {
     /// Returns the files that have no name after these names are set or removed.
     pub(crate) fn removed_by<'a>(
         &self,
-        names: impl Iterator<Item = (&'a String, Option<FileTableEntry>)>,
+        names: impl Iterator<Item = (&'a String, Option<DataDirManifestEntry>)>,
     ) -> BTreeSet<FileId> {
         let mut displaced = BTreeSet::new();
         let mut named = BTreeSet::new();
         for (name, entry) in names {
-            if let Some(FileTableEntry::File(id)) = self.names.get(name) {
+            if let Some(DataDirManifestEntry::File(id)) = self.names.get(name) {
                 displaced.insert(*id);
             }
-            if let Some(FileTableEntry::File(id)) = entry {
+            if let Some(DataDirManifestEntry::File(id)) = entry {
                 named.insert(id);
             }
         }
@@ -126,13 +126,13 @@ impl FileTable {
     }
 
     /// Returns the changes that make this table of an empty one.
-    pub(crate) fn as_changes(&self) -> Vec<FileTableChange> {
+    pub(crate) fn as_changes(&self) -> Vec<DataDirManifestEdit> {
         let mut changes = Vec::new();
         for (id, file) in &self.files {
-            changes.extend(file.chunks.iter().map(|chunk| FileTableChange::Chunk(*id, file.modified, *chunk)));
-            changes.push(FileTableChange::Bytes(*id, file.modified, file.tail.concat().into()));
+            changes.extend(file.chunks.iter().map(|chunk| DataDirManifestEdit::Chunk(*id, file.modified, *chunk)));
+            changes.push(DataDirManifestEdit::Bytes(*id, file.modified, file.tail.concat().into()));
         }
-        changes.extend(self.names.iter().map(|(name, entry)| FileTableChange::Name(name.clone(), Some(*entry))));
+        changes.extend(self.names.iter().map(|(name, entry)| DataDirManifestEdit::Name(name.clone(), Some(*entry))));
         changes
     }
 

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use crate::error::BucketErrorKind;
 use crate::format;
 use crate::names::{ChunkObjectName, JournalObjectName, ObjectName};
-use crate::plan::{self, DataDirChangeSet, FileExtent, UploadRoundLimits};
+use crate::plan::{self, DataDirChangeSet, FileRangeToUpload, UploadRoundLimits};
 use crate::protocol::{ObjectStoreOperations, WriterEpochClaim};
-use crate::table::{FileId, FileTable, FileTableChange, StoredFileChunk};
+use crate::table::{DataDirManifest, DataDirManifestEdit, FileId, UploadedFileChunk};
 
 /// How many bytes of chunks are in memory at most, and how many chunks.
 const UPLOADED_AT_ONCE: (u64, u64) = (64 << 20, 64);
@@ -28,7 +28,7 @@ pub(crate) type FileRangeReader<'a> = &'a (dyn Fn(FileId, Range<u64>) -> Result<
 pub(crate) struct JournalWriter {
     claim: WriterEpochClaim,
     /// The state of the last confirmed round. Absent files are loaded by it.
-    table: Arc<Mutex<FileTable>>,
+    table: Arc<Mutex<DataDirManifest>>,
     limits: UploadRoundLimits,
     /// The last checkpoint and the changes after it, with the bytes of files in those changes.
     journal: Vec<JournalObjectName>,
@@ -40,7 +40,7 @@ impl JournalWriter {
     /// Creates the writer of an epoch, with the table that was loaded after its claim.
     pub(crate) fn new(
         claim: WriterEpochClaim,
-        table: Arc<Mutex<FileTable>>,
+        table: Arc<Mutex<DataDirManifest>>,
         limits: UploadRoundLimits,
     ) -> JournalWriter {
         JournalWriter { claim, table, limits, journal: Vec::new(), journal_bytes: 0, chunk_count: 0 }
@@ -56,7 +56,7 @@ impl JournalWriter {
         let (is_checkpoint, pieces) = self.plan(&noted);
         let in_journal = bytes_in_journal(&pieces);
         let mut changes = self.upload(objects, pieces, read).await?;
-        changes.extend(noted.names.into_iter().map(|(name, entry)| FileTableChange::Name(name, entry)));
+        changes.extend(noted.names.into_iter().map(|(name, entry)| DataDirManifestEdit::Name(name, entry)));
 
         let number = self.journal.last().map_or(0, |last| last.number + 1);
         let name = JournalObjectName { epoch: self.claim.epoch, number, is_checkpoint };
@@ -75,7 +75,7 @@ impl JournalWriter {
     }
 
     /// Returns whether the next round is a checkpoint, and its pieces.
-    fn plan(&self, noted: &DataDirChangeSet) -> (bool, Vec<FileExtent>) {
+    fn plan(&self, noted: &DataDirChangeSet) -> (bool, Vec<FileRangeToUpload>) {
         let table = self.table.lock();
         let pieces = plan::pieces(&table, noted, false, &self.limits);
         let is_checkpoint = self.journal.is_empty()
@@ -88,10 +88,10 @@ impl JournalWriter {
     async fn upload(
         &mut self,
         objects: &dyn ObjectStoreOperations,
-        pieces: Vec<FileExtent>,
+        pieces: Vec<FileRangeToUpload>,
         read: FileRangeReader<'_>,
-    ) -> Result<Vec<FileTableChange>, BucketErrorKind> {
-        let largest = pieces.iter().map(FileExtent::len).max().unwrap_or(0);
+    ) -> Result<Vec<DataDirManifestEdit>, BucketErrorKind> {
+        let largest = pieces.iter().map(FileRangeToUpload::len).max().unwrap_or(0);
         let at_once = (UPLOADED_AT_ONCE.0 / largest.max(1)).clamp(1, UPLOADED_AT_ONCE.1);
         let mut named = Vec::with_capacity(pieces.len());
         for piece in pieces {
@@ -100,18 +100,18 @@ impl JournalWriter {
             named.push((piece, chunk));
         }
         let writer = &*self;
-        let store = |(piece, chunk): (FileExtent, Option<ChunkObjectName>)| async move {
+        let store = |(piece, chunk): (FileRangeToUpload, Option<ChunkObjectName>)| async move {
             let bytes = writer.bytes_of(&piece, read)?;
-            let Some(name) = chunk else { return Ok(FileTableChange::Bytes(piece.file, piece.modified, bytes)) };
-            let chunk = StoredFileChunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
+            let Some(name) = chunk else { return Ok(DataDirManifestEdit::Bytes(piece.file, piece.modified, bytes)) };
+            let chunk = UploadedFileChunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
             objects.put(ObjectName::Chunk(name), bytes).await?;
-            Ok(FileTableChange::Chunk(piece.file, piece.modified, chunk))
+            Ok(DataDirManifestEdit::Chunk(piece.file, piece.modified, chunk))
         };
         stream::iter(named).map(store).buffered(at_once as usize).try_collect().await
     }
 
     /// Returns the bytes of a piece. Those that the table has are taken from there, because their file may be absent.
-    fn bytes_of(&self, piece: &FileExtent, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
+    fn bytes_of(&self, piece: &FileRangeToUpload, read: FileRangeReader<'_>) -> Result<Bytes, BucketErrorKind> {
         if let Some(file) = self.table.lock().files.get(&piece.file).filter(|file| piece.bytes.end <= file.len) {
             let start = (piece.bytes.start - file.chunked) as usize;
             return Ok(Bytes::from(file.tail.concat()).slice(start..start + piece.len() as usize));
@@ -119,7 +119,7 @@ impl JournalWriter {
         read(piece.file, piece.bytes.clone())
     }
 
-    fn encode(&self, name: JournalObjectName, is_last: bool, changes: &[FileTableChange]) -> Bytes {
+    fn encode(&self, name: JournalObjectName, is_last: bool, changes: &[DataDirManifestEdit]) -> Bytes {
         if !name.is_checkpoint {
             return format::encode(name, is_last, changes);
         }
@@ -129,6 +129,6 @@ impl JournalWriter {
     }
 }
 
-fn bytes_in_journal(pieces: &[FileExtent]) -> u64 {
-    pieces.iter().filter(|piece| !piece.is_chunk).map(FileExtent::len).sum()
+fn bytes_in_journal(pieces: &[FileRangeToUpload]) -> u64 {
+    pieces.iter().filter(|piece| !piece.is_chunk).map(FileRangeToUpload::len).sum()
 }

@@ -25,7 +25,7 @@ use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 
-use super::committed::CommittedPosition;
+use super::committed::RaftCommitPosition;
 use super::error::ControllerError;
 use super::generations::VoterGenerations;
 use super::snapshot::SnapshotId;
@@ -116,7 +116,7 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
     }
     // The controller repairs these itself, and the node keeps its directory id.
     let is_under_repair = VoterGenerations::read(fs, &dir, &QuorumNode::default())?.is_stale();
-    if is_under_repair || CommittedPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
+    if is_under_repair || RaftCommitPosition::read(fs, &from_kafka::own_dir(fs, &dir)?).end > 0 {
         return Ok(false);
     }
     let entries = list(root)?;

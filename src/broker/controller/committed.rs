@@ -20,17 +20,17 @@ pub(super) const FILE: &str = "committed-offset";
 
 /// How far the log is known to be committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct CommittedPosition {
+pub(super) struct RaftCommitPosition {
     pub(super) end: Offset,
     /// The entry before `end`, if it is known.
     pub(super) last: Option<LogId>,
 }
 
-impl CommittedPosition {
+impl RaftCommitPosition {
     /// Reads the file in `dir`. Without a valid file, nothing is known to be committed.
-    pub(super) fn read(fs: &dyn FileSystem, dir: &Path) -> CommittedPosition {
+    pub(super) fn read(fs: &dyn FileSystem, dir: &Path) -> RaftCommitPosition {
         let bytes = read_file(fs, &dir.join(FILE), 128).ok().flatten().unwrap_or_default();
-        CommittedPosition::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()
+        RaftCommitPosition::decode(&String::from_utf8_lossy(&bytes)).unwrap_or_default()
     }
 
     /// Writes the file. `in_place` is cheaper, and requires that this process has created the file.
@@ -48,14 +48,14 @@ impl CommittedPosition {
         with_crc(&format!("{:020} {:010} {:020}", self.end, last.leader_id.term, last.index))
     }
 
-    fn decode(text: &str) -> Option<CommittedPosition> {
+    fn decode(text: &str) -> Option<RaftCommitPosition> {
         let has_crc = text.starts_with('0') || text.split_whitespace().count() > 3;
         let text = if has_crc { without_crc(text)? } else { text };
 
         let mut words = text.split_whitespace();
         let end = words.next()?.parse().ok()?;
         let mut last = || Some(log_id(words.next()?.parse().ok()?, words.next()?.parse().ok()?));
-        Some(CommittedPosition { end, last: last() })
+        Some(RaftCommitPosition { end, last: last() })
     }
 }
 
@@ -76,14 +76,14 @@ mod tests {
 
     #[test]
     fn a_torn_overwrite_is_ignored() {
-        let old = CommittedPosition { end: 199, last: Some(log_id(3, 99)) };
-        let new = CommittedPosition { end: 200, last: Some(log_id(3, 100)) };
+        let old = RaftCommitPosition { end: 199, last: Some(log_id(3, 99)) };
+        let new = RaftCommitPosition { end: 200, last: Some(log_id(3, 100)) };
 
         for old_text in [old.encode(), "199 3 99".to_owned()] {
-            assert_eq!(CommittedPosition::decode(&old_text), Some(old));
+            assert_eq!(RaftCommitPosition::decode(&old_text), Some(old));
             for written in 1..new.encode().len() {
                 let torn = [&new.encode()[..written], old_text.get(written..).unwrap_or_default()].concat();
-                assert!([None, Some(old), Some(new)].contains(&CommittedPosition::decode(&torn)), "{torn}");
+                assert!([None, Some(old), Some(new)].contains(&RaftCommitPosition::decode(&torn)), "{torn}");
             }
         }
     }

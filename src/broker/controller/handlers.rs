@@ -16,7 +16,7 @@ use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, Quor
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 
 use super::error::ControllerError;
-use super::staleness::VotePolicy;
+use super::staleness::VoteGrantPolicy;
 use super::{Controller, election, wire};
 
 impl Controller {
@@ -68,10 +68,10 @@ impl Controller {
             if ballot.is_none() || is_rival || !policy.allows(request.last_log_id) {
                 // This waits for the disk, so a vote that is being saved counts.
                 let Some(mut state) = self.core.own_state().await else { return refuse(ErrorCode::NOT_CONTROLLER) };
-                if let VotePolicy::Require(required) = policy {
+                if let VoteGrantPolicy::Require(required) = policy {
                     state.last_log_id = state.last_log_id.max(required);
                 }
-                let abstains = policy == VotePolicy::Abstain;
+                let abstains = policy == VoteGrantPolicy::Abstain;
                 return QuorumVoteResponse {
                     granted: false,
                     // Earlier releases do not know `abstains`.

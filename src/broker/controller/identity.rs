@@ -84,15 +84,15 @@ pub(super) fn other_nodes(node: &QuorumNode, named: impl Iterator<Item = QuorumN
 struct ForeignQuorumLeader {
     node: QuorumNode,
     term: i32,
-    size: QuorumSize,
+    size: VoterCountAndLogEnd,
 }
 
 /// The number of a quorum's voters, and the end of its log.
-type QuorumSize = (i32, Offset);
+type VoterCountAndLogEnd = (i32, Offset);
 
 impl ControllerCore {
     /// Returns the size of this quorum.
-    pub(super) fn size(&self) -> QuorumSize {
+    pub(super) fn size(&self) -> VoterCountAndLogEnd {
         let voters = self.raft().server_metrics().borrow().membership_config.voter_ids().count();
         (i32::try_from(voters).unwrap_or(i32::MAX), self.state.end())
     }

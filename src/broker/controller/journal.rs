@@ -38,7 +38,7 @@ use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_record::batches as batches_in;
 
 use super::batches::{self, parse};
-use super::committed::{self, CommittedPosition};
+use super::committed::{self, RaftCommitPosition};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::{EntryPayload, LogEntry, LogId, QuorumNode, StoredMembership, Vote, log_id, membership};
@@ -71,7 +71,7 @@ pub(super) struct MetadataLog {
     snapshot_time: Timestamp,
     /// The size of the entries since then, in bytes.
     since_snapshot: u64,
-    committed: CommittedPosition,
+    committed: RaftCommitPosition,
     /// The committed offset that this process last tried to save.
     saved_committed: Option<Offset>,
 }
@@ -158,7 +158,7 @@ impl MetadataLog {
             log.truncate_fully_and_start_at(id.offset, now)?;
         }
         let mut journal = MetadataLog {
-            committed: CommittedPosition::read(fs.as_ref(), log.dir()),
+            committed: RaftCommitPosition::read(fs.as_ref(), log.dir()),
             saved_committed: None,
             since_snapshot: log.size(),
             log,
@@ -481,7 +481,7 @@ impl MetadataLog {
     /// Records that the entries before `offset` are committed. `last` is the last of them.
     pub(super) fn note_committed(&mut self, offset: Offset, last: Option<LogId>) {
         if offset >= self.committed.end {
-            self.committed = CommittedPosition { end: offset, last };
+            self.committed = RaftCommitPosition { end: offset, last };
         }
     }
 
@@ -499,7 +499,7 @@ impl MetadataLog {
     /// Logs an error if a log that ends at `end` lacks committed entries.
     fn report_loss(&mut self, end: Offset) {
         if end < self.committed.end {
-            let committed = std::mem::replace(&mut self.committed, CommittedPosition { end, last: None }).end;
+            let committed = std::mem::replace(&mut self.committed, RaftCommitPosition { end, last: None }).end;
             self.saved_committed = None;
             tracing::error!(
                 end,

@@ -95,8 +95,8 @@ use identity::QuorumIdentity;
 use joining::QuorumJoinState;
 use journal::MetadataLog;
 use network::QuorumPeers;
-use repair::MetadataRepair;
-use staleness::StalenessTracker;
+use repair::MetadataRepairPeerFinder;
+use staleness::StaleVoterDetector;
 use state_machine::AppliedMetadataState;
 use storage::SharedMetadataLog;
 use transport::QuorumConnections;
@@ -106,7 +106,7 @@ pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, 
 pub use contact::QuorumContactTracker;
 pub use error::ControllerError;
 pub use leadership::QuorumLeadership;
-pub use membership::{QuorumReplicaView, QuorumView};
+pub use membership::{QuorumReplicaStatus, QuorumStatus};
 pub use options::{ControllerOptions, QuorumTimeouts, SnapshotThresholds};
 pub use replay::replay_metadata;
 pub use state_machine::MetadataUpdate;
@@ -156,10 +156,10 @@ struct ControllerCore {
 }
 
 /// What a decision returns to its caller.
-type ErasedControllerReply = Box<dyn std::any::Any + Send>;
+type BoxedControllerResponse = Box<dyn std::any::Any + Send>;
 /// Returns the answer and the records of a change to an image.
 type ControllerWriteOperation =
-    Box<dyn FnOnce(&MetadataImage) -> Result<(ErasedControllerReply, Vec<MetadataRecord>), ApiError> + Send>;
+    Box<dyn FnOnce(&MetadataImage) -> Result<(BoxedControllerResponse, Vec<MetadataRecord>), ApiError> + Send>;
 
 impl Controller {
     /// Starts this node's part of the quorum with the files in `dir`. A new cluster begins with the `bootstrap`
@@ -212,8 +212,8 @@ impl Controller {
             let open = || in_place(|| MetadataLog::open(dir, &node, clock.now(), limits));
             let (journal, mut restored) = match open() {
                 Err(damage @ ControllerError::Damaged { .. }) => {
-                    let repair = MetadataRepair {
-                        peers: new_peers(&node, &voters, StalenessTracker::default()),
+                    let repair = MetadataRepairPeerFinder {
+                        peers: new_peers(&node, &voters, StaleVoterDetector::default()),
                         named: identity::other_nodes(&node, voters.iter().chain(&servers).cloned()),
                         clock: timer_clock.clone(),
                         timeout: repair_timeout,
@@ -257,7 +257,7 @@ impl Controller {
             });
             let state = Arc::new(AppliedMetadataState::new(restored));
 
-            let staleness = StalenessTracker::new(generations.clone(), is_new);
+            let staleness = StaleVoterDetector::new(generations.clone(), is_new);
             let peers = Arc::new(new_peers(&node, &voters, staleness));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
@@ -337,14 +337,17 @@ impl Controller {
         decide: impl FnOnce(&MetadataImage) -> Result<(T, Vec<MetadataRecord>), ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let decide = |image: &MetadataImage| {
-            decide(image).map(|(answer, records)| (Box::new(answer) as ErasedControllerReply, records))
+            decide(image).map(|(answer, records)| (Box::new(answer) as BoxedControllerResponse, records))
         };
         let answer = self.propose_any(Box::new(decide)).await?;
         Ok(*answer.downcast().unwrap_or_else(|_| unreachable!("`decide` returned the answer")))
     }
 
     /// Does the work of [`Controller::propose`] for answers of any type, so that it is compiled once.
-    fn propose_any(&self, decide: ControllerWriteOperation) -> BoxFuture<'_, Result<ErasedControllerReply, ApiError>> {
+    fn propose_any(
+        &self,
+        decide: ControllerWriteOperation,
+    ) -> BoxFuture<'_, Result<BoxedControllerResponse, ApiError>> {
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
             let core = self.core.clone();

@@ -18,7 +18,7 @@ use super::{Controller, ControllerCore};
 
 /// The state of the quorum, as its leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumView {
+pub struct QuorumStatus {
     /// The leader's node id; -1 if there is none.
     pub leader: NodeId,
     /// The newest term.
@@ -26,14 +26,14 @@ pub struct QuorumView {
     /// The offset up to which this node has applied committed entries.
     pub high_watermark: Offset,
     /// The voters.
-    pub voters: Vec<QuorumReplicaView>,
+    pub voters: Vec<QuorumReplicaStatus>,
     /// The observers.
-    pub observers: Vec<QuorumReplicaView>,
+    pub observers: Vec<QuorumReplicaStatus>,
 }
 
 /// One replica of the metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QuorumReplicaView {
+pub struct QuorumReplicaStatus {
     /// The node and its address.
     pub voter: QuorumNode,
     /// Its log end offset; -1 if unknown.
@@ -221,7 +221,7 @@ impl ControllerCore {
 
 impl Controller {
     /// Returns the state of the quorum.
-    pub fn quorum(&self) -> QuorumView {
+    pub fn quorum(&self) -> QuorumStatus {
         let core = &self.core;
         let metrics = core.raft().metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
@@ -234,14 +234,14 @@ impl Controller {
             let us = *id == core.node.id;
             let has = if us { Some(log_end) } else { matching.and_then(|id| journal.end_of(id.index)) };
             let answered = core.peers.answered(*id);
-            QuorumReplicaView {
+            QuorumReplicaStatus {
                 voter: core.peers.located(voter),
                 log_end_offset: has.unwrap_or(-1),
                 last_fetch: if us { now } else { answered.at },
                 last_caught_up: if us { now } else { answered.caught_up },
             }
         };
-        QuorumView {
+        QuorumStatus {
             leader: metrics.current_leader.unwrap_or(-1),
             epoch: epoch(metrics.current_term),
             high_watermark: end,

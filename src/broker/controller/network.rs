@@ -30,9 +30,9 @@ use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, Quor
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::election::{self, Candidacy};
+use super::election::{self, CandidateStateMachine};
 use super::joining::PATIENCE;
-use super::staleness::{StalenessTracker, VotePolicy};
+use super::staleness::{StaleVoterDetector, VoteGrantPolicy};
 use super::types::{QuorumNode, RaftTypeConfig, Vote};
 use super::wire;
 
@@ -85,12 +85,12 @@ pub(super) struct QuorumPeers {
     /// without a response.
     unanswered: Mutex<HashMap<NodeId, Option<Duration>>>,
     /// The election in which this node is a candidate.
-    pub(super) candidacy: Mutex<Option<Candidacy>>,
+    pub(super) candidacy: Mutex<Option<CandidateStateMachine>>,
     /// Whether this node leads for openraft, but sends no entries (`leadership`).
     resigned: AtomicBool,
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
     pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
-    pub(super) staleness: StalenessTracker,
+    pub(super) staleness: StaleVoterDetector,
 }
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
@@ -109,7 +109,7 @@ impl QuorumPeers {
         network: Arc<dyn QuorumNetwork>,
         clock: SharedClock,
         known: &[QuorumNode],
-        staleness: StalenessTracker,
+        staleness: StaleVoterDetector,
     ) -> QuorumPeers {
         let addresses = known.iter().map(|voter| (voter.id, (voter.host.clone(), voter.port))).collect();
         QuorumPeers {
@@ -168,7 +168,7 @@ impl QuorumPeers {
         self.note_response(to.id);
 
         self.staleness.merge(&response.generations);
-        if response.abstains || self.staleness.policy() == VotePolicy::Abstain {
+        if response.abstains || self.staleness.policy() == VoteGrantPolicy::Abstain {
             return None;
         }
         Some((wire::read_vote_response(&response).ok()?, response.has_leader))

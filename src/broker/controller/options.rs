@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use strandline_common::clock::SharedClock;
 use strandline_config::{ConfigValues, broker as key};
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 
 use super::error::ControllerError;
 use super::network::QuorumNetwork;
@@ -118,7 +118,7 @@ pub struct ControllerOptions {
     /// Whether it joins the voters if it is not one of the first (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
     /// How to connect to other nodes.
-    pub connector: Connector,
+    pub connector: ConnectionFactory,
     /// A network that replaces connections through this connector.
     pub network: Option<Arc<dyn QuorumNetwork>>,
     /// The clock for the timestamps in records and snapshots.

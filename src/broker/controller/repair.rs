@@ -18,7 +18,7 @@ use strandline_log::fs::{FileSystem, FsyncMode, remove_if_exists, with_suffix};
 use strandline_log::{LogDir, StorageError};
 
 use super::bootstrap::metadata_dir;
-use super::committed::CommittedPosition;
+use super::committed::RaftCommitPosition;
 use super::error::ControllerError;
 use super::generations::VoterGenerations;
 use super::network::QuorumPeers;
@@ -28,7 +28,7 @@ use super::{from_kafka, vote, wire};
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The search for a peer that can replace this node's metadata.
-pub(super) struct MetadataRepair {
+pub(super) struct MetadataRepairPeerFinder {
     pub(super) peers: QuorumPeers,
     /// The other nodes in this node's settings.
     pub(super) named: Vec<QuorumNode>,
@@ -36,7 +36,7 @@ pub(super) struct MetadataRepair {
     pub(super) timeout: Duration,
 }
 
-impl MetadataRepair {
+impl MetadataRepairPeerFinder {
     /// Sets the metadata directory aside, or fails with advice if no peer can replace it.
     pub(super) async fn run(self, log_dir: &LogDir, damage: ControllerError) -> Result<(), ControllerError> {
         let fs = log_dir.handles().fs().as_ref();
@@ -50,7 +50,7 @@ impl MetadataRepair {
         }
 
         tracing::error!("{damage}. Waiting for a controller that has a copy");
-        let committed = CommittedPosition::read(fs, &dir).last;
+        let committed = RaftCommitPosition::read(fs, &dir).last;
         tokio::select! {
             () = self.wait_for_copy(committed) => {}
             () = self.clock.sleep(self.timeout) => {

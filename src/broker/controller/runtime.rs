@@ -14,9 +14,9 @@ tokio::task_local! {
 
 /// Delegates to [`TokioRuntime`], and reports panics to the current [`SUPERVISOR`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct SupervisedRuntime;
+pub(super) struct PanicReportingRaftRuntime;
 
-impl AsyncRuntime for SupervisedRuntime {
+impl AsyncRuntime for PanicReportingRaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;

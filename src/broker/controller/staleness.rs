@@ -33,50 +33,51 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Which candidates a node may vote for, including itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum VotePolicy {
+pub(super) enum VoteGrantPolicy {
     #[default]
     Abstain,
     /// Those whose log reaches this entry.
     Require(Option<LogId>),
 }
 
-impl VotePolicy {
+impl VoteGrantPolicy {
     pub(super) fn allows(self, last: Option<LogId>) -> bool {
-        matches!(self, VotePolicy::Require(required) if last >= required)
+        matches!(self, VoteGrantPolicy::Require(required) if last >= required)
     }
 }
 
 /// What this node knows about its own staleness.
 #[derive(Debug, Default)]
-pub(super) struct StalenessTracker {
-    state: Mutex<StalenessState>,
+pub(super) struct StaleVoterDetector {
+    state: Mutex<StaleVoterDetectorState>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct StalenessState {
+struct StaleVoterDetectorState {
     generations: VoterGenerations,
     has_asked_peers: bool,
-    policy_if_stale: VotePolicy,
+    policy_if_stale: VoteGrantPolicy,
 }
 
-impl StalenessTracker {
+impl StaleVoterDetector {
     /// A node that `is_new` does not wait for its peers, because it has acknowledged nothing.
-    pub(super) fn new(generations: VoterGenerations, is_new: bool) -> StalenessTracker {
-        let state = StalenessState { generations, has_asked_peers: is_new, policy_if_stale: VotePolicy::Abstain };
-        StalenessTracker { state: Mutex::new(state), changed: Notify::new() }
+    pub(super) fn new(generations: VoterGenerations, is_new: bool) -> StaleVoterDetector {
+        let state =
+            StaleVoterDetectorState { generations, has_asked_peers: is_new, policy_if_stale: VoteGrantPolicy::Abstain };
+        StaleVoterDetector { state: Mutex::new(state), changed: Notify::new() }
     }
 
     pub(super) fn is_stale(&self) -> bool {
         self.state.lock().generations.is_stale()
     }
 
-    pub(super) fn policy(&self) -> VotePolicy {
+    pub(super) fn policy(&self) -> VoteGrantPolicy {
         let state = self.state.lock();
         match (state.generations.is_stale(), state.has_asked_peers) {
             (true, _) => state.policy_if_stale,
-            (false, true) => VotePolicy::Require(None),
-            (false, false) => VotePolicy::Abstain,
+            (false, true) => VoteGrantPolicy::Require(None),
+            (false, false) => VoteGrantPolicy::Abstain,
         }
     }
 
@@ -124,7 +125,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
     let mut applied = core.state.applied.subscribe();
 
     // The first call also waits until openraft has published the voters.
-    if !core.is_only_voter().await && tracker.policy() == VotePolicy::Abstain {
+    if !core.is_only_voter().await && tracker.policy() == VoteGrantPolicy::Abstain {
         core.poll_voters(core.other_voters()).await;
     }
     tracker.state.lock().has_asked_peers = true;
@@ -174,7 +175,7 @@ pub(super) async fn watch(core: Arc<ControllerCore>, mut saved: VoterGenerations
 
 /// The responses of several voters.
 #[derive(Default)]
-struct VoterPoll {
+struct VoterLogEndResponses {
     /// The last entry of the most complete log.
     last: Option<LogId>,
     silent: Vec<QuorumNode>,
@@ -182,7 +183,7 @@ struct VoterPoll {
 
 impl ControllerCore {
     /// Exchanges the generations with these voters.
-    async fn poll_voters(&self, voters: Vec<QuorumNode>) -> VoterPoll {
+    async fn poll_voters(&self, voters: Vec<QuorumNode>) -> VoterLogEndResponses {
         let requests = voters.into_iter().map(|voter| async move {
             let state = tokio::select! {
                 biased;
@@ -192,7 +193,7 @@ impl ControllerCore {
             (voter, state)
         });
 
-        let mut poll = VoterPoll::default();
+        let mut poll = VoterLogEndResponses::default();
         for (voter, state) in join_all(requests).await {
             match state {
                 Some(state) => poll.last = poll.last.max(state.last_log_id),
@@ -202,7 +203,7 @@ impl ControllerCore {
         poll
     }
 
-    async fn policy_while_stale(&self) -> VotePolicy {
+    async fn policy_while_stale(&self) -> VoteGrantPolicy {
         let mut voters = self.other_voters();
         if voters.is_empty() {
             voters.extend(self.voters.iter().filter(|voter| voter.id != self.node.id).cloned());
@@ -213,9 +214,9 @@ impl ControllerCore {
         let force_vote = self.store.work(|store| Ok(store.fs.stat(&store.dir.join(FORCE_VOTE)))).await;
         let is_forced = matches!(force_vote, Ok(Ok(Some(_))));
         if is_forced || knows_voters && poll.silent.is_empty() {
-            return VotePolicy::Require(poll.last);
+            return VoteGrantPolicy::Require(poll.last);
         }
-        VotePolicy::Abstain
+        VoteGrantPolicy::Abstain
     }
 
     /// Saves the generations if they differ from `saved`. With `advances`, this node begins its next generation.
@@ -245,7 +246,7 @@ impl ControllerCore {
             // Peers may have reported more during the write.
             let reported = std::mem::replace(&mut state.generations, saved.clone()).to_message();
             state.generations.merge(&reported);
-            state.policy_if_stale = VotePolicy::Abstain;
+            state.policy_if_stale = VoteGrantPolicy::Abstain;
         }
         Ok(())
     }

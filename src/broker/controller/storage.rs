@@ -53,17 +53,17 @@ pub(super) struct SharedMetadataLog {
 }
 
 /// openraft waits for a disk operation until this is dropped.
-struct DiskWaitGuard<'a>(&'a SharedMetadataLog);
+struct PendingRaftIoGuard<'a>(&'a SharedMetadataLog);
 
-impl DiskWaitGuard<'_> {
-    fn begin(store: &SharedMetadataLog) -> DiskWaitGuard<'_> {
+impl PendingRaftIoGuard<'_> {
+    fn begin(store: &SharedMetadataLog) -> PendingRaftIoGuard<'_> {
         static LAST: AtomicU64 = AtomicU64::new(0);
         store.awaited.store(LAST.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
-        DiskWaitGuard(store)
+        PendingRaftIoGuard(store)
     }
 }
 
-impl Drop for DiskWaitGuard<'_> {
+impl Drop for PendingRaftIoGuard<'_> {
     fn drop(&mut self) {
         self.0.awaited.store(0, Ordering::Relaxed);
     }
@@ -90,7 +90,7 @@ impl SharedMetadataLog {
         #[cfg_attr(not(test), expect(unused_variables))] syncs: u32,
         job: impl FnOnce(&SharedMetadataLog) -> Result<(), ControllerError> + Send + 'static,
     ) -> Result<(), ControllerError> {
-        let _awaited = DiskWaitGuard::begin(self);
+        let _awaited = PendingRaftIoGuard::begin(self);
         #[cfg(test)]
         {
             let delay = *self.delay.lock() * syncs;
@@ -142,7 +142,7 @@ impl RaftLogStore {
     /// Waits for the round that stores the log, if the data dir is in an object store.
     async fn until_stored(&self) -> Result<(), RaftStorageError> {
         let Some(remote) = self.0.fs.remote() else { return Ok(()) };
-        let _awaited = DiskWaitGuard::begin(&self.0);
+        let _awaited = PendingRaftIoGuard::begin(&self.0);
         let error = match self.0.tasks.unless_begun(remote.stored()).await {
             Some(Ok(())) => return Ok(()),
             Some(Err(error)) => self.0.failed(&ControllerError::Ended(error.to_string())),

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::{ManualClock, SystemClock};
 use strandline_common::ids::Uuid;
 use strandline_common::transport::TcpTransport;
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_log::FileCache;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
@@ -158,7 +158,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         voters: Vec::new(),
         bootstrap_servers: Vec::new(),
         wants_vote: false,
-        connector: Connector {
+        connector: ConnectionFactory {
             transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,

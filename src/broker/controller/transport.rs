@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
@@ -35,7 +35,7 @@ const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 /// The connections to the other controllers.
 #[derive(Debug)]
 pub(super) struct QuorumConnections {
-    connector: Connector,
+    connector: ConnectionFactory,
     timeout: Duration,
     patience: Duration,
     slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Mutex<QuorumConnectionSlot>>>>,
@@ -55,7 +55,7 @@ impl fmt::Debug for QuorumConnectionSlot {
 
 impl QuorumConnections {
     /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
-    pub(super) fn new(connector: Connector, timeout: Duration, patience: Duration) -> QuorumConnections {
+    pub(super) fn new(connector: ConnectionFactory, timeout: Duration, patience: Duration) -> QuorumConnections {
         QuorumConnections { connector, timeout, patience, slots: parking_lot::Mutex::default() }
     }
 

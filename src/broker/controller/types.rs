@@ -62,7 +62,7 @@ impl openraft::RaftTypeConfig for RaftTypeConfig {
     type Node = QuorumNode;
     type Entry = LogEntry;
     type SnapshotData = SnapshotBytes;
-    type AsyncRuntime = super::runtime::SupervisedRuntime;
+    type AsyncRuntime = super::runtime::PanicReportingRaftRuntime;
     type Responder = openraft::impls::OneshotResponder<RaftTypeConfig>;
 }
 

@@ -19,7 +19,7 @@ use strandline_log::{LogDir, StorageError};
 use strandline_record::{Batch, batches};
 
 use super::bootstrap::metadata_dir;
-use super::committed::{self, CommittedPosition};
+use super::committed::{self, RaftCommitPosition};
 use super::error::ControllerError;
 use super::snapshot::{self, SnapshotId};
 use super::types::epoch;
@@ -50,9 +50,9 @@ pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
         return Err(ControllerError::damaged(dir, problem));
     }
 
-    let committed_end = CommittedPosition::read(fs, &dir).end;
+    let committed_end = RaftCommitPosition::read(fs, &dir).end;
     let vote_term = vote::read(fs, &dir, -1)?.map(|vote| epoch(vote.leader_id.term));
-    let mut scan = SegmentScan { end: log_start, snapshot_end, term: None, vote_term };
+    let mut scan = MetadataLogVerifier { end: log_start, snapshot_end, term: None, vote_term };
     let invalid = scan.run(fs, &segments)?;
 
     // In a data directory of Kafka, the clean shutdown may have been Kafka's.
@@ -75,7 +75,7 @@ pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
 }
 
 /// A pass over the batches of all segments.
-struct SegmentScan {
+struct MetadataLogVerifier {
     /// The offset after the last valid batch.
     end: Offset,
     snapshot_end: Offset,
@@ -84,7 +84,7 @@ struct SegmentScan {
     vote_term: Option<LeaderEpoch>,
 }
 
-impl SegmentScan {
+impl MetadataLogVerifier {
     /// Returns the file and a description of the first invalid data. Fails instead if no crash could have left it.
     fn run(
         &mut self,

@@ -26,8 +26,8 @@ mod timers;
 pub mod transactions;
 
 pub use machine::{
-    Coordinator, CoordinatorResultOf, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TransactionEnd,
-    TransactionalWrite, TypedReplyToken,
+    Coordinator, CoordinatorEndTxnMarker, CoordinatorResultOf, CoordinatorWriteId, PendingRequestId,
+    ProducerIdAndEpoch, TransactionalWrite, TypedPendingRequestId,
 };
 pub use result::{GroupCoordinatorResult, GroupCoordinatorWrite, Reply, TxnMarkerWriteResult};
 pub use shard::{GroupCoordinatorConfig, GroupCoordinatorShard, ShareOffsetsChangeResult, SharePartitionOffsetReset};

@@ -5,7 +5,7 @@
 //!
 //! 1. Create it, [`Coordinator::replay`] each record of the partition in order and [`Coordinator::replay_marker`] each
 //!    end of a transaction, then call [`Coordinator::on_loaded`] and [`Coordinator::on_metadata`].
-//! 2. For each request, call the coordinator's own method with a new [`TypedReplyToken`] and the time, and handle the returned
+//! 2. For each request, call the coordinator's own method with a new [`TypedPendingRequestId`] and the time, and handle the returned
 //!    [`CoordinatorResult`].
 //! 3. To handle a step: send its replies. Append each of its writes as one batch, and report its progress as below. Send
 //!    its calls to other brokers, and call [`Coordinator::on_answer`] with each answer. Each report and each answer
@@ -138,42 +138,42 @@ pub struct ProducerIdAndEpoch {
 /// Identifies the request that a reply answers. The caller chooses it, and must not use the same value for two waiting
 /// requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ReplyToken(pub u64);
+pub struct PendingRequestId(pub u64);
 
-/// A [`ReplyToken`] for a request whose reply has type `T`.
-pub struct TypedReplyToken<T> {
-    id: ReplyToken,
+/// A [`PendingRequestId`] for a request whose reply has type `T`.
+pub struct TypedPendingRequestId<T> {
+    id: PendingRequestId,
     reply: PhantomData<fn() -> T>,
 }
 
-impl<T> TypedReplyToken<T> {
+impl<T> TypedPendingRequestId<T> {
     /// Returns the token without its type.
-    pub fn id(self) -> ReplyToken {
+    pub fn id(self) -> PendingRequestId {
         self.id
     }
 }
 
-impl<T> From<ReplyToken> for TypedReplyToken<T> {
-    fn from(id: ReplyToken) -> TypedReplyToken<T> {
-        TypedReplyToken { id, reply: PhantomData }
+impl<T> From<PendingRequestId> for TypedPendingRequestId<T> {
+    fn from(id: PendingRequestId) -> TypedPendingRequestId<T> {
+        TypedPendingRequestId { id, reply: PhantomData }
     }
 }
 
-impl<T> Clone for TypedReplyToken<T> {
-    fn clone(&self) -> TypedReplyToken<T> {
+impl<T> Clone for TypedPendingRequestId<T> {
+    fn clone(&self) -> TypedPendingRequestId<T> {
         *self
     }
 }
 
-impl<T> Copy for TypedReplyToken<T> {}
+impl<T> Copy for TypedPendingRequestId<T> {}
 
-impl<T> PartialEq for TypedReplyToken<T> {
-    fn eq(&self, other: &TypedReplyToken<T>) -> bool {
+impl<T> PartialEq for TypedPendingRequestId<T> {
+    fn eq(&self, other: &TypedPendingRequestId<T>) -> bool {
         self.id == other.id
     }
 }
 
-impl<T> fmt::Debug for TypedReplyToken<T> {
+impl<T> fmt::Debug for TypedPendingRequestId<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.id.fmt(f)
     }
@@ -218,12 +218,12 @@ pub enum TransactionalWrite {
         guard: TxnVerificationGuard,
     },
     /// The end of the transaction.
-    End(TransactionEnd),
+    End(CoordinatorEndTxnMarker),
 }
 
 /// The end of a producer's transaction in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TransactionEnd {
+pub struct CoordinatorEndTxnMarker {
     /// The producer, with the epoch of the marker.
     pub producer: ProducerIdAndEpoch,
     /// Whether the transaction is committed. Otherwise it is aborted.
@@ -242,7 +242,7 @@ pub struct CoordinatorResult<R, A, C = Infallible> {
     /// Writes to append, in this order.
     pub writes: Vec<CoordinatorWrite<R>>,
     /// Replies to send, each to the request of its token.
-    pub replies: Vec<(ReplyToken, A)>,
+    pub replies: Vec<(PendingRequestId, A)>,
     /// Calls to send to other brokers.
     pub calls: Vec<C>,
 }
@@ -259,7 +259,7 @@ impl<R, A, C> Default for CoordinatorResult<R, A, C> {
 
 impl<R, A, C> CoordinatorResult<R, A, C> {
     /// Adds a reply to a request.
-    pub fn reply<T: Into<A>>(&mut self, token: TypedReplyToken<T>, reply: T) {
+    pub fn reply<T: Into<A>>(&mut self, token: TypedPendingRequestId<T>, reply: T) {
         self.replies.push((token.id, reply.into()));
     }
 
@@ -274,7 +274,7 @@ impl<R, A, C> CoordinatorResult<R, A, C> {
 /// Declares the replies, one type per request.
 macro_rules! replies {
     ($($(#[$text:meta])* $request:ident($reply:ty),)+) => {
-        /// A reply to any request. A [`TypedReplyToken`] ensures that each request gets the type of its own reply.
+        /// A reply to any request. A [`TypedPendingRequestId`] ensures that each request gets the type of its own reply.
         #[derive(Debug, Clone, PartialEq)]
         pub enum Reply {
             $($(#[$text])* $request($reply),)+

@@ -199,11 +199,14 @@ impl GroupRecord {
 
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
-        self.encode_with(consumer::MemberStateCodes::Kafka)
+        self.encode_with(consumer::MemberStateEncoding::Kafka)
     }
 
     /// Does the same with these codes for the states of members.
-    pub(super) fn encode_with(&self, codes: consumer::MemberStateCodes) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub(super) fn encode_with(
+        &self,
+        codes: consumer::MemberStateEncoding,
+    ) -> Result<(Bytes, Option<Bytes>), EncodeError> {
         match self {
             GroupRecord::Offset { group_id, topic, partition, value } => {
                 let key = OffsetCommitKey { group: group_id.into(), topic: topic.into(), partition: *partition };

@@ -19,7 +19,8 @@ use super::groups::share::ShareCoordinatorRpc;
 use super::groups::share::heartbeat::ShareHeartbeatResult;
 use super::groups::streams::heartbeat::StreamsHeartbeatResult;
 use super::machine::{
-    self, CoordinatorWriteId, ReplyToken, TransactionEnd, TransactionalWrite, TypedReplyToken, replies,
+    self, CoordinatorEndTxnMarker, CoordinatorWriteId, PendingRequestId, TransactionalWrite, TypedPendingRequestId,
+    replies,
 };
 use super::records::GroupRecord;
 use super::shard::{
@@ -68,33 +69,33 @@ pub struct TxnMarkerWriteResult(pub ErrorCode);
 #[derive(Debug)]
 pub(super) enum GroupPostWriteActions {
     /// A group was created, and these replies wait. If the write fails, the group is removed.
-    GroupCreated { group_id: String, replies: Vec<(ReplyToken, Reply)> },
+    GroupCreated { group_id: String, replies: Vec<(PendingRequestId, Reply)> },
     /// A group became empty. Nothing waits for this write. If it fails, the last generation in the log will simply time
     /// out.
     GroupEmptied,
     /// The leader's assignment. If the write succeeds, the members receive it. If it fails, the group rebalances again.
     AssignmentReceived { group_id: String, generation_id: i32, assignments: BTreeMap<String, bytes::Bytes> },
     /// A static member replaced its predecessor. If the write fails, the predecessor is restored.
-    StaticMemberReplaced(TypedReplyToken<JoinGroupReply>, Box<StaticMemberReplacement>),
+    StaticMemberReplaced(TypedPendingRequestId<JoinGroupReply>, Box<StaticMemberReplacement>),
     /// The records are transactional offset commits. They become pending once they are in the log.
-    TransactionalOffsets { reply: Option<(ReplyToken, Reply)>, producer: ProducerId, records: Vec<GroupRecord> },
+    TransactionalOffsets { reply: Option<(PendingRequestId, Reply)>, producer: ProducerId, records: Vec<GroupRecord> },
     /// The write is the marker that commits or aborts a producer's transaction.
-    TransactionMarker { reply: Option<(ReplyToken, Reply)>, end: TransactionEnd },
+    TransactionMarker { reply: Option<(PendingRequestId, Reply)>, end: CoordinatorEndTxnMarker },
     /// A consumer group has changed. The change takes effect once it is in the log.
-    ConsumerGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<PendingConsumerGroupChange> },
+    ConsumerGroupChanged { reply: Option<(PendingRequestId, Reply)>, changed: Box<PendingConsumerGroupChange> },
     /// A streams group has changed. The change takes effect once it is in the log.
-    StreamsGroupChanged { reply: Option<(ReplyToken, Reply)>, changed: Box<PendingStreamsGroupChange> },
+    StreamsGroupChanged { reply: Option<(PendingRequestId, Reply)>, changed: Box<PendingStreamsGroupChange> },
     /// A share group has changed. The change takes effect once it is in the log, and is `None` then.
     ShareGroupChanged { changed: Option<Box<PendingShareGroupChange>>, then: ShareGroupPostWriteActions },
     /// The records change offsets or delete groups. They take effect once they are in the log.
-    ApplyRecords { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
+    ApplyRecords { reply: Option<(PendingRequestId, Reply)>, records: Vec<GroupRecord> },
     /// The records have taken effect. Readers see their offsets after the write.
-    RecordsApplied { reply: Option<(ReplyToken, Reply)>, records: Vec<GroupRecord> },
+    RecordsApplied { reply: Option<(PendingRequestId, Reply)>, records: Vec<GroupRecord> },
 }
 
 impl GroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
-    pub(super) fn take_replies(&mut self) -> Vec<(ReplyToken, Reply)> {
+    pub(super) fn take_replies(&mut self) -> Vec<(PendingRequestId, Reply)> {
         match self {
             GroupPostWriteActions::GroupCreated { replies, .. } => std::mem::take(replies),
             GroupPostWriteActions::StaticMemberReplaced(token, replaced) => {

@@ -20,9 +20,9 @@ use super::groups::classic::heartbeat::{HeartbeatRequest, heartbeat};
 use super::groups::classic::join::{ClassicJoinRequest, JoinGroupReply};
 use super::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply};
 use super::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
-use super::groups::classic::{GroupTransitionContext, join, leave, sync};
+use super::groups::classic::{ClassicGroupContext, join, leave, sync};
 use super::groups::consumer::heartbeat::ConsumerGroupConfig;
-use super::groups::consumer::records::MemberStateCodes;
+use super::groups::consumer::records::MemberStateEncoding;
 use super::groups::kind::{Group, GroupOperations};
 use super::groups::offsets::{
     self, CommitOffsetsReply, CommitOffsetsRequest, DeleteOffsetsReply, FetchedTopicOffsets, OffsetFetchSelection,
@@ -31,7 +31,7 @@ use super::groups::offsets::{
 use super::groups::pending::PendingTxnOffsets;
 use super::groups::share::heartbeat::ShareGroupConfig;
 use super::groups::streams::heartbeat::StreamsGroupConfig;
-use super::machine::{ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TypedReplyToken};
+use super::machine::{CoordinatorEndTxnMarker, ProducerIdAndEpoch, TransactionalWrite, TypedPendingRequestId};
 use super::records::GroupRecord;
 use super::result::{GroupCoordinatorResult, GroupPostWriteActions, PendingGroupWrites, Reply, TxnMarkerWriteResult};
 use super::timers::CoordinatorTimers;
@@ -114,7 +114,7 @@ pub struct GroupCoordinatorShard {
     /// The same for streams groups.
     configured_streams: BTreeMap<String, StreamsGroupConfig>,
     /// The codes of members' states that all brokers read.
-    state_codes: MemberStateCodes,
+    state_codes: MemberStateEncoding,
     /// What waits for the share coordinator.
     shares: ShareGroupsState,
     timers: CoordinatorTimers,
@@ -136,7 +136,7 @@ impl GroupCoordinatorShard {
             configured: BTreeMap::new(),
             configured_shares: BTreeMap::new(),
             configured_streams: BTreeMap::new(),
-            state_codes: MemberStateCodes::Kafka,
+            state_codes: MemberStateEncoding::Kafka,
             shares: ShareGroupsState::default(),
             timers: CoordinatorTimers::default(),
             writes: PendingGroupWrites::default(),
@@ -205,11 +205,11 @@ impl GroupCoordinatorShard {
         group_id: &str,
         now: Timestamp,
         step: &mut GroupCoordinatorResult,
-        transition: impl FnOnce(&mut ClassicGroup, &mut GroupTransitionContext<'_>),
+        transition: impl FnOnce(&mut ClassicGroup, &mut ClassicGroupContext<'_>),
     ) {
         if let Some(Group::Classic(group)) = self.groups.get_mut(group_id) {
             let (config, timers, writes) = (&self.config, &mut self.timers, &mut self.writes);
-            transition(group, &mut GroupTransitionContext { config, timers, writes, step, now });
+            transition(group, &mut ClassicGroupContext { config, timers, writes, step, now });
         }
     }
 
@@ -218,7 +218,7 @@ impl GroupCoordinatorShard {
     /// Handles JoinGroup. The reply may be in a later step.
     pub fn join(
         &mut self,
-        token: TypedReplyToken<JoinGroupReply>,
+        token: TypedPendingRequestId<JoinGroupReply>,
         request: ClassicJoinRequest,
         image: &MetadataImage,
         now: Timestamp,
@@ -231,7 +231,7 @@ impl GroupCoordinatorShard {
 
     fn join_classic(
         &mut self,
-        token: TypedReplyToken<JoinGroupReply>,
+        token: TypedPendingRequestId<JoinGroupReply>,
         request: ClassicJoinRequest,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -283,7 +283,7 @@ impl GroupCoordinatorShard {
     /// Handles SyncGroup. The reply may be in a later step.
     pub fn sync(
         &mut self,
-        token: TypedReplyToken<SyncGroupReply>,
+        token: TypedPendingRequestId<SyncGroupReply>,
         request: ClassicSyncRequest,
         image: &MetadataImage,
         now: Timestamp,
@@ -304,7 +304,7 @@ impl GroupCoordinatorShard {
     /// Handles Heartbeat. The reply is in this step.
     pub fn heartbeat(
         &mut self,
-        token: TypedReplyToken<ErrorCode>,
+        token: TypedPendingRequestId<ErrorCode>,
         request: &HeartbeatRequest,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -319,7 +319,7 @@ impl GroupCoordinatorShard {
     /// Handles LeaveGroup. The reply may be in a later step.
     pub fn leave(
         &mut self,
-        token: TypedReplyToken<LeaveGroupReply>,
+        token: TypedPendingRequestId<LeaveGroupReply>,
         request: ClassicLeaveRequest,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -352,7 +352,7 @@ impl GroupCoordinatorShard {
     /// Handles OffsetCommit. The reply follows when the offsets are in the log.
     pub fn commit(
         &mut self,
-        token: TypedReplyToken<CommitOffsetsReply>,
+        token: TypedPendingRequestId<CommitOffsetsReply>,
         request: CommitOffsetsRequest,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -376,7 +376,7 @@ impl GroupCoordinatorShard {
     /// partition belongs to it. The reply follows when the offsets are in the log.
     pub fn commit_in_transaction(
         &mut self,
-        token: TypedReplyToken<CommitOffsetsReply>,
+        token: TypedPendingRequestId<CommitOffsetsReply>,
         request: CommitOffsetsRequest,
         (producer, guard): (ProducerIdAndEpoch, TxnVerificationGuard),
         now: Timestamp,
@@ -403,8 +403,8 @@ impl GroupCoordinatorShard {
     /// is in the log, and then the reply follows.
     pub fn end_transaction(
         &mut self,
-        token: TypedReplyToken<TxnMarkerWriteResult>,
-        end: TransactionEnd,
+        token: TypedPendingRequestId<TxnMarkerWriteResult>,
+        end: CoordinatorEndTxnMarker,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         let reply = Some((token.id(), TxnMarkerWriteResult(ErrorCode::NONE).into()));
@@ -449,7 +449,7 @@ impl GroupCoordinatorShard {
     /// Handles OffsetDelete. The reply follows when the deletion is in the log.
     pub fn delete_offsets(
         &mut self,
-        token: TypedReplyToken<DeleteOffsetsReply>,
+        token: TypedPendingRequestId<DeleteOffsetsReply>,
         group_id: &str,
         topics: &[(String, Vec<i32>)],
     ) -> GroupCoordinatorResult {
@@ -482,7 +482,7 @@ impl GroupCoordinatorShard {
     fn apply_when_written<T: Into<Reply>>(
         &mut self,
         step: &mut GroupCoordinatorResult,
-        token: TypedReplyToken<T>,
+        token: TypedPendingRequestId<T>,
         reply: T,
         records: Vec<GroupRecord>,
     ) {
@@ -544,7 +544,7 @@ impl GroupCoordinatorShard {
     /// Handles DeleteGroups. The reply follows when the deletion is in the log.
     pub fn delete_groups(
         &mut self,
-        token: TypedReplyToken<Vec<DeleteGroupOutcome>>,
+        token: TypedPendingRequestId<Vec<DeleteGroupOutcome>>,
         group_ids: &[String],
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::config::LogConfig;
-use super::digest::SegmentSummary;
+use super::digest::ExpectedSegmentContents;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::fs::{FsyncMode, remove_if_exists, with_suffix};
@@ -43,7 +43,7 @@ use super::producer_state::ProducerStateEntry;
 use super::retention::RemovedSegments;
 use super::segment::{self, LOG, Segment, TXN_INDEX};
 use super::transaction_index::{self, AbortedTxn};
-use markers::SegmentRewriteEffects;
+use markers::SegmentCompactionOutcome;
 
 pub use rewrite::SegmentRewriter;
 
@@ -86,8 +86,8 @@ pub struct CleanedSegments {
     size: u64,
     /// The entries of its offset index and of its time index.
     indexes: (Vec<u8>, Vec<u8>),
-    summary: SegmentSummary,
-    effects: SegmentRewriteEffects,
+    summary: ExpectedSegmentContents,
+    effects: SegmentCompactionOutcome,
 }
 
 /// The result of a compaction.
@@ -261,7 +261,7 @@ impl Log {
             let segment = Segment::open_unindexed(&self.handles, &self.dir, base, cleaned.size, self.shape());
             let (offsets, times) = cleaned.indexes.clone();
             segment.set_indexes(offsets, times);
-            segment.set_summary(SegmentSummary { end_offset: end, ..cleaned.summary.clone() }, true);
+            segment.set_summary(ExpectedSegmentContents { end_offset: end, ..cleaned.summary.clone() }, true);
             segment.flush_indexes(FsyncMode::Synced)?;
             fs.sync_dir(&self.dir)?;
             Ok(segment)

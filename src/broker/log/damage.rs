@@ -16,7 +16,7 @@ use super::retention::RemovedSegments;
 /// A part of a segment that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("offsets {} to {} are damaged in {} at byte {}: {reason}", offsets.start, offsets.end - 1, path.display(), bytes.start)]
-pub struct Damage {
+pub struct CorruptSegmentRange {
     /// The segment's file.
     pub path: PathBuf,
     /// The damaged part of the file.
@@ -29,7 +29,7 @@ pub struct Damage {
     pub is_missing: bool,
 }
 
-impl Damage {
+impl CorruptSegmentRange {
     /// Describes the damage and its remedies, for a log that no other replica can repair.
     pub fn with_advice(&self) -> String {
         let data_dir = self.path.ancestors().nth(2).unwrap_or(Path::new(".")).display();
@@ -41,24 +41,24 @@ impl Damage {
     }
 
     /// Returns the damage that caused an error, if it has been located.
-    pub(crate) fn of(error: &io::Error) -> Option<&Damage> {
-        error.get_ref()?.downcast_ref().map(|DamageError(damage)| damage)
+    pub(crate) fn of(error: &io::Error) -> Option<&CorruptSegmentRange> {
+        error.get_ref()?.downcast_ref().map(|SegmentCorruptionError(damage)| damage)
     }
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.with_advice())]
-struct DamageError(Damage);
+struct SegmentCorruptionError(CorruptSegmentRange);
 
-impl From<Damage> for io::Error {
-    fn from(damage: Damage) -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, DamageError(damage))
+impl From<CorruptSegmentRange> for io::Error {
+    fn from(damage: CorruptSegmentRange) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, SegmentCorruptionError(damage))
     }
 }
 
 impl LogReader {
     /// Returns the damage that has been found so far, in offset order. Does not access the disk.
-    pub fn damage(&self) -> Vec<Damage> {
+    pub fn damage(&self) -> Vec<CorruptSegmentRange> {
         let view = self.view();
         let all = view.segments.iter().flat_map(|segment| segment.damage());
         all.filter(|damage| damage.offsets.end > view.local_log_start).collect()
@@ -76,7 +76,7 @@ impl LogReader {
 
 impl Log {
     /// Returns the first damage that has been found so far.
-    pub fn damage(&self) -> Option<Damage> {
+    pub fn damage(&self) -> Option<CorruptSegmentRange> {
         self.handles.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
     }
 
@@ -85,7 +85,7 @@ impl Log {
     ///
     /// # Errors
     /// File system errors.
-    pub fn accept_missing_start(&mut self) -> Result<Option<Damage>, StorageError> {
+    pub fn accept_missing_start(&mut self) -> Result<Option<CorruptSegmentRange>, StorageError> {
         let Some(mut damage) = self.damage().filter(|_| self.config.delete) else { return Ok(None) };
         let Some(start) = self.reader().missing_before() else { return Ok(None) };
 

@@ -1,6 +1,6 @@
 //! Protects the fields of a batch that its CRC does not cover: the base offset and the leader epoch.
 //!
-//! A [`HeaderDigest`] summarizes the headers of a segment as they were written. Leader epochs, and the offsets of a segment
+//! A [`BatchHeadersDigest`] summarizes the headers of a segment as they were written. Leader epochs, and the offsets of a segment
 //! without gaps, can be checked batch by batch. Offsets between gaps can only be checked for the whole segment, by its hash.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::Batch;
 
-use super::order::OffsetOrderCheck;
+use super::order::OffsetOrderValidator;
 use super::segment::BatchInfo;
 
 /// An odd multiplier, so that changing any one hashed word changes the hash.
@@ -16,7 +16,7 @@ const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A summary of a segment's batch headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HeaderDigest {
+pub(crate) struct BatchHeadersDigest {
     /// A hash of the base offsets.
     pub(crate) hash: u64,
     /// The offset after the last batch.
@@ -28,10 +28,16 @@ pub(crate) struct HeaderDigest {
     pub(crate) epochs: Arc<Vec<(Offset, LeaderEpoch)>>,
 }
 
-impl HeaderDigest {
+impl BatchHeadersDigest {
     /// Returns the digest of an empty segment.
-    pub(crate) fn new(base_offset: Offset) -> HeaderDigest {
-        HeaderDigest { hash: 0, next_offset: base_offset, has_gaps: false, max_timestamp: -1, epochs: Arc::default() }
+    pub(crate) fn new(base_offset: Offset) -> BatchHeadersDigest {
+        BatchHeadersDigest {
+            hash: 0,
+            next_offset: base_offset,
+            has_gaps: false,
+            max_timestamp: -1,
+            epochs: Arc::default(),
+        }
     }
 
     /// Adds the next batch.
@@ -53,18 +59,23 @@ impl HeaderDigest {
 
 /// What a segment must contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SegmentSummary {
+pub(crate) struct ExpectedSegmentContents {
     pub(crate) base_offset: Offset,
     /// An exclusive upper bound of its offsets.
     pub(crate) end_offset: Offset,
     pub(crate) size: u64,
     /// `None` for a segment that another program wrote, until it has been scrubbed.
-    pub(crate) digest: Option<HeaderDigest>,
+    pub(crate) digest: Option<BatchHeadersDigest>,
 }
 
-impl SegmentSummary {
-    pub(crate) fn empty(base_offset: Offset) -> SegmentSummary {
-        SegmentSummary { base_offset, end_offset: base_offset, size: 0, digest: Some(HeaderDigest::new(base_offset)) }
+impl ExpectedSegmentContents {
+    pub(crate) fn empty(base_offset: Offset) -> ExpectedSegmentContents {
+        ExpectedSegmentContents {
+            base_offset,
+            end_offset: base_offset,
+            size: 0,
+            digest: Some(BatchHeadersDigest::new(base_offset)),
+        }
     }
 
     /// Adds the next batch.
@@ -84,7 +95,7 @@ impl SegmentSummary {
         expected_offset: Offset,
         following_offset: impl FnOnce() -> Option<Offset>,
     ) -> Result<(), String> {
-        OffsetOrderCheck::resume(self.base_offset, expected_offset).take(batch)?;
+        OffsetOrderValidator::resume(self.base_offset, expected_offset).take(batch)?;
         let first = batch.base_offset();
         let last = batch.last_offset();
 

@@ -59,13 +59,13 @@ pub struct LogDir {
 /// A partition's folder that is being deleted.
 #[derive(Debug)]
 #[must_use = "the directory stays until it is deleted"]
-pub struct DeletedLog {
+pub struct LogPendingDeletion {
     dir: PathBuf,
     handles: FileCache,
     segments: Vec<Arc<Segment>>,
 }
 
-impl DeletedLog {
+impl LogPendingDeletion {
     /// Removes the folder with its content.
     ///
     /// # Errors
@@ -414,7 +414,7 @@ impl LogDir {
     ///
     /// # Errors
     /// If it fails, the folder keeps its name.
-    pub fn delete_log(&self, log: &mut Log) -> Result<DeletedLog, StorageError> {
+    pub fn delete_log(&self, log: &mut Log) -> Result<LogPendingDeletion, StorageError> {
         let unique = format!("{:032x}", u128::from_be_bytes(Uuid::random().0));
         let mut name = format!("{}.{unique}-delete", log.partition());
         // A folder's name has at most 255 bytes. The end of the name is the part that matters.
@@ -424,7 +424,7 @@ impl LogDir {
         log.rename_dir(dir.clone())?;
         let segments = log.segments.clone();
         log.end();
-        Ok(DeletedLog { dir, handles: self.handles.clone(), segments })
+        Ok(LogPendingDeletion { dir, handles: self.handles.clone(), segments })
     }
 
     /// Ends an open log and renames its folder to `to`, where it stays.

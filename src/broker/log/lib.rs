@@ -20,7 +20,7 @@
 //! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
 //! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them.
 //!
-//! Reads are verified (`segment/reads.rs`). What cannot be read is [`Damage`], which `scanner.rs` locates, a [`LogScrubber`]
+//! Reads are verified (`segment/reads.rs`). What cannot be read is [`CorruptSegmentRange`], which `scanner.rs` locates, a [`LogScrubber`]
 //! searches for, and `salvage.rs` removes.
 //!
 //! This module does not know about sockets, tasks or messages, and does not read a clock: callers pass the time.
@@ -76,8 +76,8 @@ mod verification;
 pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
 pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewriter};
 pub use config::{LogConfig, TieringConfig};
-pub use damage::Damage;
-pub use dir::{DeletedLog, LogDir};
+pub use damage::CorruptSegmentRange;
+pub use dir::{LogDir, LogPendingDeletion};
 pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, StorageError};
 pub use fs::file_cache::FileCache;
 pub use log::{Log, LogOptions, LogReader};
@@ -92,7 +92,7 @@ pub use shared::shared_offsets;
 pub use snapshot::{LogSnapshot, copy_log};
 pub use tier::{ClosedSegment, SegmentInfo, SegmentUploadJob, TieredLogStart};
 pub use transaction_index::AbortedTxn;
-pub use trust::IntegrityMonitor;
+pub use trust::LogIntegrityMonitor;
 pub use verification::{FirstTxnBatch, TxnVerificationGuard};
 
 #[cfg(any(test, feature = "test-util"))]

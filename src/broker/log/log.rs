@@ -105,7 +105,7 @@ impl ActiveSegment {
 /// The state that the writer publishes to readers.
 #[derive(Debug)]
 pub(super) struct SharedLogState {
-    pub(super) view: RwLock<LogView>,
+    pub(super) view: RwLock<LogReadSnapshot>,
     /// Aborted transactions, by the offset of their marker.
     pub(super) aborted: RwLock<Vec<AbortedTxn>>,
     pub(super) readers: Arc<LogReaderPositions>,
@@ -113,7 +113,7 @@ pub(super) struct SharedLogState {
 
 /// A consistent view of the log.
 #[derive(Debug, Clone)]
-pub(super) struct LogView {
+pub(super) struct LogReadSnapshot {
     pub(super) segments: Arc<[Arc<Segment>]>,
     pub(super) active_size: u64,
     pub(super) log_start: Offset,
@@ -125,7 +125,7 @@ pub(super) struct LogView {
     pub(super) ended: Option<Arc<[(Offset, Offset)]>>,
 }
 
-impl LogView {
+impl LogReadSnapshot {
     /// Returns the last stable offset: every transaction that begins before it has its marker below `high_watermark`. If
     /// the marker were not replicated, the next leader might decide otherwise.
     pub(super) fn last_stable_below(&self, high_watermark: Offset) -> Offset {
@@ -327,7 +327,7 @@ impl Log {
 
     /// Publishes a changed list of segments to readers.
     pub(super) fn publish_segments(&self) {
-        let view = LogView {
+        let view = LogReadSnapshot {
             segments: self.segments.as_slice().into(),
             active_size: self.active_segment().size(),
             log_start: self.log_start,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, TryGetError};
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
-use super::digest::{HeaderDigest, SegmentSummary};
+use super::digest::{BatchHeadersDigest, ExpectedSegmentContents};
 use super::error::StorageError;
 use super::fs::{FileSystem, FsyncMode, read_file, remove_if_exists, replace_file};
 use super::leader_epoch::LeaderEpochs;
@@ -57,7 +57,7 @@ pub(crate) struct LogManifest {
 /// The synced prefix of one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ManifestEntry {
-    pub(crate) summary: SegmentSummary,
+    pub(crate) summary: ExpectedSegmentContents,
     /// Whether damage was found, so that a restart does not forget it.
     pub(crate) is_damaged: bool,
 }
@@ -72,7 +72,7 @@ pub(super) struct ManifestState {
     pub(super) stored_crc: Option<u32>,
     stored_start: Offset,
     /// The synced prefix of the segment that contains the recovery point.
-    pub(super) synced_tail: Option<SegmentSummary>,
+    pub(super) synced_tail: Option<ExpectedSegmentContents>,
 }
 
 impl LogManifest {
@@ -126,11 +126,13 @@ impl LogManifest {
         let size = segment.size();
         let entry = self.entry(base_offset);
         let is_recent = !self.is_empty() && base_offset >= self.offsets.end;
-        let unknown = |end_offset| SegmentSummary { base_offset, end_offset, size, digest: None };
+        let unknown = |end_offset| ExpectedSegmentContents { base_offset, end_offset, size, digest: None };
 
         let summary = match entry {
             Some(entry) => segment.summarize(entry.summary.clone()),
-            None if is_recent || is_scanned || size == 0 => segment.summarize(SegmentSummary::empty(base_offset)),
+            None if is_recent || is_scanned || size == 0 => {
+                segment.summarize(ExpectedSegmentContents::empty(base_offset))
+            }
             None => next_base.map_or_else(|| segment.next_offset(), Ok).map(unknown),
         };
         let mut is_damaged = entry.is_some_and(|entry| entry.is_damaged || entry.summary.size > size);
@@ -241,9 +243,9 @@ impl LogManifest {
             let size = bytes.try_get_u64()?;
             let flags = bytes.try_get_u8()?;
 
-            let mut summary = SegmentSummary { base_offset, end_offset, size, digest: None };
+            let mut summary = ExpectedSegmentContents { base_offset, end_offset, size, digest: None };
             if flags & HAS_DIGEST != 0 {
-                summary.digest = Some(HeaderDigest {
+                summary.digest = Some(BatchHeadersDigest {
                     hash: bytes.try_get_u64()?,
                     next_offset: bytes.try_get_i64()?,
                     has_gaps: flags & HAS_GAPS != 0,
@@ -348,7 +350,8 @@ impl Log {
             // The first segment is listed even before it is synced, because its loss would advance the log start offset.
             let tail = self.manifest.synced_tail.clone().filter(|tail| tail.base_offset == summary.base_offset);
             let is_first_of_several = segments.is_empty() && self.segments.len() > 1;
-            let tail = tail.or_else(|| is_first_of_several.then(|| SegmentSummary::empty(summary.base_offset)));
+            let tail =
+                tail.or_else(|| is_first_of_several.then(|| ExpectedSegmentContents::empty(summary.base_offset)));
             segments.extend(tail.map(|summary| ManifestEntry { summary, is_damaged }));
             break;
         }

@@ -10,20 +10,20 @@ use strandline_record::Batch;
 
 /// The state of a walk over a segment.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct OffsetOrderCheck {
+pub(super) struct OffsetOrderValidator {
     base: Offset,
     next: Offset,
 }
 
-impl OffsetOrderCheck {
+impl OffsetOrderValidator {
     /// Starts a walk over a segment that begins at offset `base`.
-    pub(super) fn new(base: Offset) -> OffsetOrderCheck {
-        OffsetOrderCheck { base, next: base }
+    pub(super) fn new(base: Offset) -> OffsetOrderValidator {
+        OffsetOrderValidator { base, next: base }
     }
 
     /// Resumes a walk at the batch that begins at or after offset `next`.
-    pub(super) fn resume(base: Offset, next: Offset) -> OffsetOrderCheck {
-        OffsetOrderCheck { base, next }
+    pub(super) fn resume(base: Offset, next: Offset) -> OffsetOrderValidator {
+        OffsetOrderValidator { base, next }
     }
 
     /// Returns the offset after the last accepted batch.
@@ -57,7 +57,7 @@ mod tests {
 
     use super::*;
 
-    fn take(order: &mut OffsetOrderCheck, base_offset: Offset, last_delta: i32) -> Result<(), String> {
+    fn take(order: &mut OffsetOrderValidator, base_offset: Offset, last_delta: i32) -> Result<(), String> {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(0, None, None, std::iter::empty());
         let mut bytes = builder.build().unwrap().to_vec();
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn batches_follow_each_other_with_or_without_a_gap() {
-        let mut order = OffsetOrderCheck::new(5);
+        let mut order = OffsetOrderValidator::new(5);
         take(&mut order, 5, 1).unwrap();
         take(&mut order, 7, 0).unwrap();
         take(&mut order, 100, 9).unwrap();
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn a_batch_with_impossible_offsets_is_refused() {
-        let mut order = OffsetOrderCheck::new(5);
+        let mut order = OffsetOrderValidator::new(5);
         for (base, delta) in [(4, 0), (i64::MIN, 1), (5, -1), (5, i32::MIN), (6, i32::MAX), (i64::MAX, 1)] {
             let text = take(&mut order, base, delta).unwrap_err();
             assert!(text.contains("offset"), "{text}");

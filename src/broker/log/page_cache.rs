@@ -67,7 +67,7 @@ impl LogReaderPositions {
 
 /// A written part of a segment.
 #[derive(Debug)]
-struct WrittenSegmentRange {
+struct PageCacheSegmentRange {
     path: PathBuf,
     bytes: Range<u64>,
     /// An offset after its last record.
@@ -75,7 +75,7 @@ struct WrittenSegmentRange {
     readers: Arc<LogReaderPositions>,
 }
 
-impl WrittenSegmentRange {
+impl PageCacheSegmentRange {
     fn size(&self) -> u64 {
         self.bytes.end - self.bytes.start
     }
@@ -89,20 +89,20 @@ pub(crate) struct PageCacheBudget {
     /// How many bytes were ever counted.
     written: u64,
     /// The parts within the budget, the oldest first, and their size.
-    fresh: VecDeque<WrittenSegmentRange>,
+    fresh: VecDeque<PageCacheSegmentRange>,
     fresh_bytes: u64,
     /// Older parts that a reader has not passed yet.
-    waiting: VecDeque<WrittenSegmentRange>,
+    waiting: VecDeque<PageCacheSegmentRange>,
 }
 
 impl PageCacheBudget {
     /// Counts a part, and returns those that are to be dropped.
-    fn add(&mut self, part: WrittenSegmentRange) -> Vec<WrittenSegmentRange> {
+    fn add(&mut self, part: PageCacheSegmentRange) -> Vec<PageCacheSegmentRange> {
         let Some(limit) = self.limit else { return Vec::new() };
         let size = part.size();
         (self.written, self.fresh_bytes) = (self.written + size, self.fresh_bytes + size);
         self.fresh.push_back(part);
-        let mut due: Vec<WrittenSegmentRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
+        let mut due: Vec<PageCacheSegmentRange> = self.waiting.drain(..self.waiting.len().min(CHECKED_AGAIN)).collect();
         while self.fresh_bytes > limit
             && let Some(oldest) = self.fresh.pop_front()
         {
@@ -115,12 +115,12 @@ impl PageCacheBudget {
     }
 
     /// Returns the oldest parts before the window of a follower's log, unless the log has a reader.
-    fn narrow(&mut self, log: &Arc<LogReaderPositions>) -> Vec<WrittenSegmentRange> {
+    fn narrow(&mut self, log: &Arc<LogReaderPositions>) -> Vec<PageCacheSegmentRange> {
         if self.limit.is_none_or(|limit| log.slowest(self.period(limit)) < Offset::MAX) {
             return Vec::new();
         }
-        let is_of_log = |part: &WrittenSegmentRange| Arc::ptr_eq(&part.readers, log);
-        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(WrittenSegmentRange::size).sum();
+        let is_of_log = |part: &PageCacheSegmentRange| Arc::ptr_eq(&part.readers, log);
+        let mut kept: u64 = self.fresh.iter().filter(|part| is_of_log(part)).map(PageCacheSegmentRange::size).sum();
         let mut due = Vec::new();
         // Only a few at a time, because the queue of the thread that drops them is short.
         while kept > FOLLOWER_WINDOW
@@ -161,7 +161,7 @@ impl Log {
         if bytes.is_empty() {
             return;
         }
-        let part = WrittenSegmentRange {
+        let part = PageCacheSegmentRange {
             path: segment.path(),
             bytes,
             end: self.log_end,
@@ -171,7 +171,7 @@ impl Log {
         self.drop_pages(due);
     }
 
-    fn drop_pages(&self, due: Vec<WrittenSegmentRange>) {
+    fn drop_pages(&self, due: Vec<PageCacheSegmentRange>) {
         due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
     }
 }
@@ -193,7 +193,7 @@ mod tests {
         /// Writes a step, and returns the offsets that are dropped.
         fn write(&mut self, budget: &mut PageCacheBudget) -> Vec<Offset> {
             self.end += 1;
-            let part = WrittenSegmentRange {
+            let part = PageCacheSegmentRange {
                 path: PathBuf::new(),
                 bytes: 0..STEP,
                 end: self.end,

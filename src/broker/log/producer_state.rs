@@ -3,7 +3,7 @@
 //! For each producer id it keeps the epoch, the last five batches (the maximum that a producer has in flight), and the
 //! start of the open transaction. A batch must follow the last one without a gap, or repeat one of the five, or begin
 //! at sequence 0 with a higher epoch. Sequences wrap from `i32::MAX` to 0. The five batches that precede a leader change
-//! are remembered for longer ([`RetainedBatches`]).
+//! are remembered for longer ([`PreFailoverProducerBatches`]).
 //!
 //! A batch of a transaction needs more: either the transaction is open here, or its first batch was
 //! [verified](super::verification). A transaction marker must not have an older epoch than the producer, nor come from an
@@ -19,7 +19,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
-pub use self::retained::RetainedBatches;
+pub use self::retained::PreFailoverProducerBatches;
 use super::verification::TxnVerificationStatus;
 
 /// How many batches are kept for each producer.
@@ -87,7 +87,7 @@ pub struct ProducerStateEntry {
     /// Its last batches in that epoch, oldest first; at most five.
     pub batches: VecDeque<BatchMetadata>,
     /// Older batches in that epoch, whose responses a leader change may have lost.
-    pub retained: RetainedBatches,
+    pub retained: PreFailoverProducerBatches,
     /// The largest timestamp of its last batch, used for expiration; -1 if it never wrote.
     pub last_timestamp: Timestamp,
     /// The epoch of the transaction coordinator that ended its last transaction; -1 if there was none.
@@ -112,7 +112,7 @@ impl Default for ProducerStateEntry {
         ProducerStateEntry {
             epoch: -1,
             batches: VecDeque::new(),
-            retained: RetainedBatches::default(),
+            retained: PreFailoverProducerBatches::default(),
             last_timestamp: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
@@ -134,7 +134,7 @@ impl ProducerStateEntry {
     fn set_epoch(&mut self, epoch: ProducerEpoch) {
         if self.epoch != epoch {
             self.batches.clear();
-            self.retained = RetainedBatches::default();
+            self.retained = PreFailoverProducerBatches::default();
             self.epoch = epoch;
         }
     }
@@ -399,7 +399,7 @@ impl ProducerStates {
     pub fn forget_history(&mut self) {
         for entry in self.producers.values_mut() {
             entry.batches.drain(..entry.batches.len().saturating_sub(1));
-            entry.retained = RetainedBatches::default();
+            entry.retained = PreFailoverProducerBatches::default();
         }
     }
 

@@ -11,7 +11,7 @@ use strandline_record::{Batch, batches};
 
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::{ReadError, StorageError};
-use super::log::{LogReader, LogView};
+use super::log::{LogReadSnapshot, LogReader};
 use super::segment::{Segment, SegmentReadParams};
 use super::transaction_index::AbortedTxn;
 
@@ -49,7 +49,7 @@ impl LogReader {
         LogReader { check_crcs: false, ..self }
     }
 
-    pub(super) fn view(&self) -> LogView {
+    pub(super) fn view(&self) -> LogReadSnapshot {
         self.shared.view.read().clone()
     }
 

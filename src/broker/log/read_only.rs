@@ -25,15 +25,15 @@ use strandline_common::ids::{Offset, TopicPartition};
 
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
-use super::digest::SegmentSummary;
+use super::digest::ExpectedSegmentContents;
 use super::dir::{CLEAN_SHUTDOWN, LOCK, parse_name};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
-use super::log::{LogReader, LogView, SharedLogState};
+use super::log::{LogReadSnapshot, LogReader, SharedLogState};
 use super::manifest::{LogManifest, ManifestEntry};
 use super::meta_properties::MetaProperties;
-use super::order::OffsetOrderCheck;
+use super::order::OffsetOrderValidator;
 use super::producer_recovery::{find_producers, repair_aborted};
 use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, sort_out, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
@@ -229,7 +229,7 @@ impl ReadOnlyLogLoader<'_> {
         let trust_absence = self.clean && self.manifest.is_empty();
         let mut producers = find_producers(self.handles, &self.dir, &segments, log_end, trust_absence, notes)?;
         repair_aborted(self.handles, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
-        let view = LogView {
+        let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
             log_start,
@@ -284,7 +284,7 @@ impl ReadOnlyLogLoader<'_> {
             {
                 // A clean shutdown leaves the recovery point at the log end offset.
                 let summary =
-                    SegmentSummary { base_offset: *base, end_offset: self.recovery_point, size, digest: None };
+                    ExpectedSegmentContents { base_offset: *base, end_offset: self.recovery_point, size, digest: None };
                 self.manifest.segments.push(ManifestEntry { summary, is_damaged: false });
             }
 
@@ -332,9 +332,10 @@ impl ReadOnlyLogLoader<'_> {
     fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.handles, path.to_owned(), base, size, shape(size));
-        let synced = self.manifest.entry(base).map_or(SegmentSummary::empty(base), |entry| entry.summary.clone());
+        let synced =
+            self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;
-        let mut checked = check_in_order(&bytes, OffsetOrderCheck::resume(base, synced.end_offset), |_| {});
+        let mut checked = check_in_order(&bytes, OffsetOrderValidator::resume(base, synced.end_offset), |_| {});
         checked.good += synced.size;
         self.report.segments_scanned += 1;
         self.report.bytes_scanned += bytes.len() as u64;

@@ -27,9 +27,9 @@ use super::fs::file_cache::FileCache;
 use super::fs::names::{check_folder, create_folder};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
-use super::log::{ActiveSegment, Log, LogOptions, LogView, SharedLogState, shape};
+use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, shape};
 use super::manifest::{self, LogManifest};
-use super::order::OffsetOrderCheck;
+use super::order::OffsetOrderValidator;
 use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
@@ -165,7 +165,7 @@ impl LogLoader {
             }
         }
         let local_log_start = segments.first().map_or(0, |segment| segment.base_offset()).clamp(log_start, log_end);
-        let view = LogView {
+        let view = LogReadSnapshot {
             segments: segments.as_slice().into(),
             active_size: segments.last().map_or(0, |segment| segment.size()),
             log_start,
@@ -395,12 +395,12 @@ impl LogLoader {
         let path = segment.path();
 
         let mut start = 0;
-        let mut order = OffsetOrderCheck::new(base);
+        let mut order = OffsetOrderValidator::new(base);
         if let Some(checkpoint) = checkpoint
             && checkpoint.restore(&self.options.handles, &dir, &segment).map_err(StorageError::io("reading", &path))?
         {
             start = checkpoint.size;
-            order = OffsetOrderCheck::resume(base, checkpoint.end_offset);
+            order = OffsetOrderValidator::resume(base, checkpoint.end_offset);
             self.checkpoint = Some(checkpoint);
         }
 
@@ -408,7 +408,7 @@ impl LogLoader {
         let indexed_size = start;
         if let Some(entry) = self.manifest.entry(base).filter(|entry| entry.summary.size > u64::from(start)) {
             start = entry.summary.size as u32;
-            order = OffsetOrderCheck::resume(base, entry.summary.end_offset);
+            order = OffsetOrderValidator::resume(base, entry.summary.end_offset);
         }
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
@@ -514,13 +514,13 @@ pub(super) struct SegmentCheckResult {
 /// Checks the batches in `bytes`, a segment that begins at `base`, and calls `visit` for each one before the first bad
 /// one.
 pub(super) fn check(bytes: &[u8], base: Offset, visit: impl FnMut(&Batch<'_>)) -> SegmentCheckResult {
-    check_in_order(bytes, OffsetOrderCheck::new(base), visit)
+    check_in_order(bytes, OffsetOrderValidator::new(base), visit)
 }
 
 /// As [`check`], from the middle of a segment.
 pub(super) fn check_in_order(
     bytes: &[u8],
-    mut order: OffsetOrderCheck,
+    mut order: OffsetOrderValidator,
     mut visit: impl FnMut(&Batch<'_>),
 ) -> SegmentCheckResult {
     let mut good = 0;

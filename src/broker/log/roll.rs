@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::digest::SegmentSummary;
+use super::digest::ExpectedSegmentContents;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::fs::{FileSystem, FsyncMode, VolumeSpace, replace_file};
@@ -51,7 +51,7 @@ pub struct FlushResult {
     /// The checkpoint to write, once its records are synced.
     checkpoint: Option<Box<SegmentCheckpoint>>,
     /// The active segment, if the job syncs it.
-    tail: Option<SegmentSummary>,
+    tail: Option<ExpectedSegmentContents>,
 }
 
 /// Syncs the names in a log's folder, and the name of the folder itself, which may be just as new.

@@ -11,8 +11,8 @@ use bytes::Buf;
 use strandline_common::ids::Offset;
 use strandline_record::{Batch, HEADER_LEN, LOG_OVERHEAD, MAGIC, STAMP_LEN};
 
-use super::damage::Damage;
-use super::digest::{HeaderDigest, SegmentSummary, check_gap, peek_base_offset};
+use super::damage::CorruptSegmentRange;
+use super::digest::{BatchHeadersDigest, ExpectedSegmentContents, check_gap, peek_base_offset};
 use super::fs::File;
 use super::segment::BatchInfo;
 
@@ -27,13 +27,13 @@ pub(crate) struct SegmentScanner {
     file: Option<Arc<dyn File>>,
     /// How many of the expected bytes exist.
     available: u64,
-    expected: SegmentSummary,
+    expected: ExpectedSegmentContents,
     buffer: Vec<u8>,
     buffer_position: u64,
     position: u64,
     next_offset: Offset,
-    digest: HeaderDigest,
-    damage: Vec<Damage>,
+    digest: BatchHeadersDigest,
+    damage: Vec<CorruptSegmentRange>,
 }
 
 impl SegmentScanner {
@@ -41,7 +41,7 @@ impl SegmentScanner {
     pub(crate) fn new(
         path: PathBuf,
         file: io::Result<Arc<dyn File>>,
-        expected: SegmentSummary,
+        expected: ExpectedSegmentContents,
     ) -> io::Result<SegmentScanner> {
         let file = match file {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -57,7 +57,7 @@ impl SegmentScanner {
             buffer_position: 0,
             position: 0,
             next_offset: expected.base_offset,
-            digest: HeaderDigest::new(expected.base_offset),
+            digest: BatchHeadersDigest::new(expected.base_offset),
             damage: Vec::new(),
             expected,
         };
@@ -95,7 +95,7 @@ impl SegmentScanner {
     }
 
     /// Ends a complete scan. Returns the summary of an intact segment, including its digest, or else the damage.
-    pub(crate) fn finish(mut self) -> Result<SegmentSummary, Vec<Damage>> {
+    pub(crate) fn finish(mut self) -> Result<ExpectedSegmentContents, Vec<CorruptSegmentRange>> {
         debug_assert!(self.position >= self.expected.size, "the scan is complete");
 
         if self.damage.is_empty() && self.expected.digest.as_ref().is_some_and(|digest| *digest != self.digest) {
@@ -106,7 +106,7 @@ impl SegmentScanner {
         }
 
         if self.damage.is_empty() {
-            return Ok(SegmentSummary { digest: Some(self.digest), ..self.expected });
+            return Ok(ExpectedSegmentContents { digest: Some(self.digest), ..self.expected });
         }
         Err(self.damage)
     }
@@ -115,7 +115,7 @@ impl SegmentScanner {
     fn skip_to(&mut self, next_valid: Option<&BatchInfo>, reason: String) {
         let end = next_valid.map_or(self.expected.size, |batch| batch.position.into());
         let end_offset = next_valid.map_or(self.expected.end_offset, |batch| batch.base_offset);
-        self.damage.push(Damage {
+        self.damage.push(CorruptSegmentRange {
             path: self.path.clone(),
             bytes: self.position..end,
             offsets: self.next_offset..end_offset,

@@ -35,9 +35,9 @@ use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{FsyncMode, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index;
-use super::order::OffsetOrderCheck;
+use super::order::OffsetOrderValidator;
 use super::time_index;
-use super::trust::TrustedRanges;
+use super::trust::VerifiedSegmentRanges;
 
 /// The suffixes of a segment's files, after the base offset.
 pub(crate) const SUFFIXES: [&str; 4] = [LOG, INDEX, TIME_INDEX, TXN_INDEX];
@@ -272,7 +272,7 @@ impl Segment {
     fn walk_range(&self, position: u32, size: u64, mut visit: impl FnMut(u32, &Batch<'_>) -> bool) -> io::Result<()> {
         let mut batch_position = position;
         let mut window = INITIAL_WINDOW_BYTES;
-        let mut order = OffsetOrderCheck::new(self.base_offset);
+        let mut order = OffsetOrderValidator::new(self.base_offset);
 
         loop {
             let window_start = batch_position;
@@ -393,7 +393,7 @@ impl Segment {
             self.release_preallocation()?;
         }
 
-        self.integrity.state.lock().trusted = TrustedRanges::default();
+        self.integrity.state.lock().trusted = VerifiedSegmentRanges::default();
         self.index_max_timestamp()?;
         self.flush_indexes(durability)?;
         self.offset_index.close();

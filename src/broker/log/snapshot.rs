@@ -23,7 +23,7 @@ use super::error::StorageError;
 use super::fs::names::create_folder;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_exists, share_or_copy};
 use super::leader_epoch::{self, LeaderEpochs};
-use super::log::{Log, LogView};
+use super::log::{Log, LogReadSnapshot};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, TIME_INDEX, TXN_INDEX};
 use super::transaction_index::AbortedTxn;
 use super::{partition_metadata, producer_snapshot};
@@ -34,7 +34,7 @@ const ATTEMPTS: usize = 3;
 /// The state of a log at one moment.
 #[derive(Debug)]
 pub struct LogSnapshot {
-    view: LogView,
+    view: LogReadSnapshot,
     epochs: LeaderEpochs,
     /// A producer snapshot; `None` if the log has no producers.
     producers: Option<Vec<u8>>,

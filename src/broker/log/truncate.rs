@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::digest::SegmentSummary;
+use super::digest::ExpectedSegmentContents;
 use super::error::StorageError;
 use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
@@ -124,7 +124,7 @@ impl Log {
         fs.sync_dir(&self.dir)?;
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.handles, &self.dir, base, keep, self.shape());
-        segment.set_summary(segment.summarize(SegmentSummary::empty(base))?, true);
+        segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, true);
         segment.rebuild_indexes()?;
         segment.spill_indexes();
         Ok(segment)

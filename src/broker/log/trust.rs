@@ -13,12 +13,12 @@ const MIN_VERIFIED_BYTES: u64 = 8 << 20;
 
 /// The verification state that all logs of a broker share.
 #[derive(Debug, Default)]
-pub struct IntegrityMonitor {
+pub struct LogIntegrityMonitor {
     ticks: AtomicU64,
     has_found_damage: AtomicBool,
 }
 
-impl IntegrityMonitor {
+impl LogIntegrityMonitor {
     /// Ages all trusted ranges. Call it once a second. Nothing is trusted before the first call.
     pub fn tick(&self) {
         self.ticks.fetch_add(1, Ordering::Relaxed);
@@ -40,14 +40,14 @@ impl IntegrityMonitor {
 
 /// The trusted byte ranges of one segment. A tick of 0 marks an unused entry.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct TrustedRanges {
+pub(crate) struct VerifiedSegmentRanges {
     /// The tick and position of the first append in each of the last two ticks with appends.
     appends: [(u64, u64); 2],
     verified: Range<u64>,
     verified_at: u64,
 }
 
-impl TrustedRanges {
+impl VerifiedSegmentRanges {
     pub(crate) fn record_append(&mut self, position: u64, now: u64) {
         if self.appends[1].0 != now {
             self.appends = [self.appends[1], (now, position)];
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn appended_bytes_are_trusted_for_two_ticks() {
-        let mut trusted = TrustedRanges::default();
+        let mut trusted = VerifiedSegmentRanges::default();
         for (position, tick) in [(0, 0), (10, 1), (20, 1), (30, 2)] {
             trusted.record_append(position, tick);
         }
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn extending_a_verified_range_does_not_delay_its_expiry() {
-        let mut trusted = TrustedRanges::default();
+        let mut trusted = VerifiedSegmentRanges::default();
         trusted.record_verified(0..100, 1);
         assert!(trusted.at(1)[1].is_empty());
 

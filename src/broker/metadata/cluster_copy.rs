@@ -15,7 +15,7 @@ use super::image::{MetadataImage, MetadataImageError};
 use super::records::{ConfigRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord};
 
 /// Returns the brokers with a replica of a partition.
-type ReplicaLookup<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
+type ReplicaAssignmentFn<'a> = &'a dyn Fn(&str, i32) -> Vec<NodeId>;
 
 impl MetadataImage {
     /// Returns the metadata of a copy with the topics for which `is_copied` returns `true`. By default their replicas stay
@@ -26,7 +26,7 @@ impl MetadataImage {
     pub fn copy(
         &self,
         is_copied: impl Fn(&str) -> bool,
-        replicas: Option<ReplicaLookup<'_>>,
+        replicas: Option<ReplicaAssignmentFn<'_>>,
         epoch: impl Fn(&str, i32) -> Option<LeaderEpoch>,
     ) -> Result<MetadataImage, MetadataImageError> {
         let mut copy = MetadataImage::default();

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 
 use strandline_protocol::{ErrorCode, Str};
 
-use super::plan::{ApiError, MetadataPlanResult};
+use super::plan::{ApiError, MetadataRecordsResult};
 use super::records::{ClientQuotaEntity, ClientQuotaRecord, MetadataRecord};
 
 /// The type of users in an entity.
@@ -149,7 +149,7 @@ fn record(entity: &QuotaEntity, key: &str, value: Option<f64>) -> MetadataRecord
 ///
 /// # Errors
 /// INVALID_REQUEST for an unknown entity or key, or a value that is not positive.
-pub fn alter_quotas(change: &QuotaChange) -> MetadataPlanResult {
+pub fn alter_quotas(change: &QuotaChange) -> MetadataRecordsResult {
     let refuse = |sentence: String| Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));
     let mut entity: QuotaEntity = change.entity.iter().cloned().collect();
     if entity.is_empty() || entity.len() != change.entity.len() {

@@ -1,7 +1,7 @@
 //! The in-sync replicas and the high watermark of a partition: a state machine without I/O.
 //!
 //! A [`LeaderState`] is the state that a leader keeps about its followers. Its inputs are appends, fetches, the time and
-//! the controller's responses. It returns [`IsrEffects`]: whether the high watermark moved, and which ISR to request from
+//! the controller's responses. It returns [`IsrUpdateOutcome`]: whether the high watermark moved, and which ISR to request from
 //! the controller.
 //!
 //! ```text
@@ -48,7 +48,7 @@ pub(super) struct LeaderAndIsr {
 /// The effects of an event.
 #[derive(Debug, Default, PartialEq, Eq)]
 #[must_use = "wake the requests that wait for the high watermark, and send the ISR request"]
-pub(super) struct IsrEffects {
+pub(super) struct IsrUpdateOutcome {
     /// Whether the high watermark moved.
     pub(super) high_watermark_advanced: bool,
     /// The ISR to request from the controller.
@@ -154,7 +154,7 @@ impl LeaderState {
         max_lag: Duration,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> (LeaderState, IsrEffects) {
+    ) -> (LeaderState, IsrUpdateOutcome) {
         let mut leadership = LeaderState {
             local,
             leader_epoch: metadata.leader_epoch,
@@ -183,9 +183,9 @@ impl LeaderState {
         metadata: &LeaderAndIsr,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> IsrEffects {
+    ) -> IsrUpdateOutcome {
         if metadata.leader_epoch < self.leader_epoch || metadata.partition_epoch < self.partition_epoch {
-            return IsrEffects::default();
+            return IsrUpdateOutcome::default();
         }
 
         self.now = self.now.max(now);
@@ -240,7 +240,7 @@ impl LeaderState {
         log_end: Offset,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> IsrEffects {
+    ) -> IsrUpdateOutcome {
         self.now = self.now.max(now);
         for follower in &mut self.followers {
             if follower.log_end == self.log_end && self.isr.contains(&follower.node) {
@@ -268,7 +268,7 @@ impl LeaderState {
         fetch: FollowerFetch,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> Option<IsrEffects> {
+    ) -> Option<IsrUpdateOutcome> {
         self.now = self.now.max(now);
         let log_end = self.log_end;
         let follower = self.followers.iter_mut().find(|follower| follower.node == fetch.node)?;
@@ -295,7 +295,7 @@ impl LeaderState {
 
         let proposal = self.maybe_expand_isr(fetch.node, eligible).or_else(|| self.retry_proposal());
         let high_watermark_advanced = log_end_changed && self.advance_high_watermark(eligible).high_watermark_advanced;
-        Some(IsrEffects { high_watermark_advanced, proposal, low_watermark_changed })
+        Some(IsrUpdateOutcome { high_watermark_advanced, proposal, low_watermark_changed })
     }
 
     /// Proposes removing the followers that have lagged for longer than `max_lag`.
@@ -304,7 +304,7 @@ impl LeaderState {
         now: Duration,
         max_lag: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> IsrEffects {
+    ) -> IsrUpdateOutcome {
         self.now = self.now.max(now);
         self.max_lag = max_lag;
 
@@ -323,7 +323,7 @@ impl LeaderState {
             let remaining = self.isr.iter().copied().filter(|node| !lagging.contains(node)).collect();
             Some(self.propose(remaining, None))
         };
-        IsrEffects { proposal, ..self.advance_high_watermark(eligible) }
+        IsrUpdateOutcome { proposal, ..self.advance_high_watermark(eligible) }
     }
 
     /// Handles the controller's response to the last request.
@@ -332,7 +332,7 @@ impl LeaderState {
         response: Result<&IsrState, ErrorCode>,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
-    ) -> IsrEffects {
+    ) -> IsrUpdateOutcome {
         self.now = self.now.max(now);
         self.awaiting_response = false;
 
@@ -416,9 +416,9 @@ impl LeaderState {
     }
 
     /// Advances the high watermark as far as possible.
-    fn advance_high_watermark(&mut self, eligible: IsrEligibilityFn<'_>) -> IsrEffects {
+    fn advance_high_watermark(&mut self, eligible: IsrEligibilityFn<'_>) -> IsrUpdateOutcome {
         if self.is_under_min_isr() {
-            return IsrEffects::default();
+            return IsrUpdateOutcome::default();
         }
 
         debug_assert!(!self.is_follower(self.local), "the leader is not its own follower");
@@ -435,7 +435,7 @@ impl LeaderState {
         if high_watermark_advanced {
             self.high_watermark = min_log_end;
         }
-        IsrEffects { high_watermark_advanced, ..IsrEffects::default() }
+        IsrUpdateOutcome { high_watermark_advanced, ..IsrUpdateOutcome::default() }
     }
 
     /// Returns whether a follower that is not in sync is about to join the ISR.
@@ -487,7 +487,7 @@ impl LeaderState {
         self.epoch_start_offset
     }
 
-    pub(super) fn set_min_in_sync_replicas(&mut self, min: i32, eligible: IsrEligibilityFn<'_>) -> IsrEffects {
+    pub(super) fn set_min_in_sync_replicas(&mut self, min: i32, eligible: IsrEligibilityFn<'_>) -> IsrUpdateOutcome {
         self.min_in_sync_replicas = min;
         self.advance_high_watermark(eligible)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
@@ -26,7 +26,7 @@ pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Sen
 /// Connects to leaders by their addresses.
 pub(super) struct NetworkLeaderConnector {
     pub(super) local: NodeId,
-    pub(super) connector: Connector,
+    pub(super) connector: ConnectionFactory,
     pub(super) address_of: BrokerAddressLookup,
     /// `replica.socket.timeout.ms`
     pub(super) timeout: Duration,

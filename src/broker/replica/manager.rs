@@ -27,8 +27,8 @@ use super::cleaner::LogCleaner;
 use super::fetcher::FetcherManager;
 use super::log_ends;
 use super::opening::PartitionsBeingOpened;
-use super::repair::ReplicaRepairs;
-use super::shared_state::{SharedReplicaState, TruncationHook};
+use super::repair::ReplicaRepairTracker;
+use super::shared_state::{LogTruncationHook, SharedReplicaState};
 use super::strays::set_aside;
 use super::throttle::ThrottledReplicaRoles;
 use super::trash::FileDeletionQueue;
@@ -81,7 +81,7 @@ pub struct ReplicaManager {
     pub(super) fetchers: FetcherManager,
     /// Held while a partition's role changes or its log is replaced. Lock this before claiming an opening.
     pub(super) role_changes: Mutex<()>,
-    pub(super) repairs: ReplicaRepairs,
+    pub(super) repairs: ReplicaRepairTracker,
     pub(super) scrubbed_bytes: AtomicU64,
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
@@ -161,7 +161,7 @@ impl ReplicaManager {
         // Until the broker registers again, the controller knows it by the epoch of its previous registration.
         let known_epoch = dir.previous_broker_epoch().unwrap_or(-1);
         Ok(ReplicaManager {
-            repairs: ReplicaRepairs::load(&dir)?,
+            repairs: ReplicaRepairTracker::load(&dir)?,
             role_changes: Mutex::default(),
             scrubbed_bytes: AtomicU64::new(0),
             dir,
@@ -498,7 +498,7 @@ impl ReplicaManager {
 
 /// Lowers the saved recovery point of a log before the log is truncated, and prevents others from raising it until the
 /// truncation is done.
-fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> TruncationHook {
+fn lower_before_cutting(dir: &Arc<LogDir>, kept: Arc<Mutex<OffsetCheckpoints>>) -> LogTruncationHook {
     // A reader that still uses a partition must not keep the log dir of a stopped broker locked.
     let dir = Arc::downgrade(dir);
     Box::new(move |id, to, cut| {

@@ -32,11 +32,11 @@ use strandline_protocol::ErrorCode;
 
 use super::PartitionSpec;
 use super::error::LeaderHint;
-use super::isr::{IsrEffects, IsrProposal, IsrState, LeaderAndIsr, LeaderState};
+use super::isr::{IsrProposal, IsrState, IsrUpdateOutcome, LeaderAndIsr, LeaderState};
 use super::remote_dir::ON_DISK;
 use super::shared_state::{IsrChangeRequest, SharedReplicaState};
 use super::throttle::ThrottledReplicaRoles;
-use super::waiters::{PartitionWaiter, PartitionWaiters, PartitionWatches};
+use super::waiters::{FetchSessionPartitionWatches, PartitionWaiter, PartitionWaiters};
 
 /// The append options for non-transactional producers.
 pub(super) const NON_TRANSACTIONAL: AppendOptions =
@@ -96,7 +96,7 @@ pub struct Partition {
     throttled_as_follower: AtomicBool,
     /// The requests that wait for the log to grow, and the fetch sessions that watch it.
     pub(super) append_waiters: PartitionWaiters,
-    pub(super) watches: PartitionWatches,
+    pub(super) watches: FetchSessionPartitionWatches,
     /// The requests that wait for the high watermark.
     pub(super) commit_waiters: PartitionWaiters,
     pub(super) shared_state: Arc<SharedReplicaState>,
@@ -140,7 +140,7 @@ impl Partition {
             throttled_as_leader: AtomicBool::new(false),
             throttled_as_follower: AtomicBool::new(false),
             append_waiters: PartitionWaiters::default(),
-            watches: PartitionWatches::default(),
+            watches: FetchSessionPartitionWatches::default(),
             commit_waiters: PartitionWaiters::default(),
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.of(&spec.id.topic)),
             shared_state,
@@ -200,7 +200,7 @@ impl Partition {
                 inner.role = ReplicaRole::Following;
                 inner.leadership_period += 1;
             }
-            IsrEffects::default()
+            IsrUpdateOutcome::default()
         };
 
         self.leader.store(spec.leader, Ordering::Release);
@@ -242,7 +242,7 @@ impl Partition {
 
     /// Wakes the requests that waited for an event, and sends the requested ISR to the controller. Call it without the
     /// lock, because the woken requests need it.
-    pub(super) fn apply_effects(&self, effects: IsrEffects) {
+    pub(super) fn apply_effects(&self, effects: IsrUpdateOutcome) {
         if effects.low_watermark_changed {
             self.commit_waiters.wake_all();
         } else if effects.high_watermark_advanced {
@@ -267,7 +267,7 @@ impl Partition {
     }
 
     /// Runs `action` on the leader's state, if this broker is the leader.
-    fn with_leadership(&self, action: impl FnOnce(&mut LeaderState) -> IsrEffects) {
+    fn with_leadership(&self, action: impl FnOnce(&mut LeaderState) -> IsrUpdateOutcome) {
         let mut inner = self.inner.lock();
         let ReplicaRole::Leading(leadership) = &mut inner.role else { return };
         let effects = action(leadership);

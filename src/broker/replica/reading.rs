@@ -16,7 +16,7 @@ use strandline_log::{AbortedTxn, Log, ReadError};
 use super::error::FetchError;
 use super::isr::FollowerFetch;
 use super::partition::{Partition, ReplicaRole};
-use super::waiters::{PartitionWaiter, PartitionWatch};
+use super::waiters::{FetchSessionPartitionWatch, PartitionWaiter};
 
 /// The parameters of a fetch for one partition.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +37,7 @@ pub struct PartitionReadParams {
 
 /// The follower that fetches.
 #[derive(Debug, Clone, Copy)]
-pub struct FetchingFollower {
+pub struct FetchRequestReplicaState {
     /// Its broker id.
     pub node: NodeId,
     /// The broker epoch of its registration, -1 if it sent none.
@@ -110,7 +110,7 @@ impl Partition {
     /// [`FetchError`]. In this case no progress is recorded.
     pub fn fetch_as_replica(
         &self,
-        replica: FetchingFollower,
+        replica: FetchRequestReplicaState,
         from: PartitionReadParams,
         now: Duration,
     ) -> Result<FetchResult, FetchError> {
@@ -220,7 +220,7 @@ impl Partition {
     }
 
     /// Marks `watch` whenever there may be something new for a follower.
-    pub fn watch_as_replica(&self, watch: &Arc<PartitionWatch>) {
+    pub fn watch_as_replica(&self, watch: &Arc<FetchSessionPartitionWatch>) {
         self.watches.add(watch);
     }
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::{Damage, Log, LogDir, StorageError, partition_metadata};
-use strandline_metadata::plan::{DamageReport, RepairAction};
+use strandline_log::{CorruptSegmentRange, Log, LogDir, StorageError, partition_metadata};
+use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -24,15 +24,15 @@ const REPAIR_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The repairs of a broker's replicas.
 #[derive(Debug, Default)]
-pub(super) struct ReplicaRepairs {
-    set_aside: Mutex<Vec<SetAsideLog>>,
+pub(super) struct ReplicaRepairTracker {
+    set_aside: Mutex<Vec<QuarantinedLog>>,
     /// When each partition's repairs began.
     started: Mutex<HashMap<TopicPartition, Vec<Duration>>>,
 }
 
 /// A damaged log whose replacement is not in sync yet.
 #[derive(Debug, Clone)]
-struct SetAsideLog {
+struct QuarantinedLog {
     path: PathBuf,
     topic_id: Uuid,
     partition: i32,
@@ -41,40 +41,40 @@ struct SetAsideLog {
 
 /// A replica of this broker that has damage.
 #[derive(Debug, Clone)]
-pub struct DamagedReplica {
+pub struct CorruptReplica {
     /// The replica.
     pub partition: Arc<Partition>,
     /// Its first damaged range.
-    pub damage: Damage,
+    pub damage: CorruptSegmentRange,
     /// Why this broker cannot fetch a new copy, and what to do about it.
     pub obstacle: Option<&'static str>,
 }
 
-impl ReplicaRepairs {
+impl ReplicaRepairTracker {
     /// Finds the repairs that an earlier run has left unfinished.
-    pub(super) fn load(dir: &LogDir) -> Result<ReplicaRepairs, StorageError> {
+    pub(super) fn load(dir: &LogDir) -> Result<ReplicaRepairTracker, StorageError> {
         let parse = |path: PathBuf| {
             let (id, suffix) = path.file_name()?.to_str()?.rsplit_once('.')?;
             let partition = id.rsplit_once('-')?.1.parse().ok()?;
             let high_watermark = suffix.strip_prefix("damaged_")?.split_once('_')?.0.parse().ok()?;
             let topic_id = partition_metadata::read(dir.handles().fs().as_ref(), &path).ok()??;
-            Some(SetAsideLog { path, topic_id, partition, high_watermark })
+            Some(QuarantinedLog { path, topic_id, partition, high_watermark })
         };
         let set_aside = dir.strays()?.into_iter().filter_map(parse).collect();
-        Ok(ReplicaRepairs { set_aside: Mutex::new(set_aside), started: Mutex::default() })
+        Ok(ReplicaRepairTracker { set_aside: Mutex::new(set_aside), started: Mutex::default() })
     }
 }
 
-impl DamagedReplica {
+impl CorruptReplica {
     /// Returns the report for the controller. The replica then fetches in no later leader epoch until it has a decision.
-    pub fn report(&self) -> DamageReport {
+    pub fn report(&self) -> CorruptReplicaReport {
         let partition = &self.partition;
         let max_fetch_epoch = *partition.max_fetch_epoch.lock().get_or_insert_with(|| {
             tracing::error!(partition = %partition.id(), "found a damaged log: {}", self.damage);
             partition.leader_epoch()
         });
 
-        DamageReport {
+        CorruptReplicaReport {
             topic_id: partition.topic_id(),
             partition: partition.id().partition,
             max_fetch_epoch,
@@ -85,7 +85,7 @@ impl DamagedReplica {
 }
 
 impl Partition {
-    /// Returns whether fetching in the current leader epoch would break the promise in a [`DamageReport`].
+    /// Returns whether fetching in the current leader epoch would break the promise in a [`CorruptReplicaReport`].
     pub(super) fn awaits_repair_decision(&self) -> bool {
         self.max_fetch_epoch.lock().is_some_and(|max| self.leader_epoch() > max)
     }
@@ -93,7 +93,7 @@ impl Partition {
 
 /// Advances the log start offset past missing oldest segments, which no other replica has.
 pub(super) fn accept_missing_start(log: &mut Log) -> Result<(), StorageError> {
-    if let Some(Damage { path, offsets, .. }) = log.accept_missing_start()? {
+    if let Some(CorruptSegmentRange { path, offsets, .. }) = log.accept_missing_start()? {
         tracing::warn!(
             partition = %log.partition(),
             "{} is missing, and no other replica has offsets {} to {}: treating them as deleted",
@@ -107,7 +107,7 @@ pub(super) fn accept_missing_start(log: &mut Log) -> Result<(), StorageError> {
 
 impl ReplicaManager {
     /// Returns the damaged replicas, in order. Does not wait for the disk.
-    pub fn damaged(&self) -> Vec<DamagedReplica> {
+    pub fn damaged(&self) -> Vec<CorruptReplica> {
         if !self.dir.handles().integrity().has_found_damage() {
             return Vec::new();
         }
@@ -115,7 +115,7 @@ impl ReplicaManager {
         let mut damaged = Vec::new();
         for partition in self.all_open() {
             if let Some(damage) = partition.reader.damage().into_iter().next() {
-                damaged.push(DamagedReplica { obstacle: self.repair_obstacle(&partition), partition, damage });
+                damaged.push(CorruptReplica { obstacle: self.repair_obstacle(&partition), partition, damage });
             }
         }
         damaged.sort_by(|a, b| a.partition.id().cmp(b.partition.id()));
@@ -157,7 +157,7 @@ impl ReplicaManager {
         self.repairs.started.lock().values().map(Vec::len).sum()
     }
 
-    fn unfinished_repairs(&self) -> Vec<(Arc<Partition>, SetAsideLog)> {
+    fn unfinished_repairs(&self) -> Vec<(Arc<Partition>, QuarantinedLog)> {
         let set_aside = self.repairs.set_aside.lock().clone();
         if set_aside.is_empty() {
             return Vec::new();
@@ -176,7 +176,7 @@ impl ReplicaManager {
     pub fn repair(
         &self,
         partition: &Arc<Partition>,
-        action: RepairAction,
+        action: ReplicaRepairAction,
         current: impl FnOnce() -> Option<PartitionSpec>,
     ) -> Result<(), StorageError> {
         let id = partition.id();
@@ -187,7 +187,7 @@ impl ReplicaManager {
         }
 
         match action {
-            RepairAction::Replace(epoch) => {
+            ReplicaRepairAction::Replace(epoch) => {
                 let has_kept_promise = partition.max_fetch_epoch.lock().is_some_and(|max| max < epoch);
                 let is_current =
                     |spec: &PartitionSpec| spec.topic_id == partition.topic_id() && spec.leader_epoch == epoch;
@@ -197,12 +197,12 @@ impl ReplicaManager {
                     _ => Ok(()),
                 }
             }
-            RepairAction::Keep => {
+            ReplicaRepairAction::Keep => {
                 self.resume_fetching(partition, Some(partition.leader_epoch()));
                 // The manifest remembers the damage across a crash.
                 partition.with_log(Log::save_manifest)
             }
-            RepairAction::AcceptMissingStart => {
+            ReplicaRepairAction::AcceptMissingStart => {
                 self.resume_fetching(partition, Some(partition.leader_epoch()));
                 partition.with_log(accept_missing_start)
             }
@@ -236,7 +236,7 @@ impl ReplicaManager {
         }
 
         tracing::warn!(partition = %id, path = %path.display(), "set a damaged log aside: fetching it again from broker {}", spec.leader);
-        let old = SetAsideLog { path, topic_id: spec.topic_id, partition: id.partition, high_watermark };
+        let old = QuarantinedLog { path, topic_id: spec.topic_id, partition: id.partition, high_watermark };
         self.repairs.set_aside.lock().push(old);
         self.repairs.started.lock().entry(id.clone()).or_default().push(self.clock.monotonic());
         self.cleaner.forget(partition);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_common::quota::QuotaWindows;
 use strandline_common::shutdown::Shutdown;
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_log::StorageError;
 use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ pub struct FetcherOptions {
     /// Returns the current broker epoch of its registration; -1 if there is none.
     pub local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// How to connect to leaders. Its clock is used for waiting.
-    pub connector: Connector,
+    pub connector: ConnectionFactory,
     /// Returns the address of a broker.
     pub address_of: BrokerAddressLookup,
     /// Stops all fetching.

@@ -12,7 +12,7 @@ const MIN_SEGMENT_COST: u64 = 128 << 10;
 
 /// The progress of one pass.
 #[derive(Debug)]
-pub struct ScrubPass {
+pub struct LogScrubProgress {
     remaining: Vec<TopicPartition>,
     current: Option<LogScrubber>,
     origin: usize,
@@ -20,15 +20,15 @@ pub struct ScrubPass {
     debt: u64,
 }
 
-impl ScrubPass {
+impl LogScrubProgress {
     /// Starts a pass. A random `origin` lets a broker that restarts often still cover all of its data.
-    pub fn new(replicas: &ReplicaManager, origin: usize) -> ScrubPass {
+    pub fn new(replicas: &ReplicaManager, origin: usize) -> LogScrubProgress {
         let mut remaining: Vec<_> = replicas.all_open().iter().map(|partition| partition.id().clone()).collect();
         remaining.sort_unstable();
 
         let count = remaining.len().max(1);
         remaining.rotate_left(origin % count);
-        ScrubPass { remaining, current: None, origin: origin / count, debt: 0 }
+        LogScrubProgress { remaining, current: None, origin: origin / count, debt: 0 }
     }
 
     /// Returns whether every log has been verified.

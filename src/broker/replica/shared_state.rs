@@ -26,11 +26,11 @@ pub type IsrEligibility = Arc<dyn Fn(NodeId, i64) -> bool + Send + Sync>;
 
 /// Lowers a log's saved recovery point to an offset, and keeps it there while the callback truncates the log. The
 /// callback returns the log's new end.
-pub(super) type TruncationHook =
+pub(super) type LogTruncationHook =
     Box<dyn Fn(&TopicPartition, Offset, &mut dyn FnMut() -> Option<Offset>) -> Result<(), StorageError> + Send + Sync>;
 
 /// Returns whether the wall clock may be used to expire data.
-pub(super) type ClockCheck = Box<dyn Fn() -> bool + Send + Sync>;
+pub(super) type WallClockTrustCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// An ISR that a leader requests from the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +56,8 @@ pub(super) struct SharedReplicaState {
     pub(super) throttles: Arc<ReplicationThrottles>,
     isr_requests: mpsc::UnboundedSender<IsrChangeRequest>,
     isr_receiver: Mutex<Option<mpsc::UnboundedReceiver<IsrChangeRequest>>>,
-    cutting: OnceLock<TruncationHook>,
-    pub(super) clock_check: OnceLock<ClockCheck>,
+    cutting: OnceLock<LogTruncationHook>,
+    pub(super) clock_check: OnceLock<WallClockTrustCheck>,
     pub(super) metrics: Metrics,
     pub(super) disks: DiskStatus,
     /// The file system, if the log dir is in an object store.
@@ -139,7 +139,7 @@ impl SharedReplicaState {
         self.bucket.get()?.remote()
     }
 
-    pub(super) fn set_cutting(&self, cutting: TruncationHook) {
+    pub(super) fn set_cutting(&self, cutting: LogTruncationHook) {
         let _ = self.cutting.set(cutting);
     }
 

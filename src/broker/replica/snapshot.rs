@@ -27,7 +27,7 @@ const ATTEMPTS: usize = 200;
 
 /// A led partition at the moment of a cut.
 #[derive(Debug)]
-pub struct PartitionSnapshot {
+pub struct LeaderPartitionSnapshot {
     /// Its topic and partition index.
     pub id: TopicPartition,
     /// The topic id.
@@ -40,9 +40,9 @@ pub struct PartitionSnapshot {
 
 /// The partitions of a broker at the moment of a cut.
 #[derive(Debug, Default)]
-pub struct ReplicaSnapshot {
+pub struct ReplicaManagerSnapshot {
     /// Those that it led.
-    pub led: Vec<PartitionSnapshot>,
+    pub led: Vec<LeaderPartitionSnapshot>,
     /// The others that have records.
     pub followed: Vec<TopicPartition>,
 }
@@ -50,7 +50,7 @@ pub struct ReplicaSnapshot {
 impl ReplicaManager {
     /// Returns the state of all open partitions at a moment during which `locked` runs. Blocks until the logs of those
     /// that this broker leads can be locked. Appends wait until `locked` returns.
-    pub fn cut<R>(&self, locked: impl FnOnce() -> R) -> (ReplicaSnapshot, R) {
+    pub fn cut<R>(&self, locked: impl FnOnce() -> R) -> (ReplicaManagerSnapshot, R) {
         let mut attempts = 0;
         loop {
             // No partition is opened as long as this is locked.
@@ -59,7 +59,7 @@ impl ReplicaManager {
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
             let busy = match lock_all(&led, attempts >= ATTEMPTS) {
                 Ok(inners) => {
-                    let cut = ReplicaSnapshot::of(&led, &inners, &others);
+                    let cut = ReplicaManagerSnapshot::of(&led, &inners, &others);
                     return (cut, locked());
                 }
                 Err(busy) => busy.clone(),
@@ -71,16 +71,16 @@ impl ReplicaManager {
     }
 }
 
-impl ReplicaSnapshot {
+impl ReplicaManagerSnapshot {
     fn of(
         led: &[&Arc<Partition>],
         inners: &[MutexGuard<'_, PartitionInner>],
         others: &[&Arc<Partition>],
-    ) -> ReplicaSnapshot {
-        let mut cut = ReplicaSnapshot::default();
+    ) -> ReplicaManagerSnapshot {
+        let mut cut = ReplicaManagerSnapshot::default();
         for (partition, inner) in led.iter().zip(inners) {
             match inner.role {
-                ReplicaRole::Leading(_) => cut.led.push(PartitionSnapshot {
+                ReplicaRole::Leading(_) => cut.led.push(LeaderPartitionSnapshot {
                     id: partition.id().clone(),
                     topic_id: partition.topic_id(),
                     leader_epoch: partition.leader_epoch(),

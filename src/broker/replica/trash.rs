@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 use strandline_log::RemovedSegments;
 use strandline_log::StorageError;
-use strandline_log::dir::DeletedLog;
+use strandline_log::dir::LogPendingDeletion;
 
 /// Removed data whose files can be unlinked.
 pub(super) trait RemovedLogFiles: fmt::Debug + Send {
@@ -14,7 +14,7 @@ pub(super) trait RemovedLogFiles: fmt::Debug + Send {
     fn unlink(&self) -> Result<(), StorageError>;
 }
 
-impl RemovedLogFiles for DeletedLog {
+impl RemovedLogFiles for LogPendingDeletion {
     fn unlink(&self) -> Result<(), StorageError> {
         self.delete()
     }

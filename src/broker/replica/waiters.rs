@@ -5,7 +5,7 @@
 //! removed. A request that still has too few records registers again. The lists hold weak references, and waiters that
 //! gave up are removed before a list would grow.
 //!
-//! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`PartitionWatch`]
+//! A follower reads thousands of partitions, and few of them have new records. So its session registers a [`FetchSessionPartitionWatch`]
 //! with each partition once. A change puts the watch's number on the session's [`ChangedSessionPartitions`], and only those partitions are
 //! read.
 
@@ -113,16 +113,16 @@ impl ChangedSessionPartitions {
 
 /// A partition of a session. It is watched as long as this value exists.
 #[derive(Debug)]
-pub struct PartitionWatch {
+pub struct FetchSessionPartitionWatch {
     marks: Arc<ChangedSessionPartitions>,
     number: usize,
     is_marked: AtomicBool,
 }
 
-impl PartitionWatch {
+impl FetchSessionPartitionWatch {
     /// Creates the watch with this number in `marks`. It begins marked, because the partition was not read yet.
-    pub fn new(marks: &Arc<ChangedSessionPartitions>, number: usize) -> Arc<PartitionWatch> {
-        Arc::new(PartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
+    pub fn new(marks: &Arc<ChangedSessionPartitions>, number: usize) -> Arc<FetchSessionPartitionWatch> {
+        Arc::new(FetchSessionPartitionWatch { marks: marks.clone(), number, is_marked: AtomicBool::new(true) })
     }
 
     /// Call it before reading the partition, so that later changes are marked again.
@@ -140,12 +140,12 @@ impl PartitionWatch {
 
 /// The watches of one partition.
 #[derive(Debug, Default)]
-pub(super) struct PartitionWatches {
-    list: Mutex<Vec<Weak<PartitionWatch>>>,
+pub(super) struct FetchSessionPartitionWatches {
+    list: Mutex<Vec<Weak<FetchSessionPartitionWatch>>>,
 }
 
-impl PartitionWatches {
-    pub(super) fn add(&self, watch: &Arc<PartitionWatch>) {
+impl FetchSessionPartitionWatches {
+    pub(super) fn add(&self, watch: &Arc<FetchSessionPartitionWatch>) {
         let mut list = self.list.lock();
         list.retain(|watch| watch.strong_count() > 0);
         list.push(Arc::downgrade(watch));
@@ -186,8 +186,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_watch_is_marked_once_until_it_is_checked() {
-        let (watches, marks) = (PartitionWatches::default(), ChangedSessionPartitions::new());
-        let (first, second) = (PartitionWatch::new(&marks, 1), PartitionWatch::new(&marks, 2));
+        let (watches, marks) = (FetchSessionPartitionWatches::default(), ChangedSessionPartitions::new());
+        let (first, second) = (FetchSessionPartitionWatch::new(&marks, 1), FetchSessionPartitionWatch::new(&marks, 2));
         watches.add(&first);
         watches.add(&second);
         watches.mark();
@@ -198,7 +198,7 @@ mod tests {
         marks.woken().await;
         assert_eq!(marks.take(), [1]);
         drop((first, second));
-        watches.add(&PartitionWatch::new(&marks, 3));
+        watches.add(&FetchSessionPartitionWatch::new(&marks, 3));
         assert_eq!(watches.list.lock().len(), 1);
     }
 

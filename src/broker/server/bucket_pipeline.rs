@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use parking_lot::Mutex;
-use strandline_broker::{Listener, Reply};
+use strandline_broker::{Listener, ResponseAction};
 use strandline_protocol::ApiKey;
 use tokio::task::coop::unconstrained;
 
@@ -39,28 +39,28 @@ pub(super) struct ObjectStoreRequestPipeline {
     deferred: usize,
     /// How many requests of each kind have begun and are not complete.
     running: BTreeMap<RequestConcurrencyClass, usize>,
-    held: PipelineByteUsage,
-    wakeups: Arc<Mutex<RequestWakeups>>,
+    held: InFlightRequestBytes,
+    wakeups: Arc<Mutex<WokenRequestSet>>,
 }
 
 struct QueuedRequest {
     slot: InFlightRequest,
     waker: Waker,
-    held: PipelineByteUsage,
+    held: InFlightRequestBytes,
 }
 
 /// The bytes that count towards each limit.
 #[derive(Default, Clone, Copy)]
-struct PipelineByteUsage {
+struct InFlightRequestBytes {
     by_writes: usize,
     by_others: usize,
 }
 
-impl PipelineByteUsage {
-    fn of(slot: &InFlightRequest, is_write: bool) -> PipelineByteUsage {
+impl InFlightRequestBytes {
+    fn of(slot: &InFlightRequest, is_write: bool) -> InFlightRequestBytes {
         match is_write {
-            true => PipelineByteUsage { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
-            false => PipelineByteUsage {
+            true => InFlightRequestBytes { by_writes: slot.buffered_bytes() + WRITE_OVERHEAD, by_others: 0 },
+            false => InFlightRequestBytes {
                 by_writes: 0,
                 by_others: slot.buffered_bytes().max(MAX_BUFFERED_BYTES / MAX_IN_FLIGHT_REQUESTS),
             },
@@ -68,7 +68,7 @@ impl PipelineByteUsage {
     }
 
     /// Changes one entry's share of this total.
-    fn update(&mut self, share: &mut PipelineByteUsage, new: PipelineByteUsage) {
+    fn update(&mut self, share: &mut InFlightRequestBytes, new: InFlightRequestBytes) {
         self.by_writes = self.by_writes - share.by_writes + new.by_writes;
         self.by_others = self.by_others - share.by_others + new.by_others;
         *share = new;
@@ -76,7 +76,7 @@ impl PipelineByteUsage {
 }
 
 #[derive(Default)]
-struct RequestWakeups {
+struct WokenRequestSet {
     /// The sequence numbers of the requests to poll.
     requests: BTreeSet<u64>,
     task: Option<Waker>,
@@ -84,7 +84,7 @@ struct RequestWakeups {
 
 struct RequestWaker {
     sequence: u64,
-    wakeups: Arc<Mutex<RequestWakeups>>,
+    wakeups: Arc<Mutex<WokenRequestSet>>,
 }
 
 impl Wake for RequestWaker {
@@ -117,7 +117,7 @@ impl ObjectStoreRequestPipeline {
             entry.slot = InFlightRequest::Done(reply);
             *self.running.entry(overlap).or_default() -= 1;
         }
-        self.held.update(&mut entry.held, PipelineByteUsage::of(&entry.slot, shares_round(overlap)));
+        self.held.update(&mut entry.held, InFlightRequestBytes::of(&entry.slot, shares_round(overlap)));
     }
 }
 
@@ -168,8 +168,8 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
                 self.running.iter().any(|(overlap, count)| *count > 0 && shares_round(*overlap))
             }
         };
-        let mut held = PipelineByteUsage::default();
-        self.held.update(&mut held, PipelineByteUsage::of(&slot, is_write));
+        let mut held = InFlightRequestBytes::default();
+        self.held.update(&mut held, InFlightRequestBytes::of(&slot, is_write));
         let waker = Waker::from(Arc::new(RequestWaker { sequence, wakeups: self.wakeups.clone() }));
         self.entries.push_back(QueuedRequest { slot, waker, held });
     }
@@ -196,10 +196,10 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
         }
     }
 
-    fn pop_reply(&mut self) -> Option<Reply> {
+    fn pop_reply(&mut self) -> Option<ResponseAction> {
         let mut entry = self.entries.pop_front_if(|entry| matches!(entry.slot, InFlightRequest::Done(_)))?;
         self.first += 1;
-        self.held.update(&mut entry.held, PipelineByteUsage::default());
+        self.held.update(&mut entry.held, InFlightRequestBytes::default());
         match entry.slot {
             InFlightRequest::Done(reply) => Some(reply),
             InFlightRequest::Working(_) => None,
@@ -240,7 +240,7 @@ mod tests {
             self.pending.push(sender);
             let reply = poll_fn(move |context| {
                 polls.lock().push(number);
-                pin!(&mut receiver).poll(context).map(|_| Reply::Close(number.to_string()))
+                pin!(&mut receiver).poll(context).map(|_| ResponseAction::Close(number.to_string()))
             });
             self.pipeline.push(InFlightRequest::Working(RunningRequest::new(Box::pin(reply), bytes, overlap, false)));
             self.advance();
@@ -265,7 +265,9 @@ mod tests {
         }
         assert_eq!(harness.polls.lock().len(), 10_000);
         for number in 0..5000 {
-            assert!(matches!(harness.pipeline.pop_reply(), Some(Reply::Close(text)) if text == number.to_string()));
+            assert!(
+                matches!(harness.pipeline.pop_reply(), Some(ResponseAction::Close(text)) if text == number.to_string())
+            );
         }
         assert!(!harness.pipeline.has_writes());
     }

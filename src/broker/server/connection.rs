@@ -22,7 +22,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use strandline_broker::{Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, Reply, ReplyFuture};
+use strandline_broker::{
+    Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, ResponseAction, ResponseActionFuture,
+};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
@@ -230,7 +232,7 @@ async fn process_requests<P: RequestPipeline>(
                     let connection = connection.clone();
                     let arrived_at = last_request_at;
                     // The broker receives the frame when this future is polled for the first time.
-                    let reply: ReplyFuture =
+                    let reply: ResponseActionFuture =
                         Box::pin(async move { broker.handle_late(&connection, frame, arrived_at).await });
                     pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, overlap, false)));
                     continue;
@@ -306,7 +308,7 @@ async fn finish_appends(connection: &Connection, pipeline: &mut impl RequestPipe
 }
 
 /// Polls the requests in progress until the first one has its response.
-async fn next_reply(pipeline: &mut impl RequestPipeline) -> Reply {
+async fn next_reply(pipeline: &mut impl RequestPipeline) -> ResponseAction {
     poll_fn(|context| {
         pipeline.advance(context);
         pipeline.pop_reply().map_or(Poll::Pending, Poll::Ready)
@@ -326,7 +328,7 @@ async fn drive_requests(pipeline: &mut impl RequestPipeline) -> Infallible {
 /// Removes consecutive small, completed responses from the front of the pipeline and concatenates them.
 fn take_ready_responses(pipeline: &mut impl RequestPipeline) -> Bytes {
     let mut coalesced = Vec::new();
-    while let Some(InFlightRequest::Done(Reply::Send(frame))) = pipeline.first_mut()
+    while let Some(InFlightRequest::Done(ResponseAction::Send(frame))) = pipeline.first_mut()
         && frame.len() <= MAX_COALESCED_RESPONSE_BYTES
     {
         coalesced.put(frame);
@@ -353,20 +355,20 @@ impl<'a> ResponseWriter<'a> {
     async fn send_reply(
         &self,
         stream: &mut BoxStream,
-        reply: Reply,
+        reply: ResponseAction,
         pipeline: &mut impl RequestPipeline,
     ) -> Result<Option<Duration>, ConnectionCloseReason> {
         let (frame, throttle) = match reply {
-            Reply::Send(frame) => (frame, None),
-            Reply::Mute(Some(frame), time) => (frame, Some(time)),
-            Reply::Mute(None, time) => return Ok(Some(time)),
-            Reply::Nothing => return Ok(None),
-            Reply::Last(frame, reason) => {
+            ResponseAction::Send(frame) => (frame, None),
+            ResponseAction::Mute(Some(frame), time) => (frame, Some(time)),
+            ResponseAction::Mute(None, time) => return Ok(Some(time)),
+            ResponseAction::Nothing => return Ok(None),
+            ResponseAction::Last(frame, reason) => {
                 Box::pin(self.write_remaining(stream, frame, pipeline)).await?;
                 return Err(ConnectionCloseReason::Rejected(reason));
             }
-            Reply::Close(reason) => return Err(ConnectionCloseReason::Rejected(reason)),
-            Reply::NotController => {
+            ResponseAction::Close(reason) => return Err(ConnectionCloseReason::Rejected(reason)),
+            ResponseAction::NotController => {
                 return Err(ConnectionCloseReason::Rejected("this node is not the active controller".to_owned()));
             }
         };
@@ -452,15 +454,15 @@ mod tests {
         let (server, _theirs) = tokio::io::duplex(16);
         let (begin, begun) = oneshot::channel::<()>();
         let (end, ended) = oneshot::channel::<()>();
-        let work: ReplyFuture = Box::pin(async move {
+        let work: ResponseActionFuture = Box::pin(async move {
             begun.await.unwrap();
             end.send(()).unwrap();
-            Reply::Nothing
+            ResponseAction::Nothing
         });
         let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
         let mut pipeline = VecDeque::from([working(work, RequestConcurrencyClass::None)]);
         let mut stream: BoxStream = Box::new(server);
-        let reply = Reply::Send(Frame::sized(Bytes::from(vec![0; 100])));
+        let reply = ResponseAction::Send(Frame::sized(Bytes::from(vec![0; 100])));
 
         tokio::select! {
             biased;
@@ -468,7 +470,7 @@ mod tests {
             () = async { begin.send(()).unwrap(); ended.await.unwrap() } => {}
             () = SystemClock::shared().sleep(DRAIN_TIMEOUT) => panic!("it is not in progress"),
         }
-        assert!(matches!(pipeline[0], InFlightRequest::Done(Reply::Nothing)));
+        assert!(matches!(pipeline[0], InFlightRequest::Done(ResponseAction::Nothing)));
     }
 
     #[tokio::test]
@@ -478,20 +480,20 @@ mod tests {
         let permit = ConnectionLimiter::default().enter([127, 0, 0, 1].into(), 1, Duration::ZERO).unwrap();
         let writer = ResponseWriter { clock: &clock, shutdown: &shutdown, max_idle: None, permit: &permit };
         let frame = |byte: u8, len| Frame::sized(Bytes::from(vec![byte; len]));
-        let done = |byte, len| InFlightRequest::Done(Reply::Send(frame(byte, len)));
+        let done = |byte, len| InFlightRequest::Done(ResponseAction::Send(frame(byte, len)));
         let waiting = InFlightRequest::Working(RunningRequest::new(
             Box::pin(std::future::pending()),
             0,
             RequestConcurrencyClass::Produce,
             false,
         ));
-        let muting = InFlightRequest::Done(Reply::Mute(Some(frame(9, 1)), DRAIN_TIMEOUT));
+        let muting = InFlightRequest::Done(ResponseAction::Mute(Some(frame(9, 1)), DRAIN_TIMEOUT));
         for (next, buffer) in [(waiting, 1000), (done(9, MAX_COALESCED_RESPONSE_BYTES), 3), (muting, 7)] {
             let (server, mut client) = tokio::io::duplex(buffer);
             let mut pipeline = VecDeque::from([done(2, 2), done(3, 1), next, done(4, 1)]);
             let writing = async {
                 let mut stream: BoxStream = Box::new(server);
-                writer.send_reply(&mut stream, Reply::Send(frame(1, 1)), &mut pipeline).await.unwrap();
+                writer.send_reply(&mut stream, ResponseAction::Send(frame(1, 1)), &mut pipeline).await.unwrap();
             };
             let mut read = Vec::new();
             tokio::join!(writing, client.read_to_end(&mut read)).1.unwrap();
@@ -504,10 +506,10 @@ mod tests {
         // Returns whether the second request begins while the first one is in progress.
         let begins = async |first: RequestConcurrencyClass, next: RequestConcurrencyClass| {
             let (begun, has_begun) = oneshot::channel::<()>();
-            let waits: ReplyFuture = Box::pin(std::future::pending());
-            let next_work: ReplyFuture = Box::pin(async move {
+            let waits: ResponseActionFuture = Box::pin(std::future::pending());
+            let next_work: ResponseActionFuture = Box::pin(async move {
                 let _ = begun.send(());
-                Reply::Nothing
+                ResponseAction::Nothing
             });
             let working = |reply, overlap| InFlightRequest::Working(RunningRequest::new(reply, 0, overlap, false));
             let mut pipeline = VecDeque::from([working(waits, first), working(next_work, next)]);

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use strandline_common::buffer::{Buffer, BufferPool};
+use strandline_common::buffer::{BufferPool, PoolableBytesMut};
 use strandline_protocol::ApiKey;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
@@ -147,7 +147,7 @@ enum FrameBuffer {
     /// It has capacity for the length of the next frame too.
     Small(Vec<u8>),
     /// With the number of bytes that are filled.
-    Large(Buffer, usize),
+    Large(PoolableBytesMut, usize),
 }
 
 impl FrameBuffer {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-use strandline_broker::{Listener, Reply, ReplyFuture};
+use strandline_broker::{Listener, ResponseAction, ResponseActionFuture};
 use strandline_protocol::ApiKey;
 
 use super::wake_tracker::RequestWakeTracker;
@@ -67,12 +67,12 @@ impl RequestConcurrencyClass {
 /// A pipeline entry: a running or deferred request, or a reply queued behind earlier ones.
 pub(super) enum InFlightRequest {
     Working(RunningRequest),
-    Done(Reply),
+    Done(ResponseAction),
 }
 
 /// An unfinished request, which begins when its future is first polled.
 pub(super) struct RunningRequest {
-    pub(super) reply: ReplyFuture,
+    pub(super) reply: ResponseActionFuture,
     request_bytes: usize,
     pub(super) overlap: RequestConcurrencyClass,
     pub(super) has_begun: bool,
@@ -83,7 +83,7 @@ pub(super) struct RunningRequest {
 impl RunningRequest {
     #[inline]
     pub(super) fn new(
-        reply: ReplyFuture,
+        reply: ResponseActionFuture,
         request_bytes: usize,
         overlap: RequestConcurrencyClass,
         is_first: bool,
@@ -96,7 +96,7 @@ impl RunningRequest {
     /// Performs the first poll of a request in a burst. No waker is needed, because every request is polled again when
     /// the burst closes.
     #[inline]
-    pub(super) fn poll_without_waker(&mut self) -> Poll<Reply> {
+    pub(super) fn poll_without_waker(&mut self) -> Poll<ResponseAction> {
         debug_assert!(!self.has_begun, "a no-op waker must not replace a registered one");
 
         self.has_begun = true;
@@ -104,7 +104,7 @@ impl RunningRequest {
     }
 
     #[inline]
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<ResponseAction> {
         self.has_begun = true;
         match &mut self.alarm {
             Some(alarm) => alarm.poll(&mut self.reply, context),
@@ -119,10 +119,15 @@ impl InFlightRequest {
     pub(super) fn buffered_bytes(&self) -> usize {
         match self {
             InFlightRequest::Working(work) => work.request_bytes,
-            InFlightRequest::Done(Reply::Send(frame) | Reply::Last(frame, _) | Reply::Mute(Some(frame), _)) => {
-                frame.len()
-            }
-            InFlightRequest::Done(Reply::Nothing | Reply::Mute(None, _) | Reply::Close(_) | Reply::NotController) => 0,
+            InFlightRequest::Done(
+                ResponseAction::Send(frame) | ResponseAction::Last(frame, _) | ResponseAction::Mute(Some(frame), _),
+            ) => frame.len(),
+            InFlightRequest::Done(
+                ResponseAction::Nothing
+                | ResponseAction::Mute(None, _)
+                | ResponseAction::Close(_)
+                | ResponseAction::NotController,
+            ) => 0,
         }
     }
 }
@@ -149,7 +154,7 @@ pub(super) trait RequestPipeline: Default {
     fn advance(&mut self, context: &mut Context<'_>);
 
     /// Removes the first request if it is complete, and returns its reply.
-    fn pop_reply(&mut self) -> Option<Reply>;
+    fn pop_reply(&mut self) -> Option<ResponseAction>;
 
     fn first_mut(&mut self) -> Option<&mut InFlightRequest>;
 
@@ -215,7 +220,7 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     }
 
     #[inline]
-    fn pop_reply(&mut self) -> Option<Reply> {
+    fn pop_reply(&mut self) -> Option<ResponseAction> {
         match self.pop_front_if(|slot| matches!(slot, InFlightRequest::Done(_)))? {
             InFlightRequest::Done(reply) => Some(reply),
             InFlightRequest::Working(_) => None,
@@ -257,7 +262,8 @@ mod tests {
                 let numbers = round * capacity..(round + 1) * capacity;
                 for number in numbers.clone() {
                     assert!(pipeline.may_read());
-                    let reply: ReplyFuture = Box::pin(std::future::ready(Reply::Close(number.to_string())));
+                    let reply: ResponseActionFuture =
+                        Box::pin(std::future::ready(ResponseAction::Close(number.to_string())));
                     let request = RunningRequest::new(reply, request_bytes, RequestConcurrencyClass::Fetch, false);
                     pipeline.push(InFlightRequest::Working(request));
                 }
@@ -265,7 +271,9 @@ mod tests {
 
                 pipeline.advance(&mut Context::from_waker(Waker::noop()));
                 for number in numbers {
-                    assert!(matches!(pipeline.pop_reply(), Some(Reply::Close(text)) if text == number.to_string()));
+                    assert!(
+                        matches!(pipeline.pop_reply(), Some(ResponseAction::Close(text)) if text == number.to_string())
+                    );
                 }
             }
         }

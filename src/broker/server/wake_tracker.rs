@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use strandline_broker::{Reply, ReplyFuture};
+use strandline_broker::{ResponseAction, ResponseActionFuture};
 
 /// Knows whether one request was woken since its last poll.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Wake for RequestWakeFlag {
 
 impl RequestWakeTracker {
     /// Polls `reply`, unless it is still waiting.
-    pub(super) fn poll(&mut self, reply: &mut ReplyFuture, context: &Context<'_>) -> Poll<Reply> {
+    pub(super) fn poll(&mut self, reply: &mut ResponseActionFuture, context: &Context<'_>) -> Poll<ResponseAction> {
         let flag = match &mut self.0 {
             Some(flag) if flag.task.will_wake(context.waker()) => flag,
             other => other
@@ -65,9 +65,9 @@ mod tests {
     fn a_request_is_polled_again_only_after_it_was_woken() {
         let (polls, (wake, mut woken)) = (Arc::new(AtomicUsize::new(0)), oneshot::channel::<()>());
         let counted = polls.clone();
-        let mut reply: ReplyFuture = Box::pin(poll_fn(move |context| {
+        let mut reply: ResponseActionFuture = Box::pin(poll_fn(move |context| {
             counted.fetch_add(1, Ordering::Relaxed);
-            pin!(&mut woken).poll(context).map(|_| Reply::Nothing)
+            pin!(&mut woken).poll(context).map(|_| ResponseAction::Nothing)
         }));
         let task = Arc::new(RequestWakeFlag { is_woken: AtomicBool::new(false), task: Waker::noop().clone() });
         let (mut alarm, waker) = (RequestWakeTracker::default(), Waker::from(task.clone()));
@@ -81,9 +81,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_found_no_budget_is_polled_again_without_a_wake() {
-        let mut reply: ReplyFuture = Box::pin(async {
+        let mut reply: ResponseActionFuture = Box::pin(async {
             drop(tokio::sync::Mutex::new(()).lock().await);
-            Reply::Nothing
+            ResponseAction::Nothing
         });
         // The runtime delivers no deferred wake before this test ends, because it never yields.
         while coop::has_budget_remaining() {

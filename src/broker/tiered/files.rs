@@ -19,7 +19,7 @@ use strandline_store::{self as store, Store, TABLES};
 
 use super::incarnations::VersionedRemoteLogState;
 use super::names::{self, RemotePartitionDir};
-use super::object::{CorruptSegment, SegmentFooter, SegmentObject};
+use super::object::{CorruptSegment, SegmentFooter, SegmentUploadPayload};
 use super::state::{RemoteLogState, RemoteSegment};
 
 /// How many bytes of a segment are uploaded at once. Stores allow 10,000 parts of at least 5 MiB.
@@ -275,7 +275,7 @@ impl RemoteSegmentStore {
     /// [`RemoteStorageError`]. The parts are removed, but the object may exist.
     pub async fn upload<F: Future<Output = ()>>(
         &self,
-        object: &SegmentObject,
+        object: &SegmentUploadPayload,
         pace: impl Fn(usize) -> F,
     ) -> Result<(), RemoteStorageError> {
         let parts = parts([object.batches.clone(), object.tail.clone()], self.part);
@@ -286,7 +286,7 @@ impl RemoteSegmentStore {
     ///
     /// # Errors
     /// [`RemoteStorageError`]: [`RemoteStorageError::Damaged`] if they differ.
-    pub fn compare<'a>(&'a self, object: &'a SegmentObject) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
+    pub fn compare<'a>(&'a self, object: &'a SegmentUploadPayload) -> BoxFuture<'a, Result<(), RemoteStorageError>> {
         Box::pin(async move { self.check(&object.segment).await })
     }
 

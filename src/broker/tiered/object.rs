@@ -36,7 +36,7 @@ pub struct CorruptSegment(pub String);
 
 /// A segment as it is uploaded.
 #[derive(Debug, Clone)]
-pub struct SegmentObject {
+pub struct SegmentUploadPayload {
     /// Its entry in the state.
     pub segment: RemoteSegment,
     /// The batches.
@@ -45,12 +45,12 @@ pub struct SegmentObject {
     pub tail: Bytes,
 }
 
-impl SegmentObject {
+impl SegmentUploadPayload {
     /// Creates the object with this name. Reads all batches, and checks the CRC of each.
     ///
     /// # Errors
     /// A batch is damaged.
-    pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentObject, CorruptSegment> {
+    pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentUploadPayload, CorruptSegment> {
         let (mut offsets, mut times) = (Vec::new(), Vec::new());
         let (mut position, mut indexed) = (0u64, 0u64);
         let mut max = time_index::TimeIndexEntry { timestamp: -1, offset: closed.start };
@@ -101,7 +101,7 @@ impl SegmentObject {
             aborted_from: closed.aborted.iter().map(|txn| txn.first_offset).min(),
             epochs: in_segment.entries().iter().filter(of_segment).map(|e| (e.epoch, e.start_offset)).collect(),
         };
-        Ok(SegmentObject { segment, batches: closed.batches.clone(), tail: tail.freeze() })
+        Ok(SegmentUploadPayload { segment, batches: closed.batches.clone(), tail: tail.freeze() })
     }
 }
 

@@ -107,17 +107,17 @@ impl RemoteLog<'_> {
                 false => self.reader.bytes(segment, at..most).await?,
             };
             match select(&bytes, offset, segment.end, max_bytes, min_one) {
-                RemoteBatchSelection::Batches { range, next } => {
+                RemoteBatchScanResult::Batches { range, next } => {
                     self.reader.stopped(segment, next, at + range.end as u64);
                     return Ok(Some(bytes.slice(range)));
                 }
-                RemoteBatchSelection::End => return Ok(None),
-                RemoteBatchSelection::Skipped(0) if whole => {
+                RemoteBatchScanResult::End => return Ok(None),
+                RemoteBatchScanResult::Skipped(0) if whole => {
                     return Err(CorruptSegment(format!("{} has no valid batch at byte {at}", segment.object)).into());
                 }
                 // The first batch is not complete in these bytes.
-                RemoteBatchSelection::Skipped(0) => whole = true,
-                RemoteBatchSelection::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
+                RemoteBatchScanResult::Skipped(0) => whole = true,
+                RemoteBatchScanResult::Skipped(bytes) => (at, whole) = (at + bytes as u64, false),
             }
         }
         Ok(None)
@@ -231,7 +231,7 @@ impl RemoteLog<'_> {
 }
 
 /// What some bytes of a segment have for a reader.
-enum RemoteBatchSelection {
+enum RemoteBatchScanResult {
     /// Batches for the reader, and the offset after them.
     Batches { range: Range<usize>, next: Offset },
     /// Only earlier batches, of this size in total.
@@ -240,22 +240,22 @@ enum RemoteBatchSelection {
     End,
 }
 
-fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> RemoteBatchSelection {
+fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> RemoteBatchScanResult {
     let (mut at, mut start, mut next) = (0, None, offset);
     for batch in batches(bytes).map_while(Result::ok) {
         let size = batch.size_in_bytes();
         if batch.next_offset() > end {
             return start
-                .map_or(RemoteBatchSelection::End, |start| RemoteBatchSelection::Batches { range: start..at, next });
+                .map_or(RemoteBatchScanResult::End, |start| RemoteBatchScanResult::Batches { range: start..at, next });
         }
         if batch.next_offset() > offset {
             let from = *start.get_or_insert(at);
             if at + size - from > max_bytes && !(min_one && at == from) {
-                return RemoteBatchSelection::Batches { range: from..at, next };
+                return RemoteBatchScanResult::Batches { range: from..at, next };
             }
             next = batch.next_offset();
         }
         at += size;
     }
-    start.map_or(RemoteBatchSelection::Skipped(at), |start| RemoteBatchSelection::Batches { range: start..at, next })
+    start.map_or(RemoteBatchScanResult::Skipped(at), |start| RemoteBatchScanResult::Batches { range: start..at, next })
 }

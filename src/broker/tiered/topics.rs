@@ -80,7 +80,7 @@ impl RemoteTopicLookupError {
 
 /// A topic in a store.
 #[derive(Debug, Clone)]
-pub struct StoredTopic {
+pub struct RemoteStorageTopic {
     /// The id of its cluster.
     pub cluster_id: String,
     /// Its id.
@@ -144,16 +144,16 @@ fn newest_record(state: &RemoteLogState) -> Option<i64> {
 
 /// A cluster in a store.
 #[derive(Debug, Clone, Default)]
-struct StoredCluster {
+struct RemoteStorageCluster {
     topics: Vec<(String, Uuid)>,
     /// The other clusters whose topics it continues.
     origins: BTreeSet<String>,
     is_fork: bool,
 }
 
-impl StoredCluster {
-    async fn read(files: &RemoteSegmentStore, cluster_id: &str) -> Result<StoredCluster, RemoteStorageError> {
-        let mut cluster = StoredCluster::default();
+impl RemoteStorageCluster {
+    async fn read(files: &RemoteSegmentStore, cluster_id: &str) -> Result<RemoteStorageCluster, RemoteStorageError> {
+        let mut cluster = RemoteStorageCluster::default();
         for (topic, topic_id) in files.topics(cluster_id).await? {
             let name = RemotePartitionDir { cluster_id: cluster_id.to_owned(), topic, topic_id, partition: 0 };
             // The folder of a deleted topic keeps the objects that other lives use.
@@ -192,19 +192,19 @@ impl StoredCluster {
 
 /// The topics of one cluster in a store, or of a cluster and those that were restored from it.
 #[derive(Debug, Clone)]
-pub struct StoredTopics {
+pub struct RemoteTopicCatalog {
     /// The store.
     pub files: RemoteSegmentStore,
     /// The cluster's id. Of several, it is the one from which none was restored.
     pub cluster_id: String,
     /// The ids of the topics, by name. A topic that was created again has several.
     pub topics: BTreeMap<String, Vec<Uuid>>,
-    clusters: BTreeMap<String, StoredCluster>,
+    clusters: BTreeMap<String, RemoteStorageCluster>,
     /// The forks, whose topics are only taken by their id.
-    forks: BTreeMap<String, StoredCluster>,
+    forks: BTreeMap<String, RemoteStorageCluster>,
 }
 
-impl StoredTopics {
+impl RemoteTopicCatalog {
     /// Lists the topics of a cluster; `None` for the only one that the store has, with its restored successors.
     ///
     /// # Errors
@@ -213,7 +213,7 @@ impl StoredTopics {
         url: &str,
         options: &ObjectStoreOptions,
         cluster_id: Option<&str>,
-    ) -> Result<StoredTopics, RemoteTopicLookupError> {
+    ) -> Result<RemoteTopicCatalog, RemoteTopicLookupError> {
         let files = RemoteSegmentStore::new(Store::open(url, options)?);
         let failed = |source| RemoteTopicLookupError::Read { url: url.to_owned(), source };
         let mut ids = files.clusters().await.map_err(failed)?;
@@ -222,7 +222,7 @@ impl StoredTopics {
         }
         let mut clusters = BTreeMap::new();
         for id in &ids {
-            let cluster = StoredCluster::read(&files, id).await.map_err(failed)?;
+            let cluster = RemoteStorageCluster::read(&files, id).await.map_err(failed)?;
             if !cluster.topics.is_empty() {
                 clusters.insert(id.clone(), cluster);
             }
@@ -237,7 +237,7 @@ impl StoredTopics {
         } else if cluster_id.is_none() && !known.is_empty() {
             tracing::warn!("{url} has only the segments of {}", known.join(", "));
         }
-        let is_first = |cluster: &&StoredCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
+        let is_first = |cluster: &&RemoteStorageCluster| !cluster.origins.iter().any(|id| clusters.contains_key(id));
         if clusters.values().filter(is_first).count() > 1
             || cluster_id.is_some_and(|given| !clusters.is_empty() && !clusters.contains_key(given))
         {
@@ -251,14 +251,14 @@ impl StoredTopics {
         for (topic, id) in clusters.values().flat_map(|cluster| &cluster.topics) {
             topics.entry(topic.clone()).or_default().push(*id);
         }
-        Ok(StoredTopics { files, cluster_id, topics, clusters, forks })
+        Ok(RemoteTopicCatalog { files, cluster_id, topics, clusters, forks })
     }
 
     /// Reads the state of the newest life of a topic. Returns `None` if there is none, or nothing of it was copied.
     ///
     /// # Errors
     /// [`RemoteTopicLookupError::Read`]; [`RemoteTopicLookupError::Cluster`] if the topic has gone on in several clusters, or only in forks.
-    pub async fn topic(&self, name: &str) -> Result<Option<StoredTopic>, RemoteTopicLookupError> {
+    pub async fn topic(&self, name: &str) -> Result<Option<RemoteStorageTopic>, RemoteTopicLookupError> {
         let failed = |source| RemoteTopicLookupError::Read { url: self.files.url(), source };
         let mut lives = Vec::new();
         for (cluster_id, cluster) in &self.clusters {
@@ -301,7 +301,7 @@ impl StoredTopics {
         let partitions = self.files.with_inherited(&life.states).await.map_err(failed)?;
         let notes = self.check_origins(life, &partitions, &lives)?;
         let latest = life.each().max_by_key(|state| (state.configured_at, state.leader_epoch, newest_record(state)));
-        Ok(Some(StoredTopic {
+        Ok(Some(RemoteStorageTopic {
             cluster_id: life.name.cluster_id.clone(),
             topic_id: life.name.topic_id,
             info: latest.map(|state| state.topic.clone()).unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::MetadataRequestScope;
-use strandline_network::metadata::BrokerView;
+use strandline_network::metadata::CachedBrokerMetadata;
 use strandline_protocol::ApiKey;
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
@@ -21,14 +21,14 @@ pub struct ClusterDescription {
     /// The broker for admin requests.
     pub controller: Option<NodeId>,
     /// Its brokers, by id.
-    pub brokers: Vec<BrokerView>,
+    pub brokers: Vec<CachedBrokerMetadata>,
 }
 
 /// A broker, and whether it is fenced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DescribedBroker {
     /// Its id and address.
-    pub broker: BrokerView,
+    pub broker: CachedBrokerMetadata,
     /// Whether it may neither lead partitions nor serve clients, because it is down or starting.
     pub is_fenced: bool,
 }
@@ -91,7 +91,7 @@ impl Admin {
         let response = self.ask(&request).await?;
         outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
         let described = response.brokers.into_iter().map(|broker| DescribedBroker {
-            broker: BrokerView {
+            broker: CachedBrokerMetadata {
                 id: broker.broker_id,
                 host: broker.host.to_string(),
                 port: u16::try_from(broker.port).unwrap_or(0),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
-use strandline_network::ConnectionKind;
-use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity, group_error};
+use strandline_network::BrokerConnectionPurpose;
+use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata, group_error};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
 use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
@@ -195,7 +195,7 @@ impl Admin {
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
         let Err(error) =
-            offsets::commit(&self.network, &OffsetCommitIdentity::anyone(group), offsets, self.timeout).await
+            offsets::commit(&self.network, &ConsumerGroupMetadata::anyone(group), offsets, self.timeout).await
         else {
             return Ok(());
         };
@@ -259,7 +259,7 @@ impl Admin {
     pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
         let node = self.network.coordinator(group).await?;
         let forget = |_: &ClientError| self.network.forget_coordinator(group);
-        let connection = self.network.connection_for(node, ConnectionKind::Group).await.inspect_err(forget)?;
+        let connection = self.network.connection_for(node, BrokerConnectionPurpose::Group).await.inspect_err(forget)?;
         connection.call(request).await.inspect_err(forget)
     }
 }

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
 use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connection, Result};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
 pub use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
@@ -122,7 +122,7 @@ impl ClusterHealth {
         let ages = self.brokers.iter().filter_map(|broker| Some((broker.facts()?.metadata_age_ms, broker)));
         let (_, current) = ages.min_by_key(|(age, _)| *age)?;
         let config = NetworkConfig { bootstrap: vec![current.address.clone()], ..admin.network.config().clone() };
-        Some(Admin::with_network(Network::new(admin.network.connector().clone(), config), admin.timeout))
+        Some(Admin::with_network(NetworkClient::new(admin.network.connector().clone(), config), admin.timeout))
     }
 
     fn all_facts(&self) -> impl Iterator<Item = &NodeHealth> {

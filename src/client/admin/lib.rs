@@ -67,8 +67,8 @@ use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_config::{ConfigValues, client};
 use strandline_protocol::{ApiKey, ErrorCode, Request, Str};
 
-use strandline_connection::{ClientError, Connector, Result};
-use strandline_network::Network;
+use strandline_connection::{ClientError, ConnectionFactory, Result};
+use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
 use strandline_network::offsets::{self, ListedOffset};
 
@@ -78,7 +78,7 @@ pub type PerItemResults<K, T> = Vec<(K, Result<T>)>;
 /// Manages a cluster.
 #[derive(Debug)]
 pub struct Admin {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     /// `default.api.timeout.ms`
     timeout: Duration,
     counts: record_counts::RecordCountCache,
@@ -92,15 +92,15 @@ impl Admin {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Admin> {
+    pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Admin> {
         let connections = NetworkConfig::new(&connector, values)?;
-        let network = Network::new(connector, connections);
+        let network = NetworkClient::new(connector, connections);
         let timeout = values.get(client::admin::DEFAULT_API_TIMEOUT_MS).max(0) as u64;
         Ok(Admin::with_network(network, Duration::from_millis(timeout)))
     }
 
     /// Creates an admin client that uses these connections. Each call takes at most `timeout`.
-    pub fn with_network(network: Arc<Network>, timeout: Duration) -> Admin {
+    pub fn with_network(network: Arc<NetworkClient>, timeout: Duration) -> Admin {
         Admin {
             network,
             timeout,
@@ -110,7 +110,7 @@ impl Admin {
     }
 
     /// Returns the connections to its cluster.
-    pub fn network(&self) -> &Arc<Network> {
+    pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, ProducerId, TopicPartition, Uuid};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
@@ -112,7 +112,7 @@ impl RecordCountCache {
     /// Counts up to `end`, or until `budget` bytes were fetched. Ends early at an error.
     async fn advance(
         &self,
-        network: &Arc<Network>,
+        network: &Arc<NetworkClient>,
         key: &RecordCountCacheKey,
         end: Offset,
         budget: usize,

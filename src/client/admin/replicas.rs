@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use strandline_connection::Result;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -35,7 +35,7 @@ pub struct ReplicaOffsets {
 
 impl Admin {
     /// Returns the offsets of each partition of a topic, and of its replicas, in the order of the partitions.
-    pub async fn reach(&self, topic: &TopicView) -> Vec<ReplicaOffsets> {
+    pub async fn reach(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
         let (earliest, latest, log_ends) =
             tokio::join!(self.ends(topic, EARLIEST), self.ends(topic, LATEST), self.log_ends(topic));
         let mut all: Vec<ReplicaOffsets> = Vec::new();
@@ -52,7 +52,7 @@ impl Admin {
     }
 
     /// Returns the start or end offset of each partition with a leader that answers soon.
-    async fn ends(&self, topic: &TopicView, which: Timestamp) -> HashMap<i32, Offset> {
+    async fn ends(&self, topic: &CachedTopicMetadata, which: Timestamp) -> HashMap<i32, Offset> {
         let led = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
         let asking = led.map(|(index, _)| async move {
             let name = TopicPartition::new(&*topic.name, index);
@@ -66,7 +66,7 @@ impl Admin {
         join_all(asking).await.into_iter().flatten().collect()
     }
 
-    async fn log_ends(&self, topic: &TopicView) -> Vec<((i32, NodeId), Offset)> {
+    async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<((i32, NodeId), Offset)> {
         let mut held: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
         for (index, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter().filter(|node| !partition.offline.contains(node)) {

@@ -28,7 +28,7 @@ const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
 /// The sources and destinations of one partition's records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct ReplicaMovement {
+struct ReassignmentBrokerSets {
     sources: BTreeSet<NodeId>,
     destinations: BTreeSet<NodeId>,
 }
@@ -101,17 +101,17 @@ fn movements(
     moving: &[Reassignment],
     targets: &[(TopicPartition, Vec<NodeId>)],
     holders: impl Fn(&TopicPartition) -> Vec<NodeId>,
-) -> BTreeMap<TopicPartition, ReplicaMovement> {
-    let mut movements: BTreeMap<TopicPartition, ReplicaMovement> = BTreeMap::new();
+) -> BTreeMap<TopicPartition, ReassignmentBrokerSets> {
+    let mut movements: BTreeMap<TopicPartition, ReassignmentBrokerSets> = BTreeMap::new();
     for one in moving {
         let destinations: BTreeSet<NodeId> = one.adding.iter().copied().collect();
         let sources = one.replicas.iter().copied().filter(|node| !destinations.contains(node)).collect();
-        movements.insert(one.partition.clone(), ReplicaMovement { sources, destinations });
+        movements.insert(one.partition.clone(), ReassignmentBrokerSets { sources, destinations });
     }
     for (partition, target) in targets {
-        let movement = movements.entry(partition.clone()).or_insert_with(|| ReplicaMovement {
+        let movement = movements.entry(partition.clone()).or_insert_with(|| ReassignmentBrokerSets {
             sources: holders(partition).into_iter().collect(),
-            ..ReplicaMovement::default()
+            ..ReassignmentBrokerSets::default()
         });
         movement.destinations = target.iter().copied().filter(|node| !movement.sources.contains(node)).collect();
     }
@@ -119,7 +119,9 @@ fn movements(
 }
 
 /// Returns the configs with the throttled replicas of each topic.
-fn topic_changes(movements: &BTreeMap<TopicPartition, ReplicaMovement>) -> Vec<(ConfigResource, Vec<ConfigChange>)> {
+fn topic_changes(
+    movements: &BTreeMap<TopicPartition, ReassignmentBrokerSets>,
+) -> Vec<(ConfigResource, Vec<ConfigChange>)> {
     let mut lists: BTreeMap<&str, [Vec<String>; 2]> = BTreeMap::new();
     for (partition, movement) in movements {
         let [leaders, followers] = lists.entry(&partition.topic).or_default();
@@ -145,7 +147,7 @@ mod tests {
         TopicPartition::new("t", partition)
     }
 
-    fn lists(movements: &BTreeMap<TopicPartition, ReplicaMovement>) -> Vec<(String, String)> {
+    fn lists(movements: &BTreeMap<TopicPartition, ReassignmentBrokerSets>) -> Vec<(String, String)> {
         let changes = topic_changes(movements).into_iter().flat_map(|(_, changes)| changes);
         let set = changes.map(|change| match change {
             ConfigChange::Set(key, value) => (key, value),

@@ -10,7 +10,7 @@ use super::Admin;
 
 /// The number of records in an interval of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct IntervalRecordCount {
+pub struct TimeBucketRecordCount {
     /// Its start, in milliseconds since 1970.
     pub start: Timestamp,
     /// Its end, which is the start of the next interval.
@@ -33,7 +33,7 @@ impl Admin {
         &self,
         partitions: &[TopicPartition],
         count: usize,
-    ) -> Result<Vec<IntervalRecordCount>> {
+    ) -> Result<Vec<TimeBucketRecordCount>> {
         let ask = async |timestamp: Timestamp| -> Result<ListedOffsets> {
             self.list_offsets(&partitions.iter().map(|name| (name.clone(), timestamp)).collect()).await
         };
@@ -65,7 +65,7 @@ impl Admin {
             partitions.iter().map(|name| (at(name, span + 1) - at(name, span)).max(0)).sum()
         });
         let spans = edges.windows(2).zip(counts);
-        Ok(spans.map(|(edges, records)| IntervalRecordCount { start: edges[0], end: edges[1], records }).collect())
+        Ok(spans.map(|(edges, records)| TimeBucketRecordCount { start: edges[0], end: edges[1], records }).collect())
     }
 }
 

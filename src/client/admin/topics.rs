@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_network::MetadataRequestScope;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use strandline_protocol::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
@@ -149,7 +149,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request.
-    pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<TopicView>>>> {
+    pub fn list_topics(&self, internal: bool) -> BoxFuture<'_, Result<Vec<Arc<CachedTopicMetadata>>>> {
         Box::pin(async move {
             let view = offsets::retrying(&self.network, self.timeout, || {
                 self.network.refresh(MetadataRequestScope::All, false)
@@ -166,7 +166,7 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the request; the result has the error of each topic.
-    pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<TopicView>>> {
+    pub async fn describe_topics(&self, names: &[String]) -> Result<PerItemResults<String, Arc<CachedTopicMetadata>>> {
         let topics: Vec<Arc<str>> = names.iter().map(|name| Arc::from(name.as_str())).collect();
         let view = offsets::retrying(&self.network, self.timeout, || {
             self.network.refresh(MetadataRequestScope::Topics(&topics), false)

@@ -15,4 +15,4 @@ pub mod consumer;
 pub mod producer;
 pub mod queue;
 
-pub use strandline_connection::{ClientError, Connector, Result};
+pub use strandline_connection::{ClientError, ConnectionFactory, Result};

@@ -13,7 +13,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_record::{Codec, Compression};
 use strandline_security::ClientSecurity;
 
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 
 /// The name of a client whose `client.id` is empty, so that descriptions of groups and logs can name it.
 const CLIENT_ID: &str = "strandline";
@@ -102,7 +102,7 @@ impl NetworkConfig {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a server that is not host:port, and for settings of TLS or SASL that cannot be used.
-    pub fn new(connector: &Connector, values: &ConfigValues) -> Result<NetworkConfig> {
+    pub fn new(connector: &ConnectionFactory, values: &ConfigValues) -> Result<NetworkConfig> {
         let bootstrap = values
             .get(client::BOOTSTRAP_SERVERS)
             .iter()

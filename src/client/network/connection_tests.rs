@@ -19,14 +19,14 @@ use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use crate::config::NetworkConfig;
-use crate::network::{MetadataRequestScope, Network};
+use crate::network::{MetadataRequestScope, NetworkClient};
 
 fn options() -> ConnectionOptions {
     let (connect_timeout, request_timeout) = (Duration::from_secs(10), Duration::from_secs(30));
     ConnectionOptions { client_id: "test".into(), connect_timeout, request_timeout, max_idle: None }
 }
 
-async fn open(connector: &Connector, options: ConnectionOptions) -> Result<Arc<Connection>> {
+async fn open(connector: &ConnectionFactory, options: ConnectionOptions) -> Result<Arc<Connection>> {
     Connection::dial(connector, "fake", 9092, options).await
 }
 
@@ -173,7 +173,7 @@ async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
     broker.refuses.store(true, Ordering::SeqCst);
     let (connector, clock) = connector(&broker);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-    let network = Network::new(connector, config);
+    let network = NetworkClient::new(connector, config);
     let start = clock.monotonic();
     for _ in 0..5 {
         assert!(while_time_passes(&clock, network.any()).await.unwrap_err().retriable());
@@ -197,7 +197,7 @@ async fn a_silent_broker_is_tried_last() {
     let (connector, clock) = connector(&broker);
     let servers = [("bootstrap.servers", "fake:9092,other:9092")];
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &servers)).unwrap();
-    let network = Network::new(connector, config);
+    let network = NetworkClient::new(connector, config);
     other.refuses.store(true, Ordering::SeqCst);
     while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();
     other.refuses.store(false, Ordering::SeqCst);
@@ -217,7 +217,7 @@ async fn a_connection_that_owes_an_abandoned_response_is_replaced_unless_its_ord
         broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
         let (connector, clock) = connector(&broker);
         let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-        let network = Network::new(connector, config);
+        let network = NetworkClient::new(connector, config);
         let first = network.any().await.unwrap();
         let request = HeartbeatRequest::default();
         if is_ordered {
@@ -240,7 +240,7 @@ async fn a_missing_topic_is_looked_up_until_the_timeout() {
     let broker = FakeBroker::new(2);
     let (connector, clock) = connector(&broker);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-    let network = Network::new(connector, config);
+    let network = NetworkClient::new(connector, config);
     let topic = network.topic(&"t".into(), false, Duration::from_secs(1)).await.unwrap();
     assert_eq!(topic.partitions.len(), 2);
     let missing = while_time_passes(&clock, network.topic(&"u".into(), false, Duration::from_secs(1))).await;
@@ -263,7 +263,7 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
     });
     let (connector, _clock) = connector(&broker);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-    let network = Network::new(connector, config);
+    let network = NetworkClient::new(connector, config);
     for _ in 0..3 {
         assert_eq!(network.coordinator("g").await.unwrap(), 1);
     }

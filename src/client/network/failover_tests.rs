@@ -12,7 +12,7 @@ use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatRespon
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
 
 use crate::config::NetworkConfig;
-use crate::{ConnectionKind, MetadataRequestScope, Network};
+use crate::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 
 const SOON: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,7 @@ fn report(broker: &FakeBroker, is_replaced: bool) {
 }
 
 /// Returns broker 1, and a network that has connected only to it.
-async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<Network>, Arc<ManualClock>) {
+async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<NetworkClient>, Arc<ManualClock>) {
     let leader = FakeBroker::new(1);
     let other = FakeBroker::new(1);
     leader.join("other", &other);
@@ -42,7 +42,7 @@ async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<Network>, Arc<Manua
 
     let (connector, clock) = connector(&leader);
     let config = NetworkConfig::new(&connector, &values(ConfigScope::Admin, &[])).unwrap();
-    let network = Network::new(connector, config);
+    let network = NetworkClient::new(connector, config);
     network.refresh(MetadataRequestScope::All, false).await.unwrap();
     (leader, network, clock)
 }
@@ -54,7 +54,8 @@ async fn requests_and_connection_attempts_fail_once_their_broker_is_replaced() {
     leader.on(|_: ApiVersionsRequest, _| ScriptedResponse::Silence);
 
     let request = HeartbeatRequest::default();
-    let both = async { tokio::join!(network.call(1, &request), network.connection_for(1, ConnectionKind::Fetch)) };
+    let both =
+        async { tokio::join!(network.call(1, &request), network.connection_for(1, BrokerConnectionPurpose::Fetch)) };
     let (called, connected) = while_time_passes(&clock, both).await;
     assert!(matches!(called, Err(ClientError::Disconnected { .. })));
     assert!(matches!(connected, Err(ClientError::Disconnected { .. })));

@@ -15,7 +15,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchError, batches};
 
-use super::network::{ConnectionKind, MetadataRequestScope, Network};
+use super::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 use super::offsets::{local_start, retrying};
 
 /// The first version of Fetch that identifies topics by id.
@@ -56,7 +56,11 @@ impl FetchBatchesRequest {
     /// # Errors
     /// [`ErrorCode::OFFSET_OUT_OF_RANGE`] and other errors of the broker, and [`ClientError::Batch`] or
     /// [`ClientError::CorruptLog`] for damaged bytes.
-    pub fn fetch<'a>(&'a self, network: &'a Arc<Network>, within: Duration) -> BoxFuture<'a, Result<FetchedBatches>> {
+    pub fn fetch<'a>(
+        &'a self,
+        network: &'a Arc<NetworkClient>,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<FetchedBatches>> {
         Box::pin(async move {
             let topic: [Arc<str>; 1] = [self.partition.topic.as_str().into()];
             let mut known = network.view().topics.contains_key(&topic[0]);
@@ -84,7 +88,7 @@ impl FetchBatchesRequest {
         })
     }
 
-    async fn fetch_once(&self, network: &Arc<Network>) -> Result<FetchedBatches> {
+    async fn fetch_once(&self, network: &Arc<NetworkClient>) -> Result<FetchedBatches> {
         let (topic, index) = (self.partition.topic.as_str(), self.partition.partition);
         let refused = |code| ClientError::kafka(code, format!("fetch of {}", self.partition));
         let view = network.view();
@@ -93,7 +97,7 @@ impl FetchBatchesRequest {
             let code = if known { ErrorCode::LEADER_NOT_AVAILABLE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
             refused(view.errors.get(topic).copied().unwrap_or(code))
         })?;
-        let connection = network.connection_for(leader, ConnectionKind::Fetch).await?;
+        let connection = network.connection_for(leader, BrokerConnectionPurpose::Fetch).await?;
         let topic_id = view.topic_id(topic);
         let mut version = connection.version(ApiKey::Fetch)?;
         if topic_id.is_zero() {

@@ -2,14 +2,14 @@
 //!
 //! | topic | module |
 //! |---|---|
-//! | choosing the broker for a request | [`Network`], with the cluster's [`metadata`] |
+//! | choosing the broker for a request | [`NetworkClient`], with the cluster's [`metadata`] |
 //! | failures that keep a client from its cluster | [`connection_errors`], shown by [`notices`] |
 //! | config keys as typed values | [`config`] |
 //! | the ends of logs, and the commits of groups | [`offsets`] |
 //! | reading one partition as bytes | [`fetch`] |
 //!
 //! All clients run on the runtime, the clock and the transport that they are given
-//! ([`Connector`](strandline_connection::Connector)). This crate does not depend on the broker's code: it uses the Kafka
+//! ([`ConnectionFactory`](strandline_connection::ConnectionFactory)). This crate does not depend on the broker's code: it uses the Kafka
 //! protocol for Apache Kafka and for Strandline alike.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -26,4 +26,4 @@ mod network;
 pub mod notices;
 pub mod offsets;
 
-pub use network::{ConnectionKind, MetadataRequestScope, Network};
+pub use network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};

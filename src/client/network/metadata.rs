@@ -1,6 +1,6 @@
 //! The client's view of the cluster: its brokers, and the leaders of the topics that were requested.
 //!
-//! A [`ClusterView`] is immutable; each response creates a new one from the old. If two responses name different
+//! A [`MetadataSnapshot`] is immutable; each response creates a new one from the old. If two responses name different
 //! leaders of a partition, the higher leader epoch wins (KIP-320), unless the topic was deleted and created again (it
 //! has another topic id). A response with an older leader epoch neither adds nor removes brokers.
 
@@ -13,7 +13,7 @@ use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponse
 
 /// A broker and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BrokerView {
+pub struct CachedBrokerMetadata {
     /// `node.id`
     pub id: NodeId,
     /// Its host.
@@ -26,7 +26,7 @@ pub struct BrokerView {
 
 /// A partition, as its broker describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionView {
+pub struct CachedPartitionMetadata {
     /// Its leader, if it has one.
     pub leader: Option<NodeId>,
     /// The leader epoch; -1 if the broker did not return it.
@@ -41,7 +41,7 @@ pub struct PartitionView {
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicView {
+pub struct CachedTopicMetadata {
     /// Its name.
     pub name: Arc<str>,
     /// Its id; [`Uuid::ZERO`] if the broker did not return it.
@@ -49,25 +49,25 @@ pub struct TopicView {
     /// Whether it is one of Kafka's internal topics.
     pub internal: bool,
     /// Its partitions, by index.
-    pub partitions: Vec<PartitionView>,
+    pub partitions: Vec<CachedPartitionMetadata>,
 }
 
 /// A snapshot of the cluster's metadata.
 #[derive(Debug, Clone, Default)]
-pub struct ClusterView {
+pub struct MetadataSnapshot {
     /// Its id.
     pub cluster_id: Option<String>,
     /// The broker for admin requests.
     pub controller: Option<NodeId>,
     /// Its brokers.
-    pub brokers: HashMap<NodeId, BrokerView>,
+    pub brokers: HashMap<NodeId, CachedBrokerMetadata>,
     /// The topics that were requested and exist.
-    pub topics: HashMap<Arc<str>, Arc<TopicView>>,
+    pub topics: HashMap<Arc<str>, Arc<CachedTopicMetadata>>,
     /// The errors of topics that were requested.
     pub errors: HashMap<Arc<str>, ErrorCode>,
 }
 
-impl ClusterView {
+impl MetadataSnapshot {
     /// Returns the leader of a partition, and its epoch.
     pub fn leader(&self, topic: &str, partition: i32) -> Option<(NodeId, LeaderEpoch)> {
         let partition = self.partition(topic, partition)?;
@@ -85,7 +85,7 @@ impl ClusterView {
     }
 
     /// Returns a partition.
-    pub fn partition(&self, topic: &str, partition: i32) -> Option<&PartitionView> {
+    pub fn partition(&self, topic: &str, partition: i32) -> Option<&CachedPartitionMetadata> {
         self.topics.get(topic)?.partitions.get(usize::try_from(partition).ok()?)
     }
 
@@ -100,7 +100,7 @@ impl ClusterView {
     }
 
     /// Returns the view after `response`. If the response lists `all` topics, topics that it lacks are removed.
-    pub fn merged(&self, response: &MetadataResponse, all: bool) -> ClusterView {
+    pub fn merged(&self, response: &MetadataResponse, all: bool) -> MetadataSnapshot {
         let mut topics = if all { HashMap::new() } else { self.topics.clone() };
         let mut errors = if all { HashMap::new() } else { self.errors.clone() };
         for topic in &response.topics {
@@ -126,7 +126,7 @@ impl ClusterView {
             let known = self.brokers.iter().map(|(id, known)| (*id, brokers.get(id).unwrap_or(known).clone()));
             brokers = known.collect();
         }
-        ClusterView {
+        MetadataSnapshot {
             cluster_id: response.cluster_id.as_ref().map(ToString::to_string).or_else(|| self.cluster_id.clone()),
             controller: (response.controller_id >= 0).then_some(response.controller_id),
             brokers,
@@ -136,7 +136,7 @@ impl ClusterView {
     }
 
     /// Returns the partitions that a broker leads.
-    pub(crate) fn led_by(&self, node: NodeId) -> impl Iterator<Item = &PartitionView> {
+    pub(crate) fn led_by(&self, node: NodeId) -> impl Iterator<Item = &CachedPartitionMetadata> {
         let partitions = self.topics.values().flat_map(|topic| &topic.partitions);
         partitions.filter(move |partition| partition.leader == Some(node))
     }
@@ -148,7 +148,7 @@ impl ClusterView {
     }
 
     /// Returns the view with the partitions that have a higher leader epoch in `response`, and their leaders' addresses.
-    pub(crate) fn with_newer_leaders(&self, response: &MetadataResponse) -> ClusterView {
+    pub(crate) fn with_newer_leaders(&self, response: &MetadataResponse) -> MetadataSnapshot {
         let mut view = self.clone();
         let mut brokers = broker_views(response);
         for (name, known_epoch, partition) in self.known_partitions(response) {
@@ -183,8 +183,8 @@ impl ClusterView {
         partition: i32,
         leader: NodeId,
         epoch: LeaderEpoch,
-        endpoint: Option<BrokerView>,
-    ) -> Option<ClusterView> {
+        endpoint: Option<CachedBrokerMetadata>,
+    ) -> Option<MetadataSnapshot> {
         let known = self.partition(topic, partition)?;
         if leader < 0 || epoch <= known.leader_epoch || (endpoint.is_none() && !self.brokers.contains_key(&leader)) {
             return None;
@@ -201,9 +201,9 @@ impl ClusterView {
     }
 }
 
-fn broker_views(response: &MetadataResponse) -> HashMap<NodeId, BrokerView> {
+fn broker_views(response: &MetadataResponse) -> HashMap<NodeId, CachedBrokerMetadata> {
     let brokers = response.brokers.iter().filter_map(|broker| {
-        let view = BrokerView {
+        let view = CachedBrokerMetadata {
             id: broker.node_id,
             host: broker.host.to_string(),
             port: u16::try_from(broker.port).ok()?,
@@ -214,8 +214,8 @@ fn broker_views(response: &MetadataResponse) -> HashMap<NodeId, BrokerView> {
     brokers.collect()
 }
 
-fn partition_view(partition: &MetadataResponsePartition) -> PartitionView {
-    PartitionView {
+fn partition_view(partition: &MetadataResponsePartition) -> CachedPartitionMetadata {
+    CachedPartitionMetadata {
         leader: (partition.leader_id >= 0).then_some(partition.leader_id),
         leader_epoch: partition.leader_epoch,
         replicas: partition.replica_nodes.clone(),
@@ -224,12 +224,21 @@ fn partition_view(partition: &MetadataResponsePartition) -> PartitionView {
     }
 }
 
-fn topic_view(name: Arc<str>, topic: &MetadataResponseTopic, known: Option<&Arc<TopicView>>) -> TopicView {
+fn topic_view(
+    name: Arc<str>,
+    topic: &MetadataResponseTopic,
+    known: Option<&Arc<CachedTopicMetadata>>,
+) -> CachedTopicMetadata {
     // A topic that was created again shares nothing with the old one.
     let known = known.filter(|known| known.id == topic.topic_id);
     let count = topic.partitions.len();
-    let empty =
-        PartitionView { leader: None, leader_epoch: -1, replicas: Vec::new(), isr: Vec::new(), offline: Vec::new() };
+    let empty = CachedPartitionMetadata {
+        leader: None,
+        leader_epoch: -1,
+        replicas: Vec::new(),
+        isr: Vec::new(),
+        offline: Vec::new(),
+    };
     let mut partitions = vec![empty; count];
     for partition in &topic.partitions {
         let Some(slot) = usize::try_from(partition.partition_index).ok().filter(|index| *index < count) else {
@@ -244,7 +253,7 @@ fn topic_view(name: Arc<str>, topic: &MetadataResponseTopic, known: Option<&Arc<
         }
         partitions[slot] = partition_view(partition);
     }
-    TopicView { name, id: topic.topic_id, internal: topic.is_internal, partitions }
+    CachedTopicMetadata { name, id: topic.topic_id, internal: topic.is_internal, partitions }
 }
 
 #[cfg(test)]
@@ -272,7 +281,7 @@ mod tests {
     #[test]
     fn the_leader_with_the_higher_epoch_wins() {
         let id = Uuid([1; 16]);
-        let view = ClusterView::default().merged(&response(id, 1, 5), false);
+        let view = MetadataSnapshot::default().merged(&response(id, 1, 5), false);
         assert_eq!(view.leader("t", 0), Some((1, 5)));
         assert_eq!(view.merged(&response(id, 2, 4), false).leader("t", 0), Some((1, 5)));
         assert_eq!(view.merged(&response(id, 2, 6), false).leader("t", 0), Some((2, 6)));
@@ -283,7 +292,7 @@ mod tests {
     #[test]
     fn a_stale_response_changes_neither_leaders_nor_brokers() {
         let id = Uuid([1; 16]);
-        let view = ClusterView::default().merged(&response(id, 1, 5), false);
+        let view = MetadataSnapshot::default().merged(&response(id, 1, 5), false);
         let mut stale = response(id, 2, 4);
         stale.brokers[0].node_id = 2;
         for after in [view.merged(&stale, false), view.with_newer_leaders(&stale)] {
@@ -294,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_deleted_topic_is_forgotten() {
-        let view = ClusterView::default().merged(&response(Uuid([1; 16]), 1, 5), false);
+        let view = MetadataSnapshot::default().merged(&response(Uuid([1; 16]), 1, 5), false);
         let mut gone = response(Uuid::ZERO, -1, -1);
         gone.topics[0].error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         gone.topics[0].partitions.clear();
@@ -308,8 +317,8 @@ mod tests {
 
     #[test]
     fn a_leader_hint_needs_a_newer_epoch_and_a_known_address() {
-        let view = ClusterView::default().merged(&response(Uuid([1; 16]), 1, 5), false);
-        let endpoint = BrokerView { id: 2, host: "b".into(), port: 9092, rack: None };
+        let view = MetadataSnapshot::default().merged(&response(Uuid([1; 16]), 1, 5), false);
+        let endpoint = CachedBrokerMetadata { id: 2, host: "b".into(), port: 9092, rack: None };
         assert!(view.with_leader("t", 0, 2, 6, None).is_none());
         assert!(view.with_leader("t", 0, 2, 5, Some(endpoint.clone())).is_none());
         let after = view.with_leader("t", 0, 2, 6, Some(endpoint)).unwrap();

@@ -6,7 +6,7 @@
 //!
 //! A broker may be reachable but have stale metadata: one that is cut off from the others still names itself as the
 //! leader. Or it accepts a connection but does not answer. So a caller whose request timed out marks the broker as
-//! doubtful ([`Network::doubt`]). Requests that any broker can answer go to the other brokers first, until one of them
+//! doubtful ([`NetworkClient::doubt`]). Requests that any broker can answer go to the other brokers first, until one of them
 //! has returned metadata.
 //!
 //! A connection that owes a response to a caller who has given up is replaced ([`Connection::is_stalled`]). After a cut link
@@ -27,7 +27,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_common::supervisor::Supervisor;
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_connection::{ClientError, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
@@ -35,12 +35,12 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ErrorCode, Request, Str};
 use tokio::task::JoinHandle;
 
-use self::failover::FailoverWatchdog;
+use self::failover::UnresponsiveBrokerDetector;
 use super::config::NetworkConfig;
 use super::connection_errors::{ConnectionErrors, EARLY};
-use super::metadata::{BrokerView, ClusterView, TopicView};
+use super::metadata::{CachedBrokerMetadata, CachedTopicMetadata, MetadataSnapshot};
 
-/// How long [`Network::any`] waits for an address before it also tries the next one.
+/// How long [`NetworkClient::any`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);
 /// How long a connection may owe a response that nobody waits for, before it is replaced.
 const STALL: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ pub enum MetadataRequestScope<'a> {
 /// The purpose of a connection. A broker answers the requests of a connection one after the other, so requests that may
 /// wait at the broker have their own connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ConnectionKind {
+pub enum BrokerConnectionPurpose {
     /// Requests that are answered at once.
     Main,
     /// Fetches, which wait for records.
@@ -75,12 +75,12 @@ pub enum ConnectionKind {
 
 /// The connections to all brokers of a cluster.
 #[derive(Debug)]
-pub struct Network {
-    connector: Connector,
+pub struct NetworkClient {
+    connector: ConnectionFactory,
     supervisor: Supervisor,
     config: NetworkConfig,
-    view: RwLock<Arc<ClusterView>>,
-    slots: Mutex<HashMap<(String, u16, ConnectionKind), Arc<BrokerConnectionSlot>>>,
+    view: RwLock<Arc<MetadataSnapshot>>,
+    slots: Mutex<HashMap<(String, u16, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
     /// One metadata request at a time.
     refreshing: tokio::sync::Mutex<()>,
     /// When the metadata was last requested, in milliseconds on the monotonic clock.
@@ -91,7 +91,7 @@ pub struct Network {
     troubles: ConnectionErrors,
     /// Whether any connection was opened so far.
     reached: AtomicBool,
-    watchdog: FailoverWatchdog,
+    watchdog: UnresponsiveBrokerDetector,
 }
 
 /// The connection to one address.
@@ -112,12 +112,12 @@ struct ReconnectBackoff {
     not_before: Duration,
 }
 
-impl Network {
+impl NetworkClient {
     /// Creates a network that knows only its bootstrap servers, and has no connection yet.
-    pub fn new(connector: Connector, config: NetworkConfig) -> Arc<Network> {
-        let connector = Connector { security: config.security.clone(), ..connector };
-        Arc::new_cyclic(|network| Network {
-            watchdog: FailoverWatchdog::new(network.clone()),
+    pub fn new(connector: ConnectionFactory, config: NetworkConfig) -> Arc<NetworkClient> {
+        let connector = ConnectionFactory { security: config.security.clone(), ..connector };
+        Arc::new_cyclic(|network| NetworkClient {
+            watchdog: UnresponsiveBrokerDetector::new(network.clone()),
             connector,
             supervisor: Supervisor::default(),
             config,
@@ -133,7 +133,7 @@ impl Network {
     }
 
     /// Returns its clock, transport and runtime.
-    pub fn connector(&self) -> &Connector {
+    pub fn connector(&self) -> &ConnectionFactory {
         &self.connector
     }
 
@@ -180,7 +180,7 @@ impl Network {
     }
 
     /// Returns the cluster's metadata.
-    pub fn view(&self) -> Arc<ClusterView> {
+    pub fn view(&self) -> Arc<MetadataSnapshot> {
         self.view.read().clone()
     }
 
@@ -195,14 +195,14 @@ impl Network {
     /// # Errors
     /// [`ClientError::Disconnected`] and [`ClientError::Timeout`]; also for a broker that is not in the metadata.
     pub async fn connection(&self, node: NodeId) -> Result<Arc<Connection>> {
-        self.connection_for(node, ConnectionKind::Main).await
+        self.connection_for(node, BrokerConnectionPurpose::Main).await
     }
 
-    /// Like [`Network::connection`], for a separate purpose.
+    /// Like [`NetworkClient::connection`], for a separate purpose.
     ///
     /// # Errors
-    /// The errors of [`Network::connection`].
-    pub async fn connection_for(&self, node: NodeId, purpose: ConnectionKind) -> Result<Arc<Connection>> {
+    /// The errors of [`NetworkClient::connection`].
+    pub async fn connection_for(&self, node: NodeId, purpose: BrokerConnectionPurpose) -> Result<Arc<Connection>> {
         let address = self.view.read().brokers.get(&node).map(|broker| (broker.host.clone(), broker.port, purpose));
         match address {
             Some(address) => self.connect(address, Some(node)).await,
@@ -216,7 +216,8 @@ impl Network {
 
     /// Returns the connection to a broker, if it is open.
     pub fn ready(&self, node: NodeId) -> Option<Arc<Connection>> {
-        let address = self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, ConnectionKind::Main))?;
+        let address =
+            self.view.read().brokers.get(&node).map(|b| (b.host.clone(), b.port, BrokerConnectionPurpose::Main))?;
         self.slots.lock().get(&address)?.open()
     }
 
@@ -234,7 +235,7 @@ impl Network {
 
     /// Uses an open connection for all requests to the broker at this address.
     pub fn adopt(&self, host: &str, port: u16, connection: Arc<Connection>) {
-        let slot = self.slots.lock().entry((host.to_owned(), port, ConnectionKind::Main)).or_default().clone();
+        let slot = self.slots.lock().entry((host.to_owned(), port, BrokerConnectionPurpose::Main)).or_default().clone();
         *slot.ready.write() = Some(connection);
         self.reached.store(true, Ordering::Relaxed);
     }
@@ -251,7 +252,7 @@ impl Network {
             let is_doubted = |(host, port): &(String, u16)| doubted.contains(&format!("{host}:{port}"));
             let mut open: Vec<_> = {
                 let slots = self.slots.lock();
-                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == ConnectionKind::Main);
+                let main = slots.iter().filter(|((_, _, purpose), _)| *purpose == BrokerConnectionPurpose::Main);
                 main.filter_map(|((host, port, _), slot)| Some(((host.clone(), *port), slot.open()?))).collect()
             };
             open.retain(|(address, _)| !is_doubted(address));
@@ -281,7 +282,8 @@ impl Network {
                 if let Some((host, port)) = addresses.next() {
                     let address = format!("{host}:{port}");
                     let broker = brokers.brokers.values().find(|broker| broker.host == host && broker.port == port);
-                    let connecting = self.connect((host, port, ConnectionKind::Main), broker.map(|broker| broker.id));
+                    let connecting =
+                        self.connect((host, port, BrokerConnectionPurpose::Main), broker.map(|broker| broker.id));
                     attempts.push(async move { (address, connecting.await) });
                 }
                 let ended = tokio::select! {
@@ -310,7 +312,7 @@ impl Network {
         self.doubted.lock().extend(address);
     }
 
-    /// Like [`Network::doubt`], for the broker at this `host:port`.
+    /// Like [`NetworkClient::doubt`], for the broker at this `host:port`.
     pub fn doubt_at(&self, address: &str) {
         self.doubted.lock().insert(address.to_owned());
     }
@@ -318,7 +320,7 @@ impl Network {
     /// Sends a request to any broker that answers, and marks a broker that does not as doubtful.
     ///
     /// # Errors
-    /// The errors of [`Network::any`] and [`Connection::call`].
+    /// The errors of [`NetworkClient::any`] and [`Connection::call`].
     pub async fn call_any<R: Request>(&self, request: &R) -> Result<R::Response> {
         let connection = self.any().await?;
         self.ask(&connection, request, connection.version(R::KEY)?).await
@@ -360,11 +362,11 @@ impl Network {
     /// Connects to an address; `advertised` is the broker that advertises it.
     fn connect(
         &self,
-        address: (String, u16, ConnectionKind),
+        address: (String, u16, BrokerConnectionPurpose),
         advertised: Option<NodeId>,
     ) -> BoxFuture<'_, Result<Arc<Connection>>> {
         Box::pin(async move {
-            let has_long_waits = matches!(address.2, ConnectionKind::Fetch | ConnectionKind::Join);
+            let has_long_waits = matches!(address.2, BrokerConnectionPurpose::Fetch | BrokerConnectionPurpose::Join);
             let new_slot = || Arc::new(BrokerConnectionSlot { has_long_waits, ..BrokerConnectionSlot::default() });
             let slot = self.slots.lock().entry(address.clone()).or_insert_with(new_slot).clone();
             if let Some(connection) = slot.open() {
@@ -384,7 +386,7 @@ impl Network {
     async fn reconnect(
         &self,
         slot: &BrokerConnectionSlot,
-        address: &(String, u16, ConnectionKind),
+        address: &(String, u16, BrokerConnectionPurpose),
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
         let mut attempt = slot.attempt.lock().await;
@@ -425,7 +427,7 @@ impl Network {
     /// Opens a connection, and logs early if it takes long.
     async fn open(
         &self,
-        (host, port, _): &(String, u16, ConnectionKind),
+        (host, port, _): &(String, u16, BrokerConnectionPurpose),
         address: &Arc<str>,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
@@ -463,7 +465,7 @@ impl Network {
     /// Sends a request to one broker.
     ///
     /// # Errors
-    /// The errors of [`Network::connection`] and [`Connection::call`].
+    /// The errors of [`NetworkClient::connection`] and [`Connection::call`].
     pub async fn call<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         self.connection(node).await?.call(request).await
     }
@@ -471,12 +473,12 @@ impl Network {
     /// Requests metadata and returns the new view. `create` lets the broker create missing topics.
     ///
     /// # Errors
-    /// Connection errors. A topic's own error is in [`ClusterView::errors`].
+    /// Connection errors. A topic's own error is in [`MetadataSnapshot::errors`].
     pub fn refresh<'a>(
         &'a self,
         wanted: MetadataRequestScope<'a>,
         create: bool,
-    ) -> BoxFuture<'a, Result<Arc<ClusterView>>> {
+    ) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
         Box::pin(async move {
             let _one = self.refreshing.lock().await;
             let (response, address) = self.look_up(|version| metadata_request(wanted, create, version)).await?;
@@ -502,7 +504,7 @@ impl Network {
         partition: i32,
         leader: NodeId,
         epoch: LeaderEpoch,
-        endpoint: Option<BrokerView>,
+        endpoint: Option<CachedBrokerMetadata>,
     ) {
         let mut view = self.view.write();
         if let Some(newer) = view.with_leader(topic, partition, leader, epoch, endpoint) {
@@ -514,21 +516,21 @@ impl Network {
     ///
     /// # Errors
     /// The topic's error, if it is not retriable; after the timeout, the error of the last attempt.
-    pub async fn topic(&self, name: &Arc<str>, create: bool, within: Duration) -> Result<Arc<TopicView>> {
+    pub async fn topic(&self, name: &Arc<str>, create: bool, within: Duration) -> Result<Arc<CachedTopicMetadata>> {
         self.topic_soon(name, create, within, within).await
     }
 
-    /// Like [`Network::topic`], but gives up after `missing` if the cluster says that the topic does not exist.
+    /// Like [`NetworkClient::topic`], but gives up after `missing` if the cluster says that the topic does not exist.
     ///
     /// # Errors
-    /// The errors of [`Network::topic`].
+    /// The errors of [`NetworkClient::topic`].
     pub fn topic_soon<'a>(
         &'a self,
         name: &'a Arc<str>,
         create: bool,
         within: Duration,
         missing: Duration,
-    ) -> BoxFuture<'a, Result<Arc<TopicView>>> {
+    ) -> BoxFuture<'a, Result<Arc<CachedTopicMetadata>>> {
         Box::pin(async move {
             if let Some(topic) = self.view().topics.get(name) {
                 return Ok(topic.clone());
@@ -598,8 +600,8 @@ impl Network {
             if !view.brokers.contains_key(&node)
                 && let Ok(port) = u16::try_from(port)
             {
-                let mut newer = ClusterView::clone(&view);
-                newer.brokers.insert(node, BrokerView { id: node, host: host.to_string(), port, rack: None });
+                let mut newer = MetadataSnapshot::clone(&view);
+                newer.brokers.insert(node, CachedBrokerMetadata { id: node, host: host.to_string(), port, rack: None });
                 *view = Arc::new(newer);
             }
             drop(view);
@@ -611,7 +613,7 @@ impl Network {
     /// Requests the coordinator of a transactional id.
     ///
     /// # Errors
-    /// The errors of [`Network::coordinator`].
+    /// The errors of [`NetworkClient::coordinator`].
     pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
         Box::pin(async move {
             let (response, _) = self.look_up(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;

@@ -20,11 +20,11 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 pub use self::groups::{
-    CommittedOffset, OffsetCommitIdentity, check_committed, commit, commit_once, commit_request, committed,
+    CommittedOffset, ConsumerGroupMetadata, check_committed, commit, commit_once, commit_request, committed,
     committed_request, explained, group_error, of_current_topics, read_committed,
 };
 use super::connection_errors::{self, EARLY, MISSING};
-use super::network::{MetadataRequestScope, Network};
+use super::network::{MetadataRequestScope, NetworkClient};
 
 /// Requests the offset after the last record.
 pub const LATEST: Timestamp = -1;
@@ -52,7 +52,7 @@ pub struct ListedOffset {
 
 /// Retries `attempt` until it succeeds, fails with an error that is not retriable, or `within` is over. Logs early why
 /// it fails.
-pub async fn retrying<T, F>(network: &Network, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
+pub async fn retrying<T, F>(network: &NetworkClient, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
@@ -72,7 +72,7 @@ where
 
 /// The attempts of a call so far. This part of [`retrying`] is not compiled for each call.
 struct RetryState<'a> {
-    network: &'a Network,
+    network: &'a NetworkClient,
     within: Duration,
     began: Duration,
     failures: u32,
@@ -128,7 +128,7 @@ impl RetryState<'_> {
 /// # Errors
 /// The error of the first partition whose lookup failed for `within`. A topic that does not exist is reported soon.
 pub fn list_offsets<'a>(
-    network: &'a Network,
+    network: &'a NetworkClient,
     wanted: &'a HashMap<TopicPartition, Timestamp>,
     read_committed: bool,
     within: Duration,
@@ -166,7 +166,7 @@ pub fn list_offsets<'a>(
 /// # Errors
 /// Those of [`list_offsets`].
 pub fn local_start<'a>(
-    network: &'a Network,
+    network: &'a NetworkClient,
     partition: &'a TopicPartition,
     within: Duration,
 ) -> BoxFuture<'a, Result<Offset>> {
@@ -186,7 +186,7 @@ pub fn local_start<'a>(
 /// # Errors
 /// The error of the last attempt within `within`.
 pub fn epoch_end<'a>(
-    network: &'a Network,
+    network: &'a NetworkClient,
     partition: &'a TopicPartition,
     epoch: LeaderEpoch,
     within: Duration,
@@ -215,7 +215,7 @@ pub fn epoch_end<'a>(
 }
 
 async fn list_offsets_once(
-    network: &Network,
+    network: &NetworkClient,
     wanted: &HashMap<TopicPartition, Timestamp>,
     read_committed: bool,
     found: &parking_lot::Mutex<HashMap<TopicPartition, ListedOffset>>,
@@ -241,7 +241,7 @@ async fn list_offsets_once(
 /// Looks up the offset of each partition once, and passes on the results of each leader as they arrive: a partition
 /// without a leader, or whose leader does not answer, does not delay the others.
 pub fn list_offsets_each<'a>(
-    network: &'a Network,
+    network: &'a NetworkClient,
     wanted: &'a [(TopicPartition, Timestamp)],
     read_committed: bool,
     mut answered: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,

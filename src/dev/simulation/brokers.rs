@@ -10,16 +10,16 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::fs::strict::SimulatedWindowsFs;
 use strandline_log::fs::watched::ErrorReportingFs;
 use strandline_log::{FileCache, LogConfig, LogDir, ReadError};
 use strandline_metadata::MetadataImage;
-use strandline_metadata::plan::{self, BrokerHeartbeatState, NewBrokerRegistration, RepairAction};
+use strandline_metadata::plan::{self, BrokerHeartbeatState, NewBrokerRegistration, ReplicaRepairAction};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::{
-    FetchError, FetchPosition, FetchingFollower, FollowerAppendError, IsrChangeRequest, IsrState, LeaderFetchData,
-    Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
+    FetchError, FetchPosition, FetchRequestReplicaState, FollowerAppendError, IsrChangeRequest, IsrState,
+    LeaderFetchData, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
 };
 
 use super::commits::Coordinator;
@@ -36,7 +36,7 @@ pub(super) enum Message {
     Fetched { from: NodeId, to: NodeId, at: FetchPosition, answer: Answer },
     AlterIsr { from: NodeId, epoch: i64, request: IsrChangeRequest },
     Granted { to: NodeId, id: TopicPartition, answer: Result<IsrState, ErrorCode> },
-    Repair { to: NodeId, partition: Arc<Partition>, action: RepairAction },
+    Repair { to: NodeId, partition: Arc<Partition>, action: ReplicaRepairAction },
 }
 
 impl Message {
@@ -150,7 +150,7 @@ impl World {
         let failed = Arc::new(AtomicBool::new(false));
         let has_failed = failed.clone();
         let disk: SharedFs =
-            if id == ON_WINDOWS { WindowsRulesFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
+            if id == ON_WINDOWS { SimulatedWindowsFs::as_on_windows(node.fs.clone()) } else { node.fs.clone() };
         let fs = ErrorReportingFs::of(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
         let previous_epoch = dir.previous_broker_epoch();
@@ -341,7 +341,8 @@ impl World {
             min_one: true,
             read_committed: false,
         };
-        let replica = FetchingFollower { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
+        let replica =
+            FetchRequestReplicaState { node: from, broker_epoch: epoch, log_start_offset: at.log_start_offset };
         let answer = match partition.fetch_as_replica(replica, fetch_from, now) {
             Ok(fetched) => match fetched.diverging_epoch {
                 Some((epoch, end)) => Answer::Diverging(epoch, end),

@@ -16,18 +16,18 @@ use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::OffsetFetchSelection;
 use strandline_coordinator::transactions::{TxnCoordinatorRpc, TxnCoordinatorRpcResult, TxnMarker};
 use strandline_coordinator::{
-    Coordinator, CoordinatorResultOf, GroupCoordinatorShard, ReplyToken, TransactionEnd, TxnCoordinatorShard,
-    TxnMarkerWriteResult,
+    Coordinator, CoordinatorEndTxnMarker, CoordinatorResultOf, GroupCoordinatorShard, PendingRequestId,
+    TxnCoordinatorShard, TxnMarkerWriteResult,
 };
 use strandline_log::fs::SharedFs;
 use strandline_log::fs::memory::{MemoryFs, choices};
-use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::fs::strict::SimulatedWindowsFs;
 use strandline_log::{AppendOptions, AppendOrigin, FileCache, LogConfig, LogDir, TxnVerificationGuard};
 use strandline_metadata::records::{FeatureLevelRecord, PartitionRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{
-    FetchingFollower, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
+    FetchRequestReplicaState, Partition, PartitionReadParams, PartitionSpec, ReplicaManager, ThrottledReplicaRoles,
 };
 use tokio::sync::oneshot;
 
@@ -95,7 +95,7 @@ impl Broker {
         self.epoch += 1;
         // Every eighth start is one on Windows.
         let fs: SharedFs =
-            if self.epoch % 8 == 2 { WindowsRulesFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
+            if self.epoch % 8 == 2 { SimulatedWindowsFs::as_on_windows(self.fs.clone()) } else { self.fs.clone() };
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new("/data"), "test").unwrap();
         let manager = ReplicaManager::new(dir, clock.clone()).unwrap();
         let replicas = if self.copied.is_some() { vec![LEADER, FOLLOWER] } else { vec![LEADER] };
@@ -133,7 +133,7 @@ impl Broker {
             min_one: false,
             read_committed: false,
         };
-        let follower = FetchingFollower { node: FOLLOWER, broker_epoch: -1, log_start_offset: 0 };
+        let follower = FetchRequestReplicaState { node: FOLLOWER, broker_epoch: -1, log_start_offset: 0 };
         partition.fetch_as_replica(follower, from, now).unwrap();
         *copied = self.fs.operations();
     }
@@ -309,9 +309,9 @@ impl Cluster {
         self.kill(index);
     }
 
-    fn token(&mut self) -> ReplyToken {
+    fn token(&mut self) -> PendingRequestId {
         self.next_token += 1;
-        ReplyToken(self.next_token)
+        PendingRequestId(self.next_token)
     }
 
     /// Sends a request to the group coordinator.
@@ -320,7 +320,7 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_groups(
         &mut self,
-        ask: impl FnOnce(&mut GroupCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
+        ask: impl FnOnce(&mut GroupCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
     ) -> Result<oneshot::Receiver<<GroupCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.groups.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -333,7 +333,7 @@ impl Cluster {
     /// NOT_COORDINATOR if it does not run.
     pub(super) fn ask_transactions(
         &mut self,
-        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
     ) -> Result<oneshot::Receiver<<TxnCoordinatorShard as Coordinator>::Reply>, ErrorCode> {
         let token = self.token();
         let (shard, _) = self.transactions.as_ref().ok_or(ErrorCode::NOT_COORDINATOR)?;
@@ -414,7 +414,7 @@ impl Cluster {
 
     fn write_marker(&mut self, marker: &TxnMarker) -> ErrorCode {
         let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
-        let end = TransactionEnd { producer, committed, coordinator_epoch, version };
+        let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
         if partition == self.brokers[self.group_coordinator()].id {
             let pending = self.ask_groups(|groups, token, _| groups.end_transaction(token.into(), end));
             let Ok(mut reply) = pending else { return ErrorCode::NOT_COORDINATOR };

@@ -20,7 +20,7 @@ use strandline_coordinator::groups::offsets::{
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::{
     Coordinator as _, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorResult, GroupCoordinatorShard,
-    GroupCoordinatorWrite, Reply, ReplyToken,
+    GroupCoordinatorWrite, PendingRequestId, Reply,
 };
 use strandline_log::AppendError;
 use strandline_protocol::ErrorCode;
@@ -87,7 +87,7 @@ impl World {
         let (offset, now) = (self.committer.next, self.wall(node));
         self.committer.next += 1;
         self.committer.waits = Some((offset, node));
-        let token = ReplyToken(u64::try_from(offset).unwrap());
+        let token = PendingRequestId(u64::try_from(offset).unwrap());
         let Some(coordinator) = self.coordinate(node) else { return };
         let step = coordinator.groups.commit(token.into(), request(offset), now);
         self.take_step(node, step);
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    fn commit_answered(&mut self, node: NodeId, token: ReplyToken, reply: &Reply) {
+    fn commit_answered(&mut self, node: NodeId, token: PendingRequestId, reply: &Reply) {
         let Reply::Commit(reply) = reply else { panic!("a commit is answered with {reply:?}") };
         let (error, offset) = (reply.topics[0].1[0].1, Offset::try_from(token.0).unwrap());
         if self.committer.waits != Some((offset, node)) {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_metadata::image::PartitionImage;
-use strandline_metadata::plan::{self, AlterIsr, DamageReports, ReportedReplicaLogEnds};
+use strandline_metadata::plan::{self, AlterIsr, CorruptReplicaReports, ReportedReplicaLogEnds};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{IsrChangeRequest, IsrState};
@@ -36,7 +36,7 @@ pub(super) struct Controllers {
     pub(super) now: Duration,
     /// What the brokers have reported to the active controller.
     pub(super) log_ends: ReportedReplicaLogEnds,
-    pub(super) damage: DamageReports,
+    pub(super) damage: CorruptReplicaReports,
     under_way: Option<Decision>,
     /// The image as records, and how much of the log it includes.
     snapshot: (usize, Vec<MetadataRecord>),
@@ -193,7 +193,7 @@ impl World {
         self.controllers.image = rebuilt;
         self.controllers.crashed = false;
         self.controllers.log_ends = ReportedReplicaLogEnds::default();
-        self.controllers.damage = DamageReports::default();
+        self.controllers.damage = CorruptReplicaReports::default();
         self.controllers.term += 1;
         let term = self.controllers.term;
         self.trace(|| format!("a controller is active in term {term}"));

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use strandline_common::ids::NodeId;
 use strandline_log::fs::{FileSystem, OpenMode};
-use strandline_metadata::plan::{DamageReport, RepairAction};
-use strandline_replica::{DamagedReplica, Partition, ScrubPass};
+use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
+use strandline_replica::{CorruptReplica, LogScrubProgress, Partition};
 
 use super::brokers::{DATA, Message, spec};
 use super::{MIN_IN_SYNC, NODES, TOPIC, World};
@@ -76,7 +76,7 @@ impl World {
     pub(super) fn report_damage(&mut self, id: NodeId) {
         let manager = &self.nodes[&id].up.as_ref().unwrap().manager;
         if self.corrupted.contains(&id) {
-            ScrubPass::new(manager, 0).step(manager, u64::MAX);
+            LogScrubProgress::new(manager, 0).step(manager, u64::MAX);
         }
         if let Err(error) = manager.finish_repairs() {
             return self.trace(|| format!("{id} cannot finish a repair: {error}"));
@@ -84,10 +84,10 @@ impl World {
 
         let damaged = manager.damaged();
         // The simulated disks fail more often than a broker would tolerate.
-        let report = |replica: &DamagedReplica| DamageReport { can_replace: true, ..replica.report() };
+        let report = |replica: &CorruptReplica| CorruptReplicaReport { can_replace: true, ..replica.report() };
         let reports: Vec<_> = damaged.iter().map(report).collect();
         self.controllers.damage.update(id, &reports);
-        let Some(DamagedReplica { partition, .. }) = damaged.into_iter().next() else { return };
+        let Some(CorruptReplica { partition, .. }) = damaged.into_iter().next() else { return };
 
         let (actions, records) = self.controllers.damage.plan(&self.controllers.image, id, &reports);
         if !records.is_empty() {
@@ -98,7 +98,7 @@ impl World {
     }
 
     /// Carries out a decision of the controller, which may be outdated.
-    pub(super) fn repair(&mut self, id: NodeId, partition: &Arc<Partition>, action: RepairAction) {
+    pub(super) fn repair(&mut self, id: NodeId, partition: &Arc<Partition>, action: ReplicaRepairAction) {
         let config = self.log.clone();
         let Some(up) = self.up(id) else { return };
         let repairs = up.manager.repair_count();

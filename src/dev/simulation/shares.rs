@@ -24,7 +24,7 @@ use std::time::Duration;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement};
-use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
+use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, ShareAcquireLimit, ShareFetchBatchInfo};
 use strandline_coordinator::share::partition::{
     DeadLetterRange, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, ShareStateChange,
 };
@@ -33,8 +33,8 @@ use strandline_coordinator::share::shard::{
     Reply, ShareCoordinatorResult, ShareStateChangeResult, ShareStateLogRequest, ShareStateLogResponse,
     ShareStateReadResult,
 };
-use strandline_coordinator::share::{ShareCoordinatorShard, ShareKey};
-use strandline_coordinator::{Coordinator, ReplyToken, TypedReplyToken};
+use strandline_coordinator::share::{ShareCoordinatorShard, SharePartitionKey};
+use strandline_coordinator::{Coordinator, PendingRequestId, TypedPendingRequestId};
 use strandline_log::fs::memory::choices;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
@@ -92,20 +92,20 @@ struct Simulation {
     leader_epoch: LeaderEpoch,
     /// Writes of earlier leaders that are still on their way.
     late: Vec<ShareUpdate>,
-    log: Vec<LogBatch>,
+    log: Vec<ShareFetchBatchInfo>,
     log_start: Offset,
     records: BTreeMap<Offset, Fate>,
     /// The member of each locked record, and when the lock ends.
     locked: BTreeMap<Offset, (usize, Timestamp)>,
-    requests: BTreeMap<ReplyToken, Request>,
+    requests: BTreeMap<PendingRequestId, Request>,
     is_calm: bool,
     /// A rule that is broken on purpose: members get their response before the decision is in the log.
     answers_early: bool,
     story: Vec<String>,
 }
 
-fn key() -> ShareKey {
-    ShareKey { group_id: "senders".to_owned(), topic_id: topic_id(TOPIC), partition: 0 }
+fn key() -> SharePartitionKey {
+    SharePartitionKey { group_id: "senders".to_owned(), topic_id: topic_id(TOPIC), partition: 0 }
 }
 
 impl Simulation {
@@ -173,11 +173,12 @@ impl Simulation {
     /// Sends a request to the share coordinator. Returns `None` if it does not run.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
-        ask: impl FnOnce(&mut ShareCoordinatorShard, TypedReplyToken<T>, Timestamp) -> ShareCoordinatorResult,
+        ask: impl FnOnce(&mut ShareCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> ShareCoordinatorResult,
     ) -> Option<T> {
         self.next_token += 1;
         let (shard, inbox) = self.coordinator.as_mut()?;
-        let mut reply = shard.ask(ReplyToken(self.next_token), |machine, token, now| ask(machine, token.into(), now));
+        let mut reply =
+            shard.ask(PendingRequestId(self.next_token), |machine, token, now| ask(machine, token.into(), now));
         while let Ok(call) = inbox.calls.try_recv() {
             let partition = self.broker.partition()?;
             let answer = match call {
@@ -304,7 +305,7 @@ impl Simulation {
         let first = self.log.last().map_or(0, |batch| batch.last + 1) + gap as Offset;
         let last = first + self.one_of(10) as Offset;
         let is_skipped = self.chance(10);
-        self.log.push(LogBatch { first, last, is_skipped, size: 100 });
+        self.log.push(ShareFetchBatchInfo { first, last, is_skipped, size: 100 });
         if !is_skipped {
             self.records.extend((first..=last).map(|offset| (offset, Fate::default())));
         }
@@ -358,7 +359,7 @@ impl Simulation {
         let Some(leader) = &mut self.leader else { return };
         let Some(offset) = leader.machine.next_offset() else { return };
         let from = self.log.partition_point(|batch| batch.last < offset);
-        let batches: Vec<LogBatch> = self.log[from..].iter().take(read).copied().collect();
+        let batches: Vec<ShareFetchBatchInfo> = self.log[from..].iter().take(read).copied().collect();
         let acquired = leader.machine.acquire(&MemberId::from(MEMBERS[member]), wanted, offset, batches, now);
         self.trace(format!("{} gets {acquired:?}", MEMBERS[member]));
         for AcquiredOffsetRange { first, last, count } in acquired {
@@ -387,7 +388,7 @@ impl Simulation {
         let neighbours = (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(most);
         let last = first + neighbours.count() as Offset - 1;
         self.next_token += 1;
-        let (token, now, offsets) = (ReplyToken(self.next_token), self.clock.now(), first..=last);
+        let (token, now, offsets) = (PendingRequestId(self.next_token), self.clock.now(), first..=last);
         for (_, record) in self.records.range_mut(offsets.clone()) {
             record.was_accepted |= decision == AcknowledgeType::Accept;
             record.was_rejected |= decision == AcknowledgeType::Reject;

@@ -32,7 +32,7 @@ use strandline_record::{BatchBuilder, BatchOptions, batches};
 use strandline_replica::Partition;
 use strandline_store::Store;
 use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
-use strandline_tiered::object::SegmentObject;
+use strandline_tiered::object::SegmentUploadPayload;
 use strandline_tiered::state::RemoteTopicMetadata;
 use strandline_tiered::{
     RemoteLog, RemoteLogManager, RemoteLogState, RemotePartitionDir, RemoteSegmentStore, TieringTask,
@@ -114,7 +114,7 @@ async fn carry_out(
                 return TieringTaskOutcome::Failed(None);
             };
             let closed = job.read().unwrap();
-            let object = SegmentObject::new(name.segment(closed.start, closed.end, epoch), &closed).unwrap();
+            let object = SegmentUploadPayload::new(name.segment(closed.start, closed.end, epoch), &closed).unwrap();
             let copied = async {
                 files.upload(&object, |_| ready(())).await?;
                 files.compare(&object).await

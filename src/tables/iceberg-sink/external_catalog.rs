@@ -18,7 +18,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use strandline_config::security::SecurityConfigReader;
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
-use strandline_connection::Connector;
+use strandline_connection::ConnectionFactory;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, Origin};
 use strandline_registry::percent;
@@ -42,7 +42,7 @@ pub(crate) struct ExternalCatalog {
     url: HttpUrl,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
-    connector: Connector,
+    connector: ConnectionFactory,
     /// The beginning of all paths, which the catalog names, once the namespace exists.
     prefix: OnceCell<String>,
 }
@@ -52,7 +52,7 @@ impl ExternalCatalog {
     ///
     /// # Errors
     /// A sentence with the config key.
-    pub(crate) fn of(values: &ConfigValues, connector: &Connector) -> Result<Option<ExternalCatalog>, String> {
+    pub(crate) fn of(values: &ConfigValues, connector: &ConnectionFactory) -> Result<Option<ExternalCatalog>, String> {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };

@@ -17,7 +17,7 @@ use strandline_iceberg::manifest::DataFile;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::Schema;
 use strandline_scan::ScanError;
-use strandline_scan::scan::{Scan, ScanBound, ScanOptions};
+use strandline_scan::scan::{ScanBound, ScanOptions, TopicScan};
 use strandline_scan::schema::{Binary, ScanColumn, ScanSchema};
 use tokio::runtime::Handle;
 
@@ -174,7 +174,7 @@ impl Filling {
         if let Values::WithSchemas(schemas) = &self.values {
             schemas.set_topic(partition.source.topic());
         }
-        let mut reader = Scan::new(partition.source.clone(), options)?.reader();
+        let mut reader = TopicScan::new(partition.source.clone(), options)?.reader();
         while let Some(batch) = reader.next_batch()? {
             if self.uploads.stop.has_begun() {
                 return Err(TableError::Stopping);

@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_broker::{BrokerHandle, Node, TableService, TableServiceFactory};
+use strandline_broker::{BrokerHandle, IcebergSinkService, IcebergSinkServiceFactory, LocalNode};
 use strandline_common::clock::ClockWorkGuard;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
@@ -56,7 +56,7 @@ use strandline_metadata::image::TopicImage;
 use strandline_metadata::{MetadataImage, ResourceType, plan};
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_store::{self as store, ObjectStoreOptions, Store};
 use tokio::sync::{Notify, Semaphore};
 
@@ -68,7 +68,8 @@ pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
 
 /// Gives a broker its [`Tables`].
-pub const PROVIDER: TableServiceFactory = TableServiceFactory { check: check_options, create: Tables::create };
+pub const PROVIDER: IcebergSinkServiceFactory =
+    IcebergSinkServiceFactory { check: check_options, create: Tables::create };
 
 /// How often the broker looks for topics that have become tables, or that it leads now.
 const LOOK: Duration = Duration::from_secs(1);
@@ -84,12 +85,12 @@ const KEY_VALUE: &str = "key_value";
 /// The tables of the cluster, as one broker serves them.
 #[derive(Debug)]
 pub struct Tables {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     broker: BrokerHandle,
     store: Option<Store>,
     /// The other catalog, if there is one. It is replaced when its options change.
     external: Mutex<Option<Arc<ExternalCatalog>>>,
-    network: OnceLock<Arc<Network>>,
+    network: OnceLock<Arc<NetworkClient>>,
     /// The topics whose tables this broker commits, each with the time when the table had all records.
     running: Mutex<HashMap<Uuid, (String, Timestamp)>>,
     progress: Mutex<holding::Progress>,
@@ -137,11 +138,11 @@ fn folder_name(topic: &str, id: Uuid) -> String {
 
 impl Tables {
     /// Returns the tables of a broker that was started with [`PROVIDER`].
-    pub fn of(service: &dyn TableService) -> Option<&Tables> {
+    pub fn of(service: &dyn IcebergSinkService) -> Option<&Tables> {
         (service as &dyn Any).downcast_ref()
     }
 
-    fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn TableService>, String> {
+    fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn IcebergSinkService>, String> {
         let external = ExternalCatalog::of(&broker.node().values(), broker.connector())?;
         let tables = Arc::new(Tables {
             node: broker.node().clone(),
@@ -317,7 +318,7 @@ impl Tables {
     }
 }
 
-impl TableService for Tables {
+impl IcebergSinkService for Tables {
     fn start(self: Arc<Tables>) {
         if self.store.is_none() {
             return;

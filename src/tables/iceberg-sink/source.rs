@@ -8,7 +8,7 @@ use strandline_client::ClientError;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
@@ -166,7 +166,7 @@ impl Tables {
     }
 
     /// Returns the connections to the other brokers, as a client of the listener between brokers.
-    fn network(&self) -> Arc<Network> {
+    fn network(&self) -> Arc<NetworkClient> {
         let new = || {
             let connector = self.broker.connector().clone();
             let timeout = self.node.request_timeout();
@@ -181,7 +181,7 @@ impl Tables {
                 connect_timeout: Duration::from_secs(10),
                 security: connector.security.clone(),
             };
-            Network::new(connector, config)
+            NetworkClient::new(connector, config)
         };
         self.network.get_or_init(new).clone()
     }

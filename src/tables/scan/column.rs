@@ -13,7 +13,7 @@ use arrow_data::{ByteView, MAX_INLINE_VIEW_LEN};
 use arrow_schema::ArrowError;
 use strandline_columns::byte_array;
 
-use super::schema::{Binary, PayloadDecoding};
+use super::schema::{Binary, PrimitiveSerdeFormat};
 
 /// The collected cells of a column.
 enum ColumnValueBuffer {
@@ -27,7 +27,7 @@ enum ColumnValueBuffer {
 
 /// Builds a column; see the module.
 pub(super) struct ColumnBuilder {
-    decoding: PayloadDecoding,
+    decoding: PrimitiveSerdeFormat,
     binary: Binary,
     cells: ColumnValueBuffer,
     nulls: NullBufferBuilder,
@@ -36,13 +36,13 @@ pub(super) struct ColumnBuilder {
 }
 
 /// A finished column, and the rows that could not be decoded, with their bytes; they are null in the column.
-pub(super) struct FinishedColumn {
+pub(super) struct DecodedArrowColumn {
     pub(super) array: ArrayRef,
     pub(super) bad: Vec<(usize, Vec<u8>)>,
 }
 
 impl ColumnBuilder {
-    pub(super) fn new(decoding: PayloadDecoding, binary: Binary) -> ColumnBuilder {
+    pub(super) fn new(decoding: PrimitiveSerdeFormat, binary: Binary) -> ColumnBuilder {
         let cells = match (decoding.width(), binary) {
             (Some(width), _) => ColumnValueBuffer::Fixed { width, bytes: Vec::new() },
             (None, Binary::View) => ColumnValueBuffer::Views(Vec::new()),
@@ -92,12 +92,12 @@ impl ColumnBuilder {
     }
 
     /// Returns the column; `blocks` are the buffers that the views refer to.
-    pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<FinishedColumn, ArrowError> {
+    pub(super) fn finish(mut self, blocks: &[Buffer]) -> Result<DecodedArrowColumn, ArrowError> {
         let nulls = self.nulls.finish();
-        let text = self.decoding == PayloadDecoding::Utf8;
+        let text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
             ColumnValueBuffer::Fixed { bytes, .. } => {
-                Ok(FinishedColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
+                Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), bad: self.bad })
             }
             ColumnValueBuffer::Views(views) => {
                 // An array without long values keeps no block: a null or empty block in the list breaks importers.
@@ -105,17 +105,17 @@ impl ColumnBuilder {
                 let blocks = if long { blocks.to_vec() } else { Vec::new() };
                 let array = BinaryViewArray::try_new(ScalarBuffer::from(views), blocks, nulls)?;
                 if !text {
-                    return Ok(FinishedColumn { array: Arc::new(array), bad: Vec::new() });
+                    return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() });
                 }
                 let bad = match array.clone().to_string_view() {
-                    Ok(array) => return Ok(FinishedColumn { array: Arc::new(array), bad: Vec::new() }),
+                    Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), bad: Vec::new() }),
                     Err(_) => rows_that_are_no_text((0..array.len()).map(|row| array.value(row))),
                 };
                 let nulls = without(array.nulls(), array.len(), &bad);
                 let mut views = array.views().to_vec();
                 bad.iter().for_each(|(row, _)| views[*row] = 0);
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
-                Ok(FinishedColumn { array: Arc::new(array.to_string_view()?), bad })
+                Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), bad })
             }
             ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes, nulls, text, self.binary),
         }
@@ -173,7 +173,7 @@ fn run(
     nulls: Option<NullBuffer>,
     text: bool,
     binary: Binary,
-) -> Result<FinishedColumn, ArrowError> {
+) -> Result<DecodedArrowColumn, ArrowError> {
     let values = Buffer::from_vec(bytes);
     let build = |nulls: Option<NullBuffer>, values: Buffer| match binary {
         Binary::Small => {
@@ -184,7 +184,7 @@ fn run(
     };
     let array = build(nulls.clone(), values.clone());
     if array.is_ok() || !text {
-        return Ok(FinishedColumn { array: array?, bad: Vec::new() });
+        return Ok(DecodedArrowColumn { array: array?, bad: Vec::new() });
     }
     let rows = ends.len() - 1;
     let bad = rows_that_are_no_text((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
@@ -194,10 +194,10 @@ fn run(
         mended[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
     }
     let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(mended))?;
-    Ok(FinishedColumn { array, bad })
+    Ok(DecodedArrowColumn { array, bad })
 }
 
-fn numbers(decoding: PayloadDecoding, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
+fn numbers(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
     fn array<T: ArrowPrimitiveType, const N: usize>(
         bytes: &[u8],
         nulls: Option<NullBuffer>,
@@ -208,12 +208,12 @@ fn numbers(decoding: PayloadDecoding, bytes: &[u8], nulls: Option<NullBuffer>) -
         Arc::new(PrimitiveArray::<T>::new(values, nulls))
     }
     match decoding {
-        PayloadDecoding::Int16 => array::<Int16Type, 2>(bytes, nulls, i16::from_be_bytes),
-        PayloadDecoding::Int32 => array::<Int32Type, 4>(bytes, nulls, i32::from_be_bytes),
-        PayloadDecoding::Float32 => array::<Float32Type, 4>(bytes, nulls, f32::from_be_bytes),
-        PayloadDecoding::Float64 => array::<Float64Type, 8>(bytes, nulls, f64::from_be_bytes),
+        PrimitiveSerdeFormat::Int16 => array::<Int16Type, 2>(bytes, nulls, i16::from_be_bytes),
+        PrimitiveSerdeFormat::Int32 => array::<Int32Type, 4>(bytes, nulls, i32::from_be_bytes),
+        PrimitiveSerdeFormat::Float32 => array::<Float32Type, 4>(bytes, nulls, f32::from_be_bytes),
+        PrimitiveSerdeFormat::Float64 => array::<Float64Type, 8>(bytes, nulls, f64::from_be_bytes),
         // Bytes and text have no fixed width and never get here.
-        PayloadDecoding::Int64 | PayloadDecoding::Binary | PayloadDecoding::Utf8 => {
+        PrimitiveSerdeFormat::Int64 | PrimitiveSerdeFormat::Binary | PrimitiveSerdeFormat::Utf8 => {
             array::<Int64Type, 8>(bytes, nulls, i64::from_be_bytes)
         }
     }

@@ -23,7 +23,7 @@ use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
 use super::objects::JsonRowWriter;
 use super::plan::{
-    CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, TableSendPlan, unpacking,
+    ArrowProducePlan, CellToBytesConversion, KeyOrValueEncodingPlan, NO_VALUE, ResolvedPartitioning, unpacking,
 };
 use strandline_codecs::declared::{EncodedValues, RowWriter};
 use strandline_codecs::recast;
@@ -34,8 +34,8 @@ const MILLIS_OF_A_DAY: i64 = 86_400_000;
 /// The rows of a `RecordBatch`, cast to the few types that records are built from.
 pub(super) struct RowEncoder {
     count: usize,
-    key: KeyOrValueInput,
-    value: KeyOrValueInput,
+    key: KeyOrValueArrowArrays,
+    value: KeyOrValueArrowArrays,
     partition: Option<ArrayRef>,
     timestamp: Option<Int64Array>,
     headers: Option<HeaderColumnValues>,
@@ -43,7 +43,7 @@ pub(super) struct RowEncoder {
 }
 
 /// The source of keys or values.
-enum KeyOrValueInput {
+enum KeyOrValueArrowArrays {
     Cells(BinaryColumnValues),
     /// The columns of a JSON object.
     Object(Vec<ArrayRef>),
@@ -64,7 +64,7 @@ enum BinaryColumnValues {
 }
 
 /// The source of the next row's key or value.
-enum KeyOrValueCursor<'a> {
+enum KeyOrValueRowEncoder<'a> {
     Cells(&'a BinaryColumnValues),
     Object(JsonRowWriter<'a>),
     Schema(RowWriter<'a>),
@@ -85,7 +85,7 @@ struct HeaderColumnValues {
 /// A row's record, or the reason why it has none.
 pub(super) type RowEncodeResult<'a> = Result<ProducerRecord<'a>, ClientError>;
 
-impl TableSendPlan {
+impl ArrowProducePlan {
     /// Calls `sink` with the record of each row of `batch`, or with the reason why it has none, without sending
     /// anything.
     ///
@@ -107,19 +107,19 @@ impl TableSendPlan {
 
 impl RowEncoder {
     /// Casts the columns of `batch`, whose schema is the plan's. It begins with row `first` of its table.
-    pub(super) fn new(plan: &TableSendPlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
-        let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueInput, ArrowError> {
+    pub(super) fn new(plan: &ArrowProducePlan, batch: &RecordBatch, first: usize) -> Result<RowEncoder, ArrowError> {
+        let source = |recipe: &KeyOrValueEncodingPlan| -> Result<KeyOrValueArrowArrays, ArrowError> {
             Ok(match recipe {
-                KeyOrValueEncodingPlan::Null => KeyOrValueInput::Cells(BinaryColumnValues::Null),
+                KeyOrValueEncodingPlan::Null => KeyOrValueArrowArrays::Cells(BinaryColumnValues::Null),
                 KeyOrValueEncodingPlan::Column(index) => {
-                    KeyOrValueInput::Cells(BinaryColumnValues::new(batch.column(*index))?)
+                    KeyOrValueArrowArrays::Cells(BinaryColumnValues::new(batch.column(*index))?)
                 }
                 KeyOrValueEncodingPlan::Object(object) => {
-                    KeyOrValueInput::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
+                    KeyOrValueArrowArrays::Object(object.columns.iter().map(|at| batch.column(*at).clone()).collect())
                 }
-                KeyOrValueEncodingPlan::Schema(rows) => KeyOrValueInput::Schema(rows.prepared(batch)?),
-                KeyOrValueEncodingPlan::Encoded(_) => KeyOrValueInput::Encoded(first),
-                KeyOrValueEncodingPlan::Lacking => KeyOrValueInput::Lacking,
+                KeyOrValueEncodingPlan::Schema(rows) => KeyOrValueArrowArrays::Schema(rows.prepared(batch)?),
+                KeyOrValueEncodingPlan::Encoded(_) => KeyOrValueArrowArrays::Encoded(first),
+                KeyOrValueEncodingPlan::Lacking => KeyOrValueArrowArrays::Lacking,
             })
         };
         let partition = match plan.partition {
@@ -147,7 +147,7 @@ impl RowEncoder {
     /// stopped.
     pub(super) fn each(
         &self,
-        plan: &TableSendPlan,
+        plan: &ArrowProducePlan,
         topic: &str,
         start: usize,
         mut sink: impl FnMut(usize, RowEncodeResult<'_>) -> bool,
@@ -211,36 +211,37 @@ impl RowEncoder {
     }
 }
 
-impl KeyOrValueInput {
-    fn next<'a>(&'a self, recipe: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueCursor<'a>, ArrowError> {
+impl KeyOrValueArrowArrays {
+    fn next<'a>(&'a self, recipe: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
         match (self, recipe) {
-            (KeyOrValueInput::Object(columns), KeyOrValueEncodingPlan::Object(recipe)) => {
-                Ok(KeyOrValueCursor::Object(JsonRowWriter::new(recipe, columns)?))
+            (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(recipe)) => {
+                Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(recipe, columns)?))
             }
-            (KeyOrValueInput::Schema(columns), KeyOrValueEncodingPlan::Schema(rows)) => {
-                Ok(KeyOrValueCursor::Schema(rows.writer(columns)))
+            (KeyOrValueArrowArrays::Schema(columns), KeyOrValueEncodingPlan::Schema(rows)) => {
+                Ok(KeyOrValueRowEncoder::Schema(rows.writer(columns)))
             }
-            (KeyOrValueInput::Encoded(first), KeyOrValueEncodingPlan::Encoded(values)) => {
-                Ok(KeyOrValueCursor::Encoded(values, *first, Vec::new()))
+            (KeyOrValueArrowArrays::Encoded(first), KeyOrValueEncodingPlan::Encoded(values)) => {
+                Ok(KeyOrValueRowEncoder::Encoded(values, *first, Vec::new()))
             }
-            (KeyOrValueInput::Cells(cells), _) => Ok(KeyOrValueCursor::Cells(cells)),
-            (KeyOrValueInput::Lacking, _) => Ok(KeyOrValueCursor::Lacking),
-            (KeyOrValueInput::Object(_) | KeyOrValueInput::Schema(_) | KeyOrValueInput::Encoded(_), _) => {
-                Err(ArrowError::InvalidArgumentError("these rows were encoded for another plan".to_owned()))
-            }
+            (KeyOrValueArrowArrays::Cells(cells), _) => Ok(KeyOrValueRowEncoder::Cells(cells)),
+            (KeyOrValueArrowArrays::Lacking, _) => Ok(KeyOrValueRowEncoder::Lacking),
+            (
+                KeyOrValueArrowArrays::Object(_) | KeyOrValueArrowArrays::Schema(_) | KeyOrValueArrowArrays::Encoded(_),
+                _,
+            ) => Err(ArrowError::InvalidArgumentError("these rows were encoded for another plan".to_owned())),
         }
     }
 }
 
-impl KeyOrValueCursor<'_> {
+impl KeyOrValueRowEncoder<'_> {
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let made = match self {
-            KeyOrValueCursor::Cells(cells) => return Ok(cells.get(row)),
-            KeyOrValueCursor::Object(objects) => objects.write(row).map(Some),
-            KeyOrValueCursor::Schema(writer) => writer.write(row),
-            KeyOrValueCursor::Encoded(values, first, buffer) => values.value(*first + row, buffer),
-            KeyOrValueCursor::Lacking => Err(NO_VALUE.to_owned()),
+            KeyOrValueRowEncoder::Cells(cells) => return Ok(cells.get(row)),
+            KeyOrValueRowEncoder::Object(objects) => objects.write(row).map(Some),
+            KeyOrValueRowEncoder::Schema(writer) => writer.write(row),
+            KeyOrValueRowEncoder::Encoded(values, first, buffer) => values.value(*first + row, buffer),
+            KeyOrValueRowEncoder::Lacking => Err(NO_VALUE.to_owned()),
         };
         made.map_err(|reason| match advice {
             Some(advice) => ClientError::Invalid(format!("{reason}. {advice}").into()),
@@ -398,7 +399,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Converts a column of timestamps or dates to milliseconds since 1970, and notes in the plan if digits are lost.
-fn millis(column: &ArrayRef, plan: &TableSendPlan) -> Result<Int64Array, ArrowError> {
+fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),
@@ -426,7 +427,7 @@ fn millis(column: &ArrayRef, plan: &TableSendPlan) -> Result<Int64Array, ArrowEr
 }
 
 /// Parses ISO 8601 strings as milliseconds since 1970.
-fn parse_millis(column: &ArrayRef, plan: &TableSendPlan) -> Result<Int64Array, ArrowError> {
+fn parse_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let parse = |text: &str| {
         let Some(nanos) = parse_nanos(text) else {
             let problem = format!("timestamp is {text:?}: expected ISO 8601, such as \"2026-01-31T12:00:00Z\"");

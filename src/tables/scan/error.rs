@@ -100,7 +100,7 @@ pub enum ScanError {
         problem: String,
     },
     /// Records have fields or types that the scan's columns, which were inferred from a sample, lack.
-    /// [`Scan::widened`](super::Scan::widened) adds them.
+    /// [`TopicScan::widened`](super::TopicScan::widened) adds them.
     #[error("some records contain fields or types that are missing from the schema, which was inferred from a sample")]
     Outgrown,
     /// A client error: the cluster did not answer, or returned an error.
@@ -136,7 +136,7 @@ impl From<ScanError> for ArrowError {
 
 /// An error that ends the sending of a table. An error of a single row is reported for that row.
 #[derive(Debug, thiserror::Error)]
-pub enum TableSendError {
+pub enum ArrowProduceError {
     /// An invalid argument; nothing was sent.
     #[error("{0}")]
     Invalid(String),
@@ -156,11 +156,11 @@ pub enum TableSendError {
     Client(#[from] ClientError),
 }
 
-impl From<strandline_codecs::Error> for TableSendError {
-    fn from(error: strandline_codecs::Error) -> TableSendError {
+impl From<strandline_codecs::Error> for ArrowProduceError {
+    fn from(error: strandline_codecs::Error) -> ArrowProduceError {
         match error {
             strandline_codecs::Error::Registry(error) => error.into(),
-            error => TableSendError::Invalid(error.to_string()),
+            error => ArrowProduceError::Invalid(error.to_string()),
         }
     }
 }

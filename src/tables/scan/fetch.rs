@@ -12,12 +12,14 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::fetch::{FetchBatchesRequest, FetchedBatches};
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, local_start, retrying};
-use strandline_network::{MetadataRequestScope, Network};
+use strandline_network::{MetadataRequestScope, NetworkClient};
 use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
 use super::ScanError;
-use super::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
+use super::source::{
+    PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
+};
 
 /// The size of one fetch in bytes. The next fetch is in flight while one is processed, so a scan holds two.
 const CHUNK: i32 = 8 << 20;
@@ -28,7 +30,7 @@ pub struct KafkaFetchSource {
     topic: Arc<str>,
     /// The topic's id, once it is known: a topic that is deleted and created again gets another one.
     topic_id: Arc<OnceLock<Uuid>>,
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     /// The time limit of one call.
     within: Duration,
     check_crcs: bool,
@@ -44,7 +46,7 @@ impl fmt::Debug for KafkaFetchSource {
 
 impl KafkaFetchSource {
     /// Creates a source for a topic in the cluster of `network`. A call fails after `within`.
-    pub fn new(network: Arc<Network>, topic: &str, within: Duration) -> KafkaFetchSource {
+    pub fn new(network: Arc<NetworkClient>, topic: &str, within: Duration) -> KafkaFetchSource {
         KafkaFetchSource {
             topic: topic.into(),
             topic_id: Arc::default(),
@@ -248,7 +250,7 @@ impl KafkaFetchCursor {
 }
 
 impl PartitionCursor for KafkaFetchCursor {
-    fn next(&mut self) -> std::result::Result<Option<LogChunk>, ScanError> {
+    fn next(&mut self) -> std::result::Result<Option<RawRecordBatches>, ScanError> {
         while self.range.start < self.range.end {
             let coming = self.coming.take().unwrap_or_else(|| self.ask());
             let fetched = self.source.join(coming).map_err(|error| self.explain(error))?;
@@ -274,7 +276,7 @@ impl PartitionCursor for KafkaFetchCursor {
             if last < self.range.end {
                 self.coming = Some(self.ask());
             }
-            return Ok(Some(LogChunk { batches: fetched.batches, aborted: fetched.aborted }));
+            return Ok(Some(RawRecordBatches { batches: fetched.batches, aborted: fetched.aborted }));
         }
         Ok(None)
     }

@@ -18,8 +18,8 @@ use strandline_json::raw;
 use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
-use super::scan::{INFERRED_FROM, Scan, ScanOptions};
-use super::schema::{DecodeErrorPolicy, Inferred, PayloadDecoding, ScanColumn, ScanSchema};
+use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
+use super::schema::{DecodeErrorPolicy, Inferred, PrimitiveSerdeFormat, ScanColumn, ScanSchema};
 
 /// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
 /// only for records that have the id of a schema.
@@ -107,7 +107,7 @@ fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
     }
 }
 
-impl Scan {
+impl TopicScan {
     /// Returns the format of the keys ([`Form::Key`]) or the values, from about `rows` records, or from all if it is `None`.
     ///
     /// # Errors
@@ -118,7 +118,7 @@ impl Scan {
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<DetectedPayloadFormat, ScanError> {
-        let survey = |scans: Vec<Scan>| {
+        let survey = |scans: Vec<TopicScan>| {
             let mut survey = PayloadFormatDetector::default();
             for scan in scans {
                 scan.look(form, &mut |data, header| {
@@ -187,7 +187,7 @@ impl Scan {
     /// values decide nothing, so the result may be `None`.
     ///
     /// # Errors
-    /// The errors of [`Scan::format`].
+    /// The errors of [`TopicScan::format`].
     pub fn format_of_fields(
         &self,
         catalog: &SchemaLookup,
@@ -222,7 +222,7 @@ impl Scan {
     /// are inferred from about `rows` records, or from all if it is `None`.
     ///
     /// # Errors
-    /// The errors of [`Scan::format`], [`Scan::infer_json`] and [`Scan::infer_schemas`].
+    /// The errors of [`TopicScan::format`], [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
     pub fn auto_shape(
         &self,
         mut shape: ScanSchema,
@@ -235,24 +235,24 @@ impl Scan {
                 shape.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
             }
             Some(DetectedPayloadFormat::Json) => shape.key_json = Some(self.infer_json_key(rows)?),
-            Some(DetectedPayloadFormat::Text) => shape.key = PayloadDecoding::Utf8,
+            Some(DetectedPayloadFormat::Text) => shape.key = PrimitiveSerdeFormat::Utf8,
             Some(DetectedPayloadFormat::Binary) | None => {}
         }
         let fields = match values.then(|| self.format(Form::Value, catalog, rows)).transpose()? {
             Some(DetectedPayloadFormat::Schema(schemas)) => self.infer_schemas(shape.schemas.insert(schemas), rows)?,
             Some(DetectedPayloadFormat::Json) => self.infer_json(rows.unwrap_or(usize::MAX))?,
-            Some(DetectedPayloadFormat::Text) => return Ok(ScanSchema { value: PayloadDecoding::Utf8, ..shape }),
+            Some(DetectedPayloadFormat::Text) => return Ok(ScanSchema { value: PrimitiveSerdeFormat::Utf8, ..shape }),
             Some(DetectedPayloadFormat::Binary) | None => return Ok(shape),
         };
         Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: Inferred::Fields, ..shape })
     }
 
     /// Returns the same rows for a person: with the format `auto` for the keys, the values or both, as in
-    /// [`Scan::auto_shape`]. It reads all records.
+    /// [`TopicScan::auto_shape`]. It reads all records.
     ///
     /// # Errors
-    /// The errors of [`Scan::auto_shape`].
-    pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<Scan, ScanError> {
+    /// The errors of [`TopicScan::auto_shape`].
+    pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.shape.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
         let shape = self.auto_shape(self.shape.clone(), parts, catalog, None)?;
@@ -265,12 +265,15 @@ impl Scan {
     }
 
     /// Returns a scan of all records of its topic.
-    pub(super) fn whole_topic(&self) -> Result<Scan, ScanError> {
-        Scan::new(self.source.clone(), ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() })
+    pub(super) fn whole_topic(&self) -> Result<TopicScan, ScanError> {
+        TopicScan::new(
+            self.source.clone(),
+            ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() },
+        )
     }
 
     /// Returns scans of about `rows` records in total, or of all if it is `None`.
-    pub(super) fn sample_or_all(&self, rows: Option<usize>) -> Vec<Scan> {
+    pub(super) fn sample_or_all(&self, rows: Option<usize>) -> Vec<TopicScan> {
         rows.map_or_else(|| vec![self.clone()], |rows| self.samples(rows as u64))
     }
 }

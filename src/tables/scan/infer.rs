@@ -14,11 +14,11 @@ use strandline_columns::{DateFields, Inference, settled};
 use strandline_common::ids::Offset;
 
 use super::ScanError;
-use super::scan::{INFERRED_FROM, Scan};
+use super::scan::{INFERRED_FROM, TopicScan};
 use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
 use super::source::PartitionOffsetRange;
 
-impl Scan {
+impl TopicScan {
     /// Infers the schema of JSON values from about `rows` records. They are from the beginning, the end and between of
     /// each partition, because fields may change while a topic grows. A field without any value has the type null.
     ///
@@ -37,7 +37,7 @@ impl Scan {
         let all = self.whole_topic()?.samples(rows.min(INFERRED_FROM) as u64);
         let schema = self.infer(&all, Inference::default(), 0)?;
         if schema.fields().is_empty() {
-            own.iter().chain(&all).try_for_each(Scan::check_json)?;
+            own.iter().chain(&all).try_for_each(TopicScan::check_json)?;
         }
         Ok(schema)
     }
@@ -46,7 +46,7 @@ impl Scan {
     /// [`DateFields::All`]. It reads a sample.
     ///
     /// # Errors
-    /// The errors of [`Scan::infer_json`].
+    /// The errors of [`TopicScan::infer_json`].
     pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
         let shape = &self.shape;
         let is_inferred_json = shape.schemas.is_none() && shape.inferred != Inferred::No;
@@ -91,8 +91,8 @@ impl Scan {
     /// a sample, after a reader has returned [`ScanError::Outgrown`]. It reads all records.
     ///
     /// # Errors
-    /// The errors of [`Scan::infer_json`] and [`Scan::infer_schemas`].
-    pub fn widened(&self) -> Result<Scan, ScanError> {
+    /// The errors of [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
+    pub fn widened(&self) -> Result<TopicScan, ScanError> {
         let mut shape = self.shape.clone();
         if let Some((schemas, kind)) = &mut shape.key_schemas {
             *kind = self.infer_key(schemas, None)?;
@@ -109,7 +109,7 @@ impl Scan {
     /// Infers the schema of all JSON values, in which the lists and objects of `kept` [stay](Inference::keep).
     ///
     /// # Errors
-    /// The errors of [`Scan::infer_json`].
+    /// The errors of [`TopicScan::infer_json`].
     pub fn infer_keeping(&self, kept: &Fields) -> Result<Schema, ScanError> {
         let known = self.shape.json.iter().flat_map(|json| json.fields());
         let mut inference = Inference::new(known.map(|field| field.name().as_str()));
@@ -117,7 +117,7 @@ impl Scan {
         self.infer(std::slice::from_ref(self), inference, 0)
     }
 
-    fn widened_value(&self) -> Result<Scan, ScanError> {
+    fn widened_value(&self) -> Result<TopicScan, ScanError> {
         let known = self.shape.json.as_ref().map_or(&[][..], |json| json.fields());
         let names: Vec<&str> = known.iter().map(|field| field.name().as_str()).collect();
         let json = match &self.shape.schemas {
@@ -139,7 +139,7 @@ impl Scan {
     }
 
     /// Returns scans of about `rows` records in total.
-    pub(super) fn samples(&self, rows: u64) -> Vec<Scan> {
+    pub(super) fn samples(&self, rows: u64) -> Vec<TopicScan> {
         if self.limit.is_some_and(|limit| limit <= rows) {
             return vec![self.clone()];
         }
@@ -163,7 +163,7 @@ impl Scan {
     }
 
     /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
-    fn infer(&self, scans: &[Scan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
+    fn infer(&self, scans: &[TopicScan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.shape.date_fields.clone());
         for scan in scans {
             let mut reader = scan.with_shape(ScanSchema::of(&[ScanColumn::Value]))?.reader();
@@ -210,7 +210,7 @@ impl Scan {
     /// has a key.
     ///
     /// # Errors
-    /// The errors of [`Scan::infer_schemas`].
+    /// The errors of [`TopicScan::infer_schemas`].
     pub fn infer_key(&self, schemas: &Arc<ValueSchemas>, rows: Option<usize>) -> Result<DataType, ScanError> {
         let schema = self.infer_schemas(schemas, rows)?;
         Ok(schema.fields().first().map_or(DataType::Null, |key| {

@@ -10,9 +10,9 @@ use strandline_columns::{DateFields, Inference, Inferred, JsonBuilder, Reason, s
 
 use super::ScanError;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
-use super::scan::{INFERRED_FROM, Scan};
+use super::scan::{INFERRED_FROM, TopicScan};
 
-impl Scan {
+impl TopicScan {
     /// Infers the fields of JSON keys from about `rows` records, or from all if it is `None`. If the scan has no such key,
     /// the fields are those of the topic's other records. A field without any value is text.
     ///
@@ -28,7 +28,7 @@ impl Scan {
     }
 }
 
-fn infer(scans: &[Scan], date_fields: &DateFields) -> Result<Fields, ScanError> {
+fn infer(scans: &[TopicScan], date_fields: &DateFields) -> Result<Fields, ScanError> {
     let mut inference = Inference::default().parsing_dates(date_fields.clone());
     for scan in scans {
         scan.look(Form::Key, &mut |key, _| {

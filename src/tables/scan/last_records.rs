@@ -8,16 +8,16 @@ use arrow_array::{Array, RecordBatch};
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::ScanError;
-use super::index::keys::{KeyIndex, RecordVersion};
+use super::index::keys::{KeyIndex, UpsertRecordMetadata};
 use super::index::{NO_TIMESTAMP, check_capacity};
 use super::reader::ScanReader;
-use super::scan::Scan;
+use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
-use super::selection::OffsetSelection;
+use super::selection::SelectedOffsetsByPartition;
 
 /// The search for the last records of a scan. Its memory grows with the keys, not with the records.
 pub struct LatestByKeySearch {
-    scan: Scan,
+    scan: TopicScan,
     reader: ScanReader,
     /// Only records before this time count.
     before: Option<Timestamp>,
@@ -29,8 +29,8 @@ impl LatestByKeySearch {
     /// Begins the search among the records of a scan, or among those `before` a time.
     ///
     /// # Errors
-    /// The errors of [`Scan::with_shape`].
-    pub fn new(scan: &Scan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
+    /// The errors of [`TopicScan::with_shape`].
+    pub fn new(scan: &TopicScan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
         let shape = ScanSchema::of(&[
             ScanColumn::Partition,
             ScanColumn::Offset,
@@ -64,7 +64,7 @@ impl LatestByKeySearch {
             if self.before.is_some_and(|before| timestamp >= before || timestamp == NO_TIMESTAMP) {
                 self.has_later = true;
             } else if keys.is_valid(row) {
-                let record = RecordVersion {
+                let record = UpsertRecordMetadata {
                     partition: partitions.value(row),
                     offset: offsets.value(row),
                     timestamp,
@@ -81,11 +81,11 @@ impl LatestByKeySearch {
     }
 
     /// Returns the scan of the records that were found.
-    pub fn scan(&self) -> Scan {
+    pub fn scan(&self) -> TopicScan {
         let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
         for record in self.keys.current_records() {
             offsets.entry(record.partition).or_default().push(record.offset);
         }
-        self.scan.with_selection(OffsetSelection::new(offsets), self.before)
+        self.scan.with_selection(SelectedOffsetsByPartition::new(offsets), self.before)
     }
 }

@@ -8,22 +8,22 @@
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`KafkaFetchSource`]) |
 //! | `paths` | columns that are fields within objects: [`FieldPath`] |
 //! | `rows`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
-//! | [`scan`] | a bounded snapshot ([`Scan`]) |
+//! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
-//! | `selection`, `last_records` | a scan of chosen offsets ([`OffsetSelection`]), such as the last record of each key ([`LatestByKeySearch`]) |
+//! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
 //! | [`index`] | the index from keys and groups to rows, for `latest`, views and pipelines |
 //! | [`find`] | searching topics for a text |
 //! | `stored` | what codecs read from topics: a registry's schemas, the newest Protobuf messages |
 //! | [`store`] | topics in an object store as sources |
-//! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`TopicStream`]) |
-//! | [`parts`] | splitting scans, and sending them to another process ([`ScanDescriptor`]) |
-//! | [`plan`] | the use of each table column in the records ([`TableSendPlan`]) |
+//! | [`follow`] | a topic's records as they arrive, for a single reader or a group member ([`TopicTailReader`]) |
+//! | [`parts`] | splitting scans, and sending them to another process ([`TopicScanSpec`]) |
+//! | [`plan`] | the use of each table column in the records ([`ArrowProducePlan`]) |
 //! | `plan_schemas` | a declared or an inferred schema for the keys and values of that plan |
 //! | `encode`, `objects` | from the rows of a `RecordBatch` to keys, values, headers; to JSON objects |
-//! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`TableSender`]), also at a [`ReplayRate`] |
+//! | [`send`] | sending a stream of `RecordBatch`es with a producer ([`ArrowTableProducer`]), also at a [`ReplayRate`] |
 //! | [`error`] | the errors |
 //!
 //! A chunk of uncompressed record batches becomes one buffer of the arrays without a copy: the bytes of a mapped
@@ -73,20 +73,20 @@ mod time_range;
 mod untyped;
 
 pub use decode_failures::DecodeWarnings;
-pub use error::{ScanError, TableSendError};
+pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
-pub use follow::TopicStream;
+pub use follow::TopicTailReader;
 pub use last_records::LatestByKeySearch;
 pub use pace::ReplayRate;
-pub use parts::ScanDescriptor;
+pub use parts::TopicScanSpec;
 pub use paths::FieldPath;
-pub use plan::{TableSendOptions, TableSendPlan};
+pub use plan::{ArrowProduceOptions, ArrowProducePlan};
 pub use reader::{ScanProgress, ScanReader};
-pub use scan::{Scan, ScanOptions};
-pub use schema::{Binary, DateFields, PayloadDecoding, ScanColumn, ScanSchema};
-pub use selection::OffsetSelection;
-pub use send::TableSender;
-pub use source::{LocalLogSource, LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource};
+pub use scan::{ScanOptions, TopicScan};
+pub use schema::{Binary, DateFields, PrimitiveSerdeFormat, ScanColumn, ScanSchema};
+pub use selection::SelectedOffsetsByPartition;
+pub use send::ArrowTableProducer;
+pub use source::{LocalLogSource, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource};
 pub use stored::stored_schemas;
 pub use strandline_codecs::catalog::{Form, ValueSchemas};
 pub use time_range::TimeRange;

@@ -19,7 +19,7 @@ use super::rows::ArrowRowsBuilder;
 const MAX_THREADS: usize = 16;
 
 /// Consecutive record batches of a partition, and the offsets to read of them.
-pub(super) struct BatchSlice {
+pub(super) struct PartitionBatchRange {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) range: Range<Offset>,
     pub(super) bytes: Bytes,
@@ -27,25 +27,25 @@ pub(super) struct BatchSlice {
 }
 
 /// How much more a part takes.
-pub(super) struct ScanPartCapacity {
+pub(super) struct ParallelDecodeCapacity {
     pub(super) bytes: usize,
     pub(super) rows: usize,
 }
 
-impl ScanPartCapacity {
+impl ParallelDecodeCapacity {
     pub(super) fn is_used(&self) -> bool {
         self.bytes == 0 || self.rows == 0
     }
 }
 
-impl BatchSlice {
+impl PartitionBatchRange {
     pub(super) fn add_to(mut self, rows: &mut ArrowRowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }
 
     /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
     /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
-    pub(super) fn split_off(&mut self, room: &mut ScanPartCapacity) -> Option<BatchSlice> {
+    pub(super) fn split_off(&mut self, room: &mut ParallelDecodeCapacity) -> Option<PartitionBatchRange> {
         let mut kept = 0;
         for batch in batches(&self.bytes).map_while(Result::ok) {
             if room.is_used() && self.aborted.is_none() {
@@ -59,7 +59,7 @@ impl BatchSlice {
             return None;
         }
         let bytes = self.bytes.split_off(kept);
-        Some(BatchSlice { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
+        Some(PartitionBatchRange { partition: self.partition.clone(), range: self.range.clone(), bytes, aborted: None })
     }
 }
 

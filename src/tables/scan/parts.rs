@@ -1,21 +1,21 @@
 //! Splits scans, and converts them to plain data, from which another process can read the same rows.
 //!
-//! A [`Scan`] is plain data except for its source, which has logs or connections of this process. [`ScanDescriptor`] is
-//! everything else. Another process opens the topic itself and combines both with [`Scan::of_parts`]. The topic's id is
+//! A [`TopicScan`] is plain data except for its source, which has logs or connections of this process. [`TopicScanSpec`] is
+//! everything else. Another process opens the topic itself and combines both with [`TopicScan::of_parts`]. The topic's id is
 //! included, so that a topic that was deleted and created again is not mistaken for the one that was scanned.
 
 use strandline_common::ids::Uuid;
 
 use super::ScanError;
-use super::scan::Scan;
+use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
-use super::selection::OffsetSelection;
+use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
 use super::time_range::TimeRange;
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScanDescriptor {
+pub struct TopicScanSpec {
     /// The topic's name.
     pub topic: String,
     /// Its id; [`Uuid::ZERO`] if it is not known.
@@ -33,13 +33,13 @@ pub struct ScanDescriptor {
     /// The timestamps of the rows.
     pub times: TimeRange,
     /// The only offsets that have rows, if not all do.
-    pub selection: Option<OffsetSelection>,
+    pub selection: Option<SelectedOffsetsByPartition>,
 }
 
-impl Scan {
+impl TopicScan {
     /// Returns the scan without its source.
-    pub fn parts(&self) -> ScanDescriptor {
-        ScanDescriptor {
+    pub fn parts(&self) -> TopicScanSpec {
+        TopicScanSpec {
             topic: self.source.topic().to_owned(),
             topic_id: self.source.topic_id(),
             ranges: self.ranges.clone(),
@@ -56,18 +56,9 @@ impl Scan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
-    pub fn of_parts(source: SharedScanSource, parts: ScanDescriptor) -> Result<Scan, ScanError> {
-        let ScanDescriptor {
-            topic: _,
-            topic_id: _,
-            ranges,
-            shape,
-            batch_rows,
-            limit,
-            read_committed,
-            times,
-            selection,
-        } = parts;
+    pub fn of_parts(source: SharedScanSource, parts: TopicScanSpec) -> Result<TopicScan, ScanError> {
+        let TopicScanSpec { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+            parts;
         shape.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
@@ -86,7 +77,17 @@ impl Scan {
                 "the offsets of partition {partition} are {start} to {end}: they must be non-negative and ascending"
             )));
         }
-        Ok(Scan { source, ranges, shape, batch_rows, limit, read_committed, times, selection, may_lack_rows: false })
+        Ok(TopicScan {
+            source,
+            ranges,
+            shape,
+            batch_rows,
+            limit,
+            read_committed,
+            times,
+            selection,
+            may_lack_rows: false,
+        })
     }
 
     /// Splits the scan into `count` scans with about the same number of offsets each, which together have its rows;
@@ -95,7 +96,7 @@ impl Scan {
     /// # Errors
     /// [`ScanError::Invalid`] if `count` is 0, and for a scan with a limit, because its parts could not count each
     /// other's rows.
-    pub fn splits(&self, count: usize) -> Result<Vec<Scan>, ScanError> {
+    pub fn splits(&self, count: usize) -> Result<Vec<TopicScan>, ScanError> {
         if count == 0 {
             return Err(ScanError::Invalid("the number of parts is 0: it must be at least 1".to_owned()));
         }
@@ -125,6 +126,6 @@ impl Scan {
         if parts.is_empty() {
             parts.push(Vec::new());
         }
-        Ok(parts.into_iter().map(|ranges| Scan { ranges, ..self.clone() }).collect())
+        Ok(parts.into_iter().map(|ranges| TopicScan { ranges, ..self.clone() }).collect())
     }
 }

@@ -26,7 +26,7 @@ use strandline_codecs::recast;
 use strandline_columns::encoder::is_uuid;
 use strandline_common::ids::Uuid;
 
-use super::TableSendError;
+use super::ArrowProduceError;
 use super::objects::JsonEncodingPlan;
 use super::schema::ScanColumn;
 use strandline_columns::types::{flat, item_of};
@@ -38,7 +38,7 @@ pub(super) const NO_VALUE: &str =
 
 /// The source of a record's key or value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum KeyOrValueSource {
+pub enum KeyOrValueColumnMapping {
     /// Nothing: it is null.
     #[default]
     Null,
@@ -66,11 +66,11 @@ pub enum PartitioningStrategy {
 
 /// The use of each table column.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TableSendOptions {
+pub struct ArrowProduceOptions {
     /// The key.
-    pub key: KeyOrValueSource,
+    pub key: KeyOrValueColumnMapping,
     /// The value.
-    pub value: KeyOrValueSource,
+    pub value: KeyOrValueColumnMapping,
     /// The partition.
     pub partition: PartitioningStrategy,
     /// The column of timestamps; if `None`, each record has the time at which it is sent.
@@ -85,9 +85,9 @@ pub struct TableSendOptions {
     pub allow_nan: bool,
 }
 
-/// [`TableSendOptions`] resolved against a schema.
+/// [`ArrowProduceOptions`] resolved against a schema.
 #[derive(Debug)]
-pub struct TableSendPlan {
+pub struct ArrowProducePlan {
     pub(super) key: KeyOrValueEncodingPlan,
     pub(super) value: KeyOrValueEncodingPlan,
     pub(super) partition: ResolvedPartitioning,
@@ -140,11 +140,11 @@ pub(super) enum CellToBytesConversion {
     Number(DataType),
 }
 
-impl TableSendOptions {
+impl ArrowProduceOptions {
     /// Returns the names of the columns that have a use, other than being a field of the default value.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
-        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueSource::RestAndKey) {
+        for made in [&self.key, &self.value].into_iter().filter(|_| self.value != KeyOrValueColumnMapping::RestAndKey) {
             used.extend(made.names());
         }
         used.extend(
@@ -165,43 +165,43 @@ impl TableSendOptions {
     }
 }
 
-impl KeyOrValueSource {
+impl KeyOrValueColumnMapping {
     /// Returns the columns that it names.
     pub fn names(&self) -> &[String] {
         match self {
-            KeyOrValueSource::Column(name) => std::slice::from_ref(name),
-            KeyOrValueSource::Object(names) => names,
-            KeyOrValueSource::Null | KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey => &[],
+            KeyOrValueColumnMapping::Column(name) => std::slice::from_ref(name),
+            KeyOrValueColumnMapping::Object(names) => names,
+            KeyOrValueColumnMapping::Null | KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => &[],
         }
     }
 }
 
-impl TableSendPlan {
+impl ArrowProducePlan {
     /// Finds the columns, and checks that their types suit their use.
     ///
     /// # Errors
-    /// [`TableSendError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
-    pub fn new(schema: &Schema, options: &TableSendOptions) -> Result<TableSendPlan, TableSendError> {
-        let columns = ColumnLookup::of(schema);
+    /// [`ArrowProduceError::Invalid`] for a missing column, with the names of all columns, or for a type without a byte format.
+    pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
+        let columns = ColumnIndexByName::of(schema);
         let rest = options.rest(schema);
-        let make = |what: &str, made: &KeyOrValueSource| match made {
-            KeyOrValueSource::Null => Ok(KeyOrValueEncodingPlan::Null),
-            KeyOrValueSource::Column(name) => {
+        let make = |what: &str, made: &KeyOrValueColumnMapping| match made {
+            KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
+            KeyOrValueColumnMapping::Column(name) => {
                 let (index, field) = columns.find(what, name)?;
                 check_bytes(what, field)?;
                 Ok(KeyOrValueEncodingPlan::Column(index))
             }
-            KeyOrValueSource::Object(names) if names.is_empty() => {
-                Err(TableSendError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
+            KeyOrValueColumnMapping::Object(names) if names.is_empty() => {
+                Err(ArrowProduceError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
             }
-            KeyOrValueSource::Object(names) => object(&columns, what, names),
-            KeyOrValueSource::Rest if rest.is_empty() && options.tombstones.is_some() => {
+            KeyOrValueColumnMapping::Object(names) => object(&columns, what, names),
+            KeyOrValueColumnMapping::Rest if rest.is_empty() && options.tombstones.is_some() => {
                 Ok(KeyOrValueEncodingPlan::Lacking)
             }
-            KeyOrValueSource::Rest if rest.is_empty() && !schema.fields().is_empty() => {
-                Err(TableSendError::Invalid(NO_VALUE.to_owned()))
+            KeyOrValueColumnMapping::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+                Err(ArrowProduceError::Invalid(NO_VALUE.to_owned()))
             }
-            KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey => object(&columns, what, &rest),
+            KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
         };
         let partition = match &options.partition {
             PartitioningStrategy::ByKey => ResolvedPartitioning::ByKey,
@@ -251,10 +251,10 @@ impl TableSendPlan {
         let has_time = |recipe: &KeyOrValueEncodingPlan| matches!(recipe, KeyOrValueEncodingPlan::Object(it) if timestamp.is_some_and(|at| it.columns.contains(&at)));
         let only_timestamp = options.timestamp.clone().filter(|_| !has_time(&key) && !has_time(&value));
         let is_in_value = |name: &str| {
-            matches!(options.value, KeyOrValueSource::Rest | KeyOrValueSource::RestAndKey)
+            matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
                 && rest.iter().any(|it| it == name)
         };
-        Ok(TableSendPlan {
+        Ok(ArrowProducePlan {
             untyped: None,
             declaration: None,
             hiding: names_of_record().find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
@@ -328,12 +328,16 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
 }
 
 /// Returns the recipe of a JSON object of the columns with these names.
-fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<KeyOrValueEncodingPlan, TableSendError> {
+fn object(
+    columns: &ColumnIndexByName<'_>,
+    what: &str,
+    names: &[String],
+) -> Result<KeyOrValueEncodingPlan, ArrowProduceError> {
     let (mut found, mut seen) = (Vec::with_capacity(names.len()), HashSet::new());
     for name in names {
         found.push(columns.find(what, name)?);
         if !seen.insert(name) {
-            return Err(TableSendError::Invalid(format!("{what} has column {name:?} twice: name it once")));
+            return Err(ArrowProduceError::Invalid(format!("{what} has column {name:?} twice: name it once")));
         }
     }
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
@@ -344,44 +348,44 @@ fn object(columns: &ColumnLookup<'_>, what: &str, names: &[String]) -> Result<Ke
     Ok(KeyOrValueEncodingPlan::Object(Box::new(json_recipe(what, &found)?)))
 }
 
-pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, TableSendError> {
+pub(super) fn json_recipe(what: &str, columns: &[(usize, &Field)]) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
     JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| refused(what, field, instead))
 }
 
 /// The columns of a table, by name.
-struct ColumnLookup<'a> {
+struct ColumnIndexByName<'a> {
     schema: &'a Schema,
     /// The index of each name; `None` if several columns have it.
     by_name: HashMap<&'a str, Option<usize>>,
 }
 
-impl<'a> ColumnLookup<'a> {
-    fn of(schema: &'a Schema) -> ColumnLookup<'a> {
+impl<'a> ColumnIndexByName<'a> {
+    fn of(schema: &'a Schema) -> ColumnIndexByName<'a> {
         let mut by_name = HashMap::with_capacity(schema.fields().len());
         for (index, field) in schema.fields().iter().enumerate() {
             by_name.entry(field.name().as_str()).and_modify(|known| *known = None).or_insert(Some(index));
         }
-        ColumnLookup { schema, by_name }
+        ColumnIndexByName { schema, by_name }
     }
 
-    fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), TableSendError> {
+    fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), ArrowProduceError> {
         match self.by_name.get(name) {
             Some(Some(index)) => Ok((*index, self.schema.field(*index))),
             Some(None) => {
-                Err(TableSendError::Invalid(format!("{what}: two columns are named {name:?}: rename one of them")))
+                Err(ArrowProduceError::Invalid(format!("{what}: two columns are named {name:?}: rename one of them")))
             }
             None => {
                 let names: Vec<_> = self.schema.fields().iter().map(|field| field.name().as_str()).collect();
                 let names = names.join(", ");
-                Err(TableSendError::Invalid(format!("{what}: there is no column {name:?}: the columns are {names}")))
+                Err(ArrowProduceError::Invalid(format!("{what}: there is no column {name:?}: the columns are {names}")))
             }
         }
     }
 }
 
-fn refused(what: &str, field: &Field, instead: &str) -> TableSendError {
-    TableSendError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
+fn refused(what: &str, field: &Field, instead: &str) -> ArrowProduceError {
+    ArrowProduceError::Invalid(format!("{what}: column {:?} is {}: {instead}", field.name(), field.data_type()))
 }
 
 /// Returns whether a column has the row numbers of pandas: files and tables that it writes have them in a column with this
@@ -410,7 +414,7 @@ pub(super) fn unpacking(kind: &DataType) -> Option<CellToBytesConversion> {
     })
 }
 
-fn check_bytes(what: &str, field: &Field) -> Result<(), TableSendError> {
+fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
     match unpacking(field.data_type()) {
         Some(_) => Ok(()),
         None if flat(field.data_type()) == DataType::UInt64 => {

@@ -1,4 +1,4 @@
-//! Gives the keys and values of a [`TableSendPlan`] a schema: one that is declared, or one that is inferred from the columns.
+//! Gives the keys and values of an [`ArrowProducePlan`] a schema: one that is declared, or one that is inferred from the columns.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -12,48 +12,49 @@ use strandline_codecs::{avro_rows, given, protobuf_rows, written_columns};
 use strandline_registry::SchemaType;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
-use super::TableSendError;
+use super::ArrowProduceError;
 use super::plan::{
-    KeyOrValueEncodingPlan, KeyOrValueSource, TableSendOptions, TableSendPlan, json_recipe, names_in_value,
+    ArrowProduceOptions, ArrowProducePlan, KeyOrValueColumnMapping, KeyOrValueEncodingPlan, json_recipe, names_in_value,
 };
 use super::source::SharedScanSource;
 use super::stored::newest_messages;
 
-impl TableSendPlan {
-    /// Like [`TableSendPlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
+impl ArrowProducePlan {
+    /// Like [`ArrowProducePlan::new`], with declared schemas for the keys and for the values. A column that the schema of the values
     /// names is in the value, even if it has another use.
     ///
     /// # Errors
-    /// Those of [`TableSendPlan::new`].
+    /// Those of [`ArrowProducePlan::new`].
     pub fn declared(
         schema: &Schema,
-        options: &TableSendOptions,
+        options: &ArrowProduceOptions,
         [key, value]: [Option<Arc<Declared>>; 2],
-    ) -> Result<TableSendPlan, TableSendError> {
+    ) -> Result<ArrowProducePlan, ArrowProduceError> {
         let mut own = options.clone();
         for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
-            if let (KeyOrValueSource::Column(name), Some(_)) = (&*made, declared) {
-                *made = KeyOrValueSource::Object(vec![name.clone()]);
+            if let (KeyOrValueColumnMapping::Column(name), Some(_)) = (&*made, declared) {
+                *made = KeyOrValueColumnMapping::Object(vec![name.clone()]);
             }
         }
         if let Some(fields) = value
             .as_ref()
             .and_then(|it| it.fields())
-            .filter(|_| own.value == KeyOrValueSource::Rest || own.value == KeyOrValueSource::RestAndKey)
+            .filter(|_| own.value == KeyOrValueColumnMapping::Rest || own.value == KeyOrValueColumnMapping::RestAndKey)
         {
             let wanted: HashSet<String> = fields.into_iter().chain(own.rest(schema)).collect();
             let names: Vec<_> =
                 schema.fields().iter().map(|it| it.name().clone()).filter(|it| wanted.contains(it)).collect();
-            own.value = if names.is_empty() { own.value } else { KeyOrValueSource::Object(names) };
+            own.value = if names.is_empty() { own.value } else { KeyOrValueColumnMapping::Object(names) };
         }
-        let mut plan = TableSendPlan::new(schema, &own)?;
+        let mut plan = ArrowProducePlan::new(schema, &own)?;
         plan.is_declared = key.is_some() || value.is_some();
         for (recipe, made, declared) in [(&mut plan.key, &options.key, &key), (&mut plan.value, &options.value, &value)]
         {
             if let (KeyOrValueEncodingPlan::Object(object), Some(declared)) = (&*recipe, declared) {
                 let columns: Vec<_> =
                     object.columns.iter().copied().zip(object.fields.iter().map(AsRef::as_ref)).collect();
-                let rows = DeclaredRows::new(declared.clone(), &columns, matches!(made, KeyOrValueSource::Column(_)));
+                let rows =
+                    DeclaredRows::new(declared.clone(), &columns, matches!(made, KeyOrValueColumnMapping::Column(_)));
                 *recipe = KeyOrValueEncodingPlan::Schema(Box::new(rows));
             }
         }
@@ -65,19 +66,19 @@ impl TableSendPlan {
     /// Returns the same plan with values that are written already. `has_timestamp` says whether they have the column of
     /// timestamps as a field.
     #[must_use]
-    pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> TableSendPlan {
+    pub fn with_values(mut self, values: EncodedValues, has_timestamp: bool) -> ArrowProducePlan {
         self.only_timestamp.take_if(|_| has_timestamp);
-        TableSendPlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
+        ArrowProducePlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
     /// Returns the first row that gets no record, with the reason. Nothing is sent.
     ///
     /// # Errors
-    /// [`TableSendError::Invalid`] if the batches cannot be read.
+    /// [`ArrowProduceError::Invalid`] if the batches cannot be read.
     pub fn first_misfit(
         &self,
         batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
-    ) -> Result<Option<(u64, String)>, TableSendError> {
+    ) -> Result<Option<(u64, String)>, ArrowProduceError> {
         let (mut before, mut found) = (0, None);
         while found.is_none()
             && let Some(batch) = batches.next()
@@ -89,7 +90,7 @@ impl TableSendPlan {
                 before += batch.num_rows() as u64;
                 each
             });
-            checked.map_err(|error| TableSendError::Invalid(error.to_string()))?;
+            checked.map_err(|error| ArrowProduceError::Invalid(error.to_string()))?;
         }
         Ok(found)
     }
@@ -101,14 +102,14 @@ impl TableSendPlan {
     /// This is the only way into inference, whose results are frozen: a case that a declared schema solves gets no rule there.
     ///
     /// # Errors
-    /// [`TableSendError::Registry`], [`TableSendError::Invalid`] for a column that the format cannot have.
+    /// [`ArrowProduceError::Registry`], [`ArrowProduceError::Invalid`] for a column that the format cannot have.
     pub fn inferred<'a>(
         self,
         kind: SchemaType,
         (schema, first): (&'a Schema, Option<&'a RecordBatch>),
         registry: &'a RegistryClient,
         source: &'a SharedScanSource,
-    ) -> BoxFuture<'a, Result<TableSendPlan, TableSendError>> {
+    ) -> BoxFuture<'a, Result<ArrowProducePlan, ArrowProduceError>> {
         Box::pin(async move {
             let topic = source.topic();
             let (indexes, alone) = match &self.value {
@@ -144,7 +145,7 @@ impl TableSendPlan {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;
                 let columns: Vec<(usize, &Field)> = written.iter().map(|(index, field)| (*index, field)).collect();
-                Ok::<_, TableSendError>(match kind {
+                Ok::<_, ArrowProduceError>(match kind {
                     SchemaType::Avro => {
                         KeyOrValueEncodingPlan::Schema(Box::new(avro_rows(registry, topic, &columns, alone).await?))
                     }
@@ -164,14 +165,16 @@ impl TableSendPlan {
             };
             match recipe.await {
                 Ok(value) => {
-                    Ok(TableSendPlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
+                    Ok(ArrowProducePlan { value, has_schema_id: true, untyped, declaration: Some(declaration), ..self })
                 }
-                Err(TableSendError::Invalid(problem)) => {
-                    Err(TableSendError::Invalid(format!("{problem}. {declaration}")))
+                Err(ArrowProduceError::Invalid(problem)) => {
+                    Err(ArrowProduceError::Invalid(format!("{problem}. {declaration}")))
                 }
-                Err(TableSendError::Registry(RegistryError::Refused { url, code: code @ (409 | 40901), message })) => {
-                    Err(RegistryError::Refused { url, code, message: format!("{message}. {declaration}") }.into())
-                }
+                Err(ArrowProduceError::Registry(RegistryError::Refused {
+                    url,
+                    code: code @ (409 | 40901),
+                    message,
+                })) => Err(RegistryError::Refused { url, code, message: format!("{message}. {declaration}") }.into()),
                 Err(error) => Err(error),
             }
         })

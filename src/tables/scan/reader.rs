@@ -17,11 +17,11 @@ use strandline_record::batches;
 use super::ScanError;
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
-use super::parallel::{self, BatchSlice, ScanPartCapacity};
+use super::parallel::{self, ParallelDecodeCapacity, PartitionBatchRange};
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
-use super::scan::{BATCH_ROWS, Scan};
+use super::scan::{BATCH_ROWS, TopicScan};
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
-use super::selection::OffsetSelection;
+use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
 use super::time_range::TimeRange;
 
@@ -32,14 +32,14 @@ const PART_BYTES: usize = 2 << 20;
 /// How many such parts are collected for each thread. With more, a thread waits less for the others.
 const PARTS_PER_THREAD: usize = 4;
 
-impl Scan {
+impl TopicScan {
     /// Reads the scan from its beginning, in its own columns.
     pub fn reader(&self) -> ScanReader {
         self.read_as(self.schema(), self.shape.clone())
     }
 
     /// Reads the scan from its beginning, for a table with all its rows. If its columns were inferred and a value does
-    /// not fit, this ends with [`ScanError::Outgrown`], and [`Scan::widened`] returns columns that fit.
+    /// not fit, this ends with [`ScanError::Outgrown`], and [`TopicScan::widened`] returns columns that fit.
     pub fn reader_of_all(&self) -> ScanReader {
         ScanReader { may_outgrow: self.shape.is_inferred(), ..self.reader() }
     }
@@ -127,7 +127,7 @@ impl Scan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn estimated_size(&self) -> Result<u64, ScanError> {
-        let Some(BatchSlice { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
+        let Some(PartitionBatchRange { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
         let sizes =
             batches(&bytes).flatten().map(|it| (it.size_in_bytes() as u64, it.last_offset() - it.base_offset() + 1));
         let (size, offsets) = sizes.fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1));
@@ -152,7 +152,7 @@ impl Scan {
         let mut reader = self.reader();
         let mut count = 0;
         while count < reader.left
-            && let Some(BatchSlice { partition, range, bytes, mut aborted }) = reader.next_chunk()?
+            && let Some(PartitionBatchRange { partition, range, bytes, mut aborted }) = reader.next_chunk()?
         {
             let wrong = |source| ScanError::Batch { partition: TopicPartition::clone(&partition), source };
             for batch in batches(&bytes) {
@@ -223,7 +223,7 @@ pub struct ScanReader {
     /// Whether several threads decode its values.
     is_parallel: bool,
     /// What is left of a chunk that was larger than a part.
-    rest: Option<BatchSlice>,
+    rest: Option<PartitionBatchRange>,
     /// The parts that the threads have decoded, in their order.
     decoded: VecDeque<Result<DecodedArrowRows, ScanError>>,
     /// Rows that were built but not returned yet.
@@ -232,7 +232,7 @@ pub struct ScanReader {
     left: u64,
     read_committed: bool,
     times: TimeRange,
-    selection: Option<OffsetSelection>,
+    selection: Option<SelectedOffsetsByPartition>,
     /// The number of selected rows that were not returned yet.
     missing: u64,
     may_outgrow: bool,
@@ -386,8 +386,8 @@ impl ScanReader {
     }
 
     /// Adds the next record batches to a part, until it is full.
-    fn fill(&mut self, part: &mut Vec<BatchSlice>) -> Result<(), ScanError> {
-        let mut room = ScanPartCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
+    fn fill(&mut self, part: &mut Vec<PartitionBatchRange>) -> Result<(), ScanError> {
+        let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
         while !room.is_used()
             && let Some(mut slice) = self.next_chunk()?
         {
@@ -398,7 +398,7 @@ impl ScanReader {
     }
 
     /// Returns the next record batches of the source.
-    fn next_chunk(&mut self) -> Result<Option<BatchSlice>, ScanError> {
+    fn next_chunk(&mut self) -> Result<Option<PartitionBatchRange>, ScanError> {
         if let Some(rest) = self.rest.take() {
             return Ok(Some(rest));
         }
@@ -427,7 +427,7 @@ impl ScanReader {
             self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
             self.progress.done.fetch_add((end - open.at) as u64, Ordering::Relaxed);
             open.at = end;
-            return Ok(Some(BatchSlice {
+            return Ok(Some(PartitionBatchRange {
                 partition: open.partition.clone(),
                 range: open.range.start..open.range.end,
                 bytes: chunk.batches,

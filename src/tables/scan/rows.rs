@@ -23,7 +23,7 @@ use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeyColumnBuilder;
 use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
-use super::selection::OffsetSelection;
+use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
@@ -67,7 +67,7 @@ pub(super) struct ArrowRowsBuilder<'a> {
     /// The timestamp filter that [`ArrowRowsBuilder::add_chunk`] applies.
     pub(super) times: TimeRange,
     /// The offset filter. `None` selects every offset.
-    pub(super) selection: Option<&'a OffsetSelection>,
+    pub(super) selection: Option<&'a SelectedOffsetsByPartition>,
     /// The selected offsets that remain in the current chunk.
     selected: Option<&'a [Offset]>,
 }

@@ -1,6 +1,6 @@
 //! A scan: fixed offsets of a topic's partitions, which can be read as record batches repeatedly.
 //!
-//! A [`Scan`] is a value with a source, offsets and columns. Its end is fixed when it is created, so each
+//! A [`TopicScan`] is a value with a source, offsets and columns. Its end is fixed when it is created, so each
 //! [`ScanReader`](super::ScanReader) returns the same rows, or an error for rows that are gone. The partitions follow one another, each in
 //! the order of its offsets.
 
@@ -11,11 +11,11 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::units;
 
 use super::ScanError;
-use super::parts::ScanDescriptor;
+use super::parts::TopicScanSpec;
 use super::schema::ScanSchema;
-use super::selection::OffsetSelection;
+use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
-use super::time_range::{LateRecordSearch, TimeRange};
+use super::time_range::{OutOfOrderRecordFinder, TimeRange};
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -85,7 +85,7 @@ impl Default for ScanOptions {
 
 /// Fixed offsets and columns of a topic; see the module.
 #[derive(Debug, Clone)]
-pub struct Scan {
+pub struct TopicScan {
     pub(super) source: SharedScanSource,
     pub(super) ranges: Vec<PartitionOffsetRange>,
     pub(super) shape: ScanSchema,
@@ -94,26 +94,26 @@ pub struct Scan {
     pub(super) read_committed: bool,
     pub(super) times: TimeRange,
     /// The only offsets that have rows, if not all do.
-    pub(super) selection: Option<OffsetSelection>,
+    pub(super) selection: Option<SelectedOffsetsByPartition>,
     /// Whether records in its times may follow its last offsets.
     pub(super) may_lack_rows: bool,
 }
 
-impl Scan {
+impl TopicScan {
     /// Creates a scan and fixes its offsets.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for a missing partition and conflicting columns; the errors of the source.
-    pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<Scan, ScanError> {
-        Scan::searching(source, options, false)
+    pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<TopicScan, ScanError> {
+        TopicScan::searching(source, options, false)
     }
 
-    /// Like [`Scan::new`]. With `to_end`, a scan that ends at a time searches even a remote topic to its end for older
-    /// records; otherwise see [`Scan::may_lack_rows`].
+    /// Like [`TopicScan::new`]. With `to_end`, a scan that ends at a time searches even a remote topic to its end for older
+    /// records; otherwise see [`TopicScan::may_lack_rows`].
     ///
     /// # Errors
-    /// The errors of [`Scan::new`].
-    pub fn searching(source: SharedScanSource, options: ScanOptions, to_end: bool) -> Result<Scan, ScanError> {
+    /// The errors of [`TopicScan::new`].
+    pub fn searching(source: SharedScanSource, options: ScanOptions, to_end: bool) -> Result<TopicScan, ScanError> {
         let ScanOptions { start, end, partitions, shape, batch_rows, limit, read_committed } = options;
         shape.check()?;
         if batch_rows == 0 {
@@ -131,7 +131,7 @@ impl Scan {
         let begins = resolve(&source, &bounds, &start, |bound| bound.start)?;
         let ends = resolve(&source, &bounds, &end, |bound| bound.end)?;
         let times = TimeRange { start: start.time(), end: end.time() };
-        let mut search = LateRecordSearch::new(&source, times, to_end);
+        let mut search = OutOfOrderRecordFinder::new(&source, times, to_end);
         let mut ranges = Vec::with_capacity(bounds.len());
         for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
             let (start, mut end) = (start.clamp(bound.start, bound.end), end.clamp(bound.start, bound.end));
@@ -141,7 +141,17 @@ impl Scan {
             ranges.push(PartitionOffsetRange { partition: bound.partition, start: start.min(end), end });
         }
         let may_lack_rows = search.is_partial;
-        Ok(Scan { ranges, source, shape, batch_rows, limit, read_committed, times, selection: None, may_lack_rows })
+        Ok(TopicScan {
+            ranges,
+            source,
+            shape,
+            batch_rows,
+            limit,
+            read_committed,
+            times,
+            selection: None,
+            may_lack_rows,
+        })
     }
 
     /// Returns whether records before its end time may be missing, because a remote topic was not searched to its end.
@@ -173,17 +183,17 @@ impl Scan {
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns.
-    pub fn with_shape(&self, shape: ScanSchema) -> Result<Scan, ScanError> {
+    pub fn with_shape(&self, shape: ScanSchema) -> Result<TopicScan, ScanError> {
         shape.check()?;
-        Ok(Scan { shape, ..self.clone() })
+        Ok(TopicScan { shape, ..self.clone() })
     }
 
     /// Returns the same records with the columns, the size of batches and the limit of these options.
     ///
     /// # Errors
-    /// The errors of [`Scan::of_parts`].
-    pub fn read_with(&self, ScanOptions { shape, batch_rows, limit, .. }: ScanOptions) -> Result<Scan, ScanError> {
-        Scan::of_parts(self.source.clone(), ScanDescriptor { shape, batch_rows, limit, ..self.parts() })
+    /// The errors of [`TopicScan::of_parts`].
+    pub fn read_with(&self, ScanOptions { shape, batch_rows, limit, .. }: ScanOptions) -> Result<TopicScan, ScanError> {
+        TopicScan::of_parts(self.source.clone(), TopicScanSpec { shape, batch_rows, limit, ..self.parts() })
     }
 
     /// Returns the source of its records.
@@ -192,27 +202,27 @@ impl Scan {
     }
 
     /// Returns the same scan with at most this many rows.
-    pub fn with_limit(&self, limit: u64) -> Scan {
-        Scan { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self.clone() }
+    pub fn with_limit(&self, limit: u64) -> TopicScan {
+        TopicScan { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self.clone() }
     }
 
     /// Returns the same scan with only these offsets; partitions without a range are left out.
-    pub fn within(&self, ranges: &[PartitionOffsetRange]) -> Scan {
+    pub fn within(&self, ranges: &[PartitionOffsetRange]) -> TopicScan {
         let narrowed = self.ranges.iter().filter_map(|own| {
             let wanted = ranges.iter().find(|range| range.partition == own.partition)?;
             let end = own.end.min(wanted.end);
             Some(PartitionOffsetRange { partition: own.partition, start: own.start.max(wanted.start).min(end), end })
         });
-        Scan { ranges: narrowed.collect(), ..self.clone() }
+        TopicScan { ranges: narrowed.collect(), ..self.clone() }
     }
 
     /// Counts the offsets in the scan's ranges that have no row, because of compaction or transactions.
     ///
     /// # Errors
-    /// The errors of [`Scan::count`].
+    /// The errors of [`TopicScan::count`].
     pub fn offsets_without_rows(&self) -> Result<u64, ScanError> {
         let times = TimeRange { start: None, end: None };
-        let rows = Scan { limit: None, selection: None, times, ..self.clone() }.count()?;
+        let rows = TopicScan { limit: None, selection: None, times, ..self.clone() }.count()?;
         let offsets: u64 = self.ranges.iter().map(|range| range.end.abs_diff(range.start)).sum();
         Ok(offsets.saturating_sub(rows))
     }
@@ -221,7 +231,7 @@ impl Scan {
     ///
     /// # Errors
     /// The errors of the source.
-    pub fn since(&self, timestamp: Timestamp) -> Result<Scan, ScanError> {
+    pub fn since(&self, timestamp: Timestamp) -> Result<TopicScan, ScanError> {
         let partitions: Vec<i32> = self.ranges.iter().map(|range| range.partition).collect();
         let found = self.source.offsets_for_time(&partitions, timestamp)?;
         let later = self.ranges.iter().map(|range| {
@@ -229,17 +239,17 @@ impl Scan {
             PartitionOffsetRange { start: start.clamp(range.start, range.end), ..*range }
         });
         let times = TimeRange { start: self.times.start.max(Some(timestamp)), ..self.times };
-        Ok(Scan { ranges: later.collect(), times, ..self.clone() })
+        Ok(TopicScan { ranges: later.collect(), times, ..self.clone() })
     }
 
     /// Returns a scan that has all rows before `timestamp`, and decodes as few others as it can.
-    pub fn mostly_before(&self, timestamp: Timestamp) -> Scan {
+    pub fn mostly_before(&self, timestamp: Timestamp) -> TopicScan {
         // A reader counts the rows of a selection, and would miss the later ones.
         if self.selection.is_some() {
             return self.clone();
         }
         let end = Some(self.times.end.map_or(timestamp, |end| end.min(timestamp)));
-        Scan { times: TimeRange { end, ..self.times }, ..self.clone() }
+        TopicScan { times: TimeRange { end, ..self.times }, ..self.clone() }
     }
 }
 

@@ -5,7 +5,7 @@
 //! | `partition` | int32 | never |
 //! | `offset` | int64 | never |
 //! | `timestamp` | timestamp[ms, UTC] | if the record has none |
-//! | `key`, `value` | bytes, unless a [`PayloadDecoding`] gives another type | if the record's is null |
+//! | `key`, `value` | bytes, unless a [`PrimitiveSerdeFormat`] gives another type | if the record's is null |
 //! | `headers` | list<struct<key: utf8, value: binary>> | never: an empty list |
 //! | the fields of a value with JSON or a schema, in its place | the type in the schema | if the value lacks the field |
 //! | `error`, optional | struct<column: utf8, bytes: binary, reason: utf8> | if everything could be decoded |
@@ -84,7 +84,7 @@ impl ScanColumn {
 
 /// The format of a key's or value's bytes. Numbers are big-endian, as in Kafka's serializers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum PayloadDecoding {
+pub enum PrimitiveSerdeFormat {
     /// Bytes.
     #[default]
     Binary,
@@ -102,27 +102,27 @@ pub enum PayloadDecoding {
     Float64,
 }
 
-impl PayloadDecoding {
-    const ALL: [PayloadDecoding; 7] = [
-        PayloadDecoding::Binary,
-        PayloadDecoding::Utf8,
-        PayloadDecoding::Int16,
-        PayloadDecoding::Int32,
-        PayloadDecoding::Int64,
-        PayloadDecoding::Float32,
-        PayloadDecoding::Float64,
+impl PrimitiveSerdeFormat {
+    const ALL: [PrimitiveSerdeFormat; 7] = [
+        PrimitiveSerdeFormat::Binary,
+        PrimitiveSerdeFormat::Utf8,
+        PrimitiveSerdeFormat::Int16,
+        PrimitiveSerdeFormat::Int32,
+        PrimitiveSerdeFormat::Int64,
+        PrimitiveSerdeFormat::Float32,
+        PrimitiveSerdeFormat::Float64,
     ];
 
     /// Returns the name by which users choose it.
     pub fn name(self) -> &'static str {
         match self {
-            PayloadDecoding::Binary => "binary",
-            PayloadDecoding::Utf8 => "text",
-            PayloadDecoding::Int16 => "int16",
-            PayloadDecoding::Int32 => "int32",
-            PayloadDecoding::Int64 => "int64",
-            PayloadDecoding::Float32 => "float32",
-            PayloadDecoding::Float64 => "float64",
+            PrimitiveSerdeFormat::Binary => "binary",
+            PrimitiveSerdeFormat::Utf8 => "text",
+            PrimitiveSerdeFormat::Int16 => "int16",
+            PrimitiveSerdeFormat::Int32 => "int32",
+            PrimitiveSerdeFormat::Int64 => "int64",
+            PrimitiveSerdeFormat::Float32 => "float32",
+            PrimitiveSerdeFormat::Float64 => "float64",
         }
     }
 
@@ -130,11 +130,11 @@ impl PayloadDecoding {
     ///
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
-    pub fn parse(what: &str, name: &str) -> Result<PayloadDecoding, ScanError> {
+    pub fn parse(what: &str, name: &str) -> Result<PrimitiveSerdeFormat, ScanError> {
         // Arrow's name for text is accepted too.
         let name = if name == "utf8" { "text" } else { name };
-        PayloadDecoding::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
-            let names: Vec<_> = PayloadDecoding::ALL.iter().map(|decoding| decoding.name()).collect();
+        PrimitiveSerdeFormat::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
+            let names: Vec<_> = PrimitiveSerdeFormat::ALL.iter().map(|decoding| decoding.name()).collect();
             ScanError::Invalid(format!("{what} is {name:?}: it must be one of {}", names.join(", ")))
         })
     }
@@ -146,13 +146,13 @@ impl PayloadDecoding {
 
     fn data_type(self, binary: Binary) -> DataType {
         match self {
-            PayloadDecoding::Binary => binary.bytes(),
-            PayloadDecoding::Utf8 => binary.text(),
-            PayloadDecoding::Int16 => DataType::Int16,
-            PayloadDecoding::Int32 => DataType::Int32,
-            PayloadDecoding::Int64 => DataType::Int64,
-            PayloadDecoding::Float32 => DataType::Float32,
-            PayloadDecoding::Float64 => DataType::Float64,
+            PrimitiveSerdeFormat::Binary => binary.bytes(),
+            PrimitiveSerdeFormat::Utf8 => binary.text(),
+            PrimitiveSerdeFormat::Int16 => DataType::Int16,
+            PrimitiveSerdeFormat::Int32 => DataType::Int32,
+            PrimitiveSerdeFormat::Int64 => DataType::Int64,
+            PrimitiveSerdeFormat::Float32 => DataType::Float32,
+            PrimitiveSerdeFormat::Float64 => DataType::Float64,
         }
     }
 }
@@ -200,9 +200,9 @@ pub struct ScanSchema {
     /// The columns in order, each with its name.
     pub columns: Vec<(String, ScanColumn)>,
     /// The format of the key.
-    pub key: PayloadDecoding,
+    pub key: PrimitiveSerdeFormat,
     /// The format of the value, unless it is JSON.
-    pub value: PayloadDecoding,
+    pub value: PrimitiveSerdeFormat,
     /// The fields of a JSON value; `None` for other values.
     pub json: Option<SchemaRef>,
     /// The paths of the columns that are fields within objects.
@@ -228,8 +228,8 @@ impl Default for ScanSchema {
     fn default() -> ScanSchema {
         ScanSchema {
             columns: ScanColumn::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
-            key: PayloadDecoding::Binary,
-            value: PayloadDecoding::Binary,
+            key: PrimitiveSerdeFormat::Binary,
+            value: PrimitiveSerdeFormat::Binary,
             json: None,
             paths: Vec::new(),
             schemas: None,

@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
-use super::scan::Scan;
+use super::scan::TopicScan;
 use super::source::PartitionOffsetRange;
 use super::time_range::TimeRange;
 
 /// Offsets by partition, in ascending order. Each has had a row, so a reader that finds none reports an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OffsetSelection(Arc<BTreeMap<i32, Vec<Offset>>>);
+pub struct SelectedOffsetsByPartition(Arc<BTreeMap<i32, Vec<Offset>>>);
 
-impl OffsetSelection {
+impl SelectedOffsetsByPartition {
     /// Creates it from offsets in any order.
-    pub fn new(mut offsets: BTreeMap<i32, Vec<Offset>>) -> OffsetSelection {
+    pub fn new(mut offsets: BTreeMap<i32, Vec<Offset>>) -> SelectedOffsetsByPartition {
         for offsets in offsets.values_mut() {
             offsets.sort_unstable();
             offsets.dedup();
         }
-        OffsetSelection(Arc::new(offsets))
+        SelectedOffsetsByPartition(Arc::new(offsets))
     }
 
     /// Returns its offsets in this range of a partition.
@@ -32,12 +32,12 @@ impl OffsetSelection {
     }
 }
 
-impl Scan {
+impl TopicScan {
     /// Returns the same scan with only these of its rows, which were selected among those `before` a time, if there is one.
-    pub fn with_selection(&self, selection: OffsetSelection, before: Option<Timestamp>) -> Scan {
+    pub fn with_selection(&self, selection: SelectedOffsetsByPartition, before: Option<Timestamp>) -> TopicScan {
         // The selected records are in its times. The end stays, because it says that later records are left out.
         let times = TimeRange { start: None, end: before.or(self.times.end) };
-        Scan { selection: Some(selection), times, ..self.clone() }
+        TopicScan { selection: Some(selection), times, ..self.clone() }
     }
 
     /// Returns its number of rows without its limit, if a selection decides it.

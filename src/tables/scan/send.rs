@@ -10,14 +10,14 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_client::ClientError;
-use strandline_client::producer::{BulkSender, ProducerRecord, bulk::BulkSendReport};
+use strandline_client::producer::{BulkProducer, ProducerRecord, bulk::BulkSendReport};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 
-use super::TableSendError;
+use super::ArrowProduceError;
 use super::encode::RowEncoder;
 use super::pace::ReplayRate;
-use super::plan::{KeyOrValueEncodingPlan, TableSendPlan};
+use super::plan::{ArrowProducePlan, KeyOrValueEncodingPlan};
 
 /// The number of rows that are prepared at once, because a `RecordBatch` may have any number of them.
 const SLICE: usize = 8192;
@@ -25,10 +25,10 @@ const SLICE: usize = 8192;
 const LOOK_UP: usize = 64;
 
 /// Sends a table; see the module.
-pub struct TableSender<'a, I> {
-    plan: TableSendPlan,
+pub struct ArrowTableProducer<'a, I> {
+    plan: ArrowProducePlan,
     batches: I,
-    bulk: BulkSender<'a>,
+    bulk: BulkProducer<'a>,
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
     batch: Option<RecordBatch>,
@@ -41,25 +41,29 @@ pub struct TableSender<'a, I> {
     pace: Option<ReplayRate>,
 }
 
-impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I> {
+impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer<'a, I> {
     /// Creates a sender for the rows of `batches`, which all have the plan's schema, to the topic of `bulk`. Sends
     /// nothing yet.
     ///
     /// # Errors
-    /// [`TableSendError::Invalid`] for a partition that the topic lacks.
-    pub fn new(plan: TableSendPlan, batches: I, bulk: BulkSender<'a>) -> Result<TableSender<'a, I>, TableSendError> {
+    /// [`ArrowProduceError::Invalid`] for a partition that the topic lacks.
+    pub fn new(
+        plan: ArrowProducePlan,
+        batches: I,
+        bulk: BulkProducer<'a>,
+    ) -> Result<ArrowTableProducer<'a, I>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
             let (topic, known) = (bulk.topic(), bulk.partition_count());
             if usize::try_from(partition).is_err() {
-                return Err(TableSendError::Invalid(format!("partition is {partition}: it must be at least 0")));
+                return Err(ArrowProduceError::Invalid(format!("partition is {partition}: it must be at least 0")));
             }
             if partition as usize >= known {
                 let sentence = format!("topic {topic} has no partition {partition}: it has {known}");
-                return Err(TableSendError::Invalid(sentence));
+                return Err(ArrowProduceError::Invalid(sentence));
             }
         }
         let clock = bulk.producer().network().connector().clock.clone();
-        Ok(TableSender {
+        Ok(ArrowTableProducer {
             plan,
             batches,
             bulk,
@@ -74,15 +78,15 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     }
 
     /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
-    pub fn at_pace(self, pace: Option<ReplayRate>) -> TableSender<'a, I> {
-        TableSender { pace, ..self }
+    pub fn at_pace(self, pace: Option<ReplayRate>) -> ArrowTableProducer<'a, I> {
+        ArrowTableProducer { pace, ..self }
     }
 
     /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
     ///
     /// # Errors
     /// An error that ends the sending; the rows that were accepted by then are still sent.
-    pub fn advance(&mut self, within: Duration) -> Result<bool, TableSendError> {
+    pub fn advance(&mut self, within: Duration) -> Result<bool, ArrowProduceError> {
         let deadline = self.clock.monotonic() + within;
         while !self.ended {
             if self.slice.is_none() && !self.prepare()? {
@@ -132,15 +136,15 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
         of_cells.into_iter().chain(of_name).chain(of_time).collect()
     }
 
-    /// Returns the results of the rows, which are numbered from 0: complete after [`TableSender::advance`] has returned
+    /// Returns the results of the rows, which are numbered from 0: complete after [`ArrowTableProducer::advance`] has returned
     /// `true`.
     pub fn into_report(self) -> BulkSendReport {
         self.bulk.into_report()
     }
 
     /// Prepares the next slice; returns `false` if there is none.
-    fn prepare(&mut self) -> Result<bool, TableSendError> {
-        let broken = |row| move |source| TableSendError::Data { row, source };
+    fn prepare(&mut self) -> Result<bool, ArrowProduceError> {
+        let broken = |row| move |source| ArrowProduceError::Data { row, source };
         // Most of the earlier rows are done by now.
         self.bulk.harvest();
         loop {
@@ -163,7 +167,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     }
 
     /// Sends rows of the slice, and removes it after its last row.
-    fn send(&mut self, deadline: Duration) -> Result<(), TableSendError> {
+    fn send(&mut self, deadline: Duration) -> Result<(), ArrowProduceError> {
         let Some((rows, next)) = &mut self.slice else { return Ok(()) };
         let (bulk, clock, first) = (&mut self.bulk, &self.clock, self.sent);
         let topic = bulk.topic().clone();
@@ -206,7 +210,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
                 false
             })
         });
-        *next = stopped.map_err(|source| TableSendError::Data { row: first, source })?;
+        *next = stopped.map_err(|source| ArrowProduceError::Data { row: first, source })?;
         if let Some(error) = failed {
             return Err(error.into());
         }
@@ -222,8 +226,8 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> TableSender<'a, I>
     }
 }
 
-impl<I> fmt::Debug for TableSender<'_, I> {
+impl<I> fmt::Debug for ArrowTableProducer<'_, I> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TableSender").field("topic", self.bulk.topic()).finish_non_exhaustive()
+        f.debug_struct("ArrowTableProducer").field("topic", self.bulk.topic()).finish_non_exhaustive()
     }
 }

@@ -31,7 +31,7 @@ pub struct PartitionOffsetRange {
 
 /// Consecutive record batches of a log.
 #[derive(Debug, Clone, Default)]
-pub struct LogChunk {
+pub struct RawRecordBatches {
     /// Whole batches.
     pub batches: Bytes,
     /// For committed reads: the aborted transactions in them, by producer and first offset.
@@ -44,7 +44,7 @@ pub trait PartitionCursor: Send {
     ///
     /// # Errors
     /// Errors of the log or the cluster. After an error, do not call it again.
-    fn next(&mut self) -> Result<Option<LogChunk>, ScanError>;
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError>;
 }
 
 /// The partitions of one topic. Calls may block on a disk or a cluster.
@@ -261,7 +261,7 @@ impl LogCursor {
 }
 
 impl PartitionCursor for LogCursor {
-    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
         let PartitionOffsetRange { start, end, .. } = self.range;
         if start >= end {
             return Ok(None);
@@ -281,7 +281,7 @@ impl PartitionCursor for LogCursor {
         let aborted = aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect();
 
         self.range.start = next_offset;
-        Ok(Some(LogChunk { batches: read.records, aborted }))
+        Ok(Some(RawRecordBatches { batches: read.records, aborted }))
     }
 }
 

@@ -10,10 +10,10 @@ use strandline_protocol::ErrorCode;
 use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{Image, Record};
 
-use crate::scan::{Scan, ScanOptions};
+use crate::scan::{ScanOptions, TopicScan};
 use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::{PartitionOffsetRange, SharedScanSource};
-use crate::{ScanError, TableSendError};
+use crate::{ArrowProduceError, ScanError};
 
 /// How many records at the end of a partition are looked at, and in how many partitions with records.
 const NEWEST: i64 = 20;
@@ -26,7 +26,7 @@ const PARTITIONS: usize = 8;
 pub fn stored_schemas(source: SharedScanSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
     let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
     let mut image = Image::default();
-    let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
+    let mut reader = TopicScan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {
         let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
         for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
@@ -43,9 +43,9 @@ pub fn stored_schemas(source: SharedScanSource, form: Form) -> Result<Arc<ValueS
 /// Returns the result of [`newest_indexes`]; nothing if the client may not read the topic.
 pub(crate) async fn newest_messages(
     source: SharedScanSource,
-) -> Result<HashSet<(SchemaKey, Vec<usize>)>, TableSendError> {
+) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ArrowProduceError> {
     let read = tokio::task::spawn_blocking(move || newest_indexes(source)).await;
-    match read.map_err(|_| TableSendError::Invalid("the thread that read the topic failed".to_owned()))? {
+    match read.map_err(|_| ArrowProduceError::Invalid("the thread that read the topic failed".to_owned()))? {
         Err(ScanError::Client(error)) => match error.code() {
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => Ok(HashSet::new()),
             _ => Err(error.into()),
@@ -57,7 +57,7 @@ pub(crate) async fn newest_messages(
 
 /// Returns the schemas of the newest records, each with the indexes of its message.
 fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<usize>)>, ScanError> {
-    let scan = Scan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
+    let scan = TopicScan::new(source, ScanOptions { read_committed: false, ..ScanOptions::default() })?;
     let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
     let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - NEWEST, ..*range }).collect();
     let mut found = HashSet::new();

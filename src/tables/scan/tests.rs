@@ -72,11 +72,11 @@ fn source(logs: &[Log]) -> source::SharedScanSource {
     Arc::new(LocalLogSource::new("t", partitions.collect()))
 }
 
-fn scan(logs: &[Log], options: ScanOptions) -> Scan {
-    Scan::new(source(logs), options).unwrap()
+fn scan(logs: &[Log], options: ScanOptions) -> TopicScan {
+    TopicScan::new(source(logs), options).unwrap()
 }
 
-fn batches(scan: &Scan) -> Vec<RecordBatch> {
+fn batches(scan: &TopicScan) -> Vec<RecordBatch> {
     let mut reader = scan.reader();
     std::iter::from_fn(|| reader.next_batch().unwrap()).collect()
 }
@@ -89,7 +89,7 @@ fn cells(batch: &RecordBatch, name: &str) -> Vec<Option<Vec<u8>>> {
     (0..column.len()).map(|row| column.is_valid(row).then(|| column.value(row).to_vec())).collect()
 }
 
-fn rows(scan: &Scan) -> Vec<Row> {
+fn rows(scan: &TopicScan) -> Vec<Row> {
     let mut rows = Vec::new();
     for batch in batches(scan) {
         let partitions = batch.column_by_name("partition").unwrap().as_primitive::<Int32Type>();
@@ -197,8 +197,8 @@ fn columns_are_chosen_named_and_decoded() {
     append(&mut log, &[typed(0, -7, "na\u{ef}ve, and longer than a view"), typed(1, i64::MAX, "")], Codec::Zstd);
     let shape = ScanSchema {
         columns: vec![("text".to_owned(), ScanColumn::Value), ("id".to_owned(), ScanColumn::Key)],
-        key: PayloadDecoding::Int64,
-        value: PayloadDecoding::Utf8,
+        key: PrimitiveSerdeFormat::Int64,
+        value: PrimitiveSerdeFormat::Utf8,
         ..ScanSchema::default()
     };
     let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
@@ -217,7 +217,7 @@ fn undecodable_values_are_reported_or_null() {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
         append(&mut log, &[row(0, b"fine, and longer than a view"), bad[0].clone(), bad[1].clone()], Codec::None);
-        let shape = ScanSchema { value: PayloadDecoding::Utf8, binary, ..ScanSchema::default() };
+        let shape = ScanSchema { value: PrimitiveSerdeFormat::Utf8, binary, ..ScanSchema::default() };
         let logs = [log];
         let raise = scan(&logs, ScanOptions { shape: shape.clone(), ..ScanOptions::default() });
         let mut reader = raise.reader();
@@ -232,7 +232,7 @@ fn undecodable_values_are_reported_or_null() {
     }
     let mut log = new_log(0);
     append(&mut log, &[row(0, &[0; 8]), row(1, &[0; 7])], Codec::None);
-    let shape = ScanSchema { value: PayloadDecoding::Float64, ..ScanSchema::default() };
+    let shape = ScanSchema { value: PrimitiveSerdeFormat::Float64, ..ScanSchema::default() };
     let error = scan(&[log], ScanOptions { shape, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -321,7 +321,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     let json = Some(Arc::new(plain.infer_json(30).unwrap()));
     let shape = ScanSchema { json, inferred: schema::Inferred::Fields, ..ScanSchema::default() };
     let sampled = plain.with_shape(shape.choose(None).unwrap()).unwrap();
-    let types = |scan: &Scan| {
+    let types = |scan: &TopicScan| {
         let schema = scan.schema();
         let fields = schema.fields().iter().skip(4).map(|f| format!("{}: {}", f.name(), f.data_type()));
         fields.collect::<Vec<_>>().join(", ").split(", headers").next().unwrap().to_owned()
@@ -420,11 +420,11 @@ fn positions_are_offsets_or_times_within_the_log() {
     assert_eq!(range(Offsets(BTreeMap::new()), Offsets(BTreeMap::from([(0, 4)]))), (0, 4));
     let wrong = ScanOptions { start: Offsets(BTreeMap::from([(5, 4)])), ..ScanOptions::default() };
     assert_eq!(
-        Scan::new(source(&logs), wrong).unwrap_err().to_string(),
+        TopicScan::new(source(&logs), wrong).unwrap_err().to_string(),
         "there is an offset for partition 5, which this scan does not read"
     );
     let wrong = ScanOptions { partitions: Some(vec![1]), ..ScanOptions::default() };
-    assert_eq!(Scan::new(source(&logs), wrong).unwrap_err().to_string(), "topic t has no partition 1: it has 1");
+    assert_eq!(TopicScan::new(source(&logs), wrong).unwrap_err().to_string(), "topic t has no partition 1: it has 1");
 }
 
 #[test]
@@ -482,18 +482,18 @@ fn splits_differ_by_one_row_and_can_be_restored_from_another_source() {
         (partition as i32, local)
     });
     let source: source::SharedScanSource = Arc::new(LocalLogSource::new("t", partitions.collect()));
-    let whole = Scan::new(source.clone(), ScanOptions { batch_rows: 2, ..ScanOptions::default() }).unwrap();
-    let sizes = |parts: &[Scan]| parts.iter().map(|part| part.count().unwrap()).collect::<Vec<_>>();
+    let whole = TopicScan::new(source.clone(), ScanOptions { batch_rows: 2, ..ScanOptions::default() }).unwrap();
+    let sizes = |parts: &[TopicScan]| parts.iter().map(|part| part.count().unwrap()).collect::<Vec<_>>();
     assert_eq!(sizes(&whole.splits(3).unwrap()), [3, 4, 4]);
     assert_eq!(sizes(&whole.splits(99).unwrap()), [1; 11]);
     assert_eq!(whole.splits(0).unwrap_err().to_string(), "the number of parts is 0: it must be at least 1");
     let second = &whole.splits(3).unwrap()[1];
-    let again = Scan::of_parts(source.clone(), second.parts()).unwrap();
+    let again = TopicScan::of_parts(source.clone(), second.parts()).unwrap();
     assert_eq!((again.parts(), rows(&again)), (second.parts(), rows(second)));
     let range = PartitionOffsetRange { partition: 0, start: 2, end: 1 };
-    let wrong = ScanDescriptor { ranges: vec![range], ..second.parts() };
+    let wrong = TopicScanSpec { ranges: vec![range], ..second.parts() };
     assert_eq!(
-        Scan::of_parts(source, wrong).unwrap_err().to_string(),
+        TopicScan::of_parts(source, wrong).unwrap_err().to_string(),
         "the offsets of partition 0 are 2 to 1: they must be non-negative and ascending"
     );
 }

@@ -65,7 +65,7 @@ impl TimeRange {
 }
 
 /// Searches the records after the end of a scan for those that are in its times.
-pub(super) struct LateRecordSearch<'a> {
+pub(super) struct OutOfOrderRecordFinder<'a> {
     source: &'a SharedScanSource,
     times: TimeRange,
     /// How many more bytes may be read.
@@ -74,11 +74,11 @@ pub(super) struct LateRecordSearch<'a> {
     pub(super) is_partial: bool,
 }
 
-impl<'a> LateRecordSearch<'a> {
+impl<'a> OutOfOrderRecordFinder<'a> {
     /// Creates a search; with `to_end` it has no limit.
-    pub(super) fn new(source: &'a SharedScanSource, times: TimeRange, to_end: bool) -> LateRecordSearch<'a> {
+    pub(super) fn new(source: &'a SharedScanSource, times: TimeRange, to_end: bool) -> OutOfOrderRecordFinder<'a> {
         let left = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
-        LateRecordSearch { source, times, left, is_partial: false }
+        OutOfOrderRecordFinder { source, times, left, is_partial: false }
     }
 
     /// Returns the offset after the last record of `rest` that is in the times; the start of `rest` if there is none.

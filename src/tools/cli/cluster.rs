@@ -14,7 +14,7 @@ use strandline_admin::reassign::Reassignment;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::ConfigScope;
 use strandline_metadata::topic_name::is_internal;
-use strandline_network::metadata::{PartitionView, TopicView};
+use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 
 use super::Failure;
 use super::balance::{Balance, Drain};
@@ -141,7 +141,7 @@ struct Status {
 #[derive(Debug)]
 struct Partition {
     id: TopicPartition,
-    view: PartitionView,
+    view: CachedPartitionMetadata,
     /// `min.insync.replicas`; `None` for a partition with one replica, where it does not matter.
     min_isr: Option<usize>,
     is_moving: bool,
@@ -151,7 +151,7 @@ struct Partition {
 impl Partition {
     fn new(
         id: TopicPartition,
-        view: &PartitionView,
+        view: &CachedPartitionMetadata,
         moving: Option<&Reassignment>,
         min_isr: Option<usize>,
     ) -> Partition {
@@ -406,7 +406,7 @@ pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<V
 /// Returns `min.insync.replicas` of the topics with several replicas.
 async fn min_isrs<'a>(
     admin: &Admin,
-    topics: impl Iterator<Item = &'a TopicView>,
+    topics: impl Iterator<Item = &'a CachedTopicMetadata>,
 ) -> Result<BTreeMap<String, usize>, Failure> {
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
     let resources: Vec<ConfigResource> =

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use strandline_admin::Admin;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::TcpTransport;
 use strandline_config::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt, is_for_registry};
@@ -99,7 +99,7 @@ impl Connect {
     }
 
     /// Returns the schemas in the registry that [`Connect::registry`] finds.
-    pub(super) fn catalog(&self, url: Option<&str>, connector: &Connector) -> Result<SchemaLookup, Failure> {
+    pub(super) fn catalog(&self, url: Option<&str>, connector: &ConnectionFactory) -> Result<SchemaLookup, Failure> {
         let client =
             |settings| Arc::new(RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone()));
         let (registry, runtime) = (self.registry(url)?.map(client), connector.runtime.clone());
@@ -159,9 +159,9 @@ pub(super) fn pair<'a>(option: &str, text: &'a str) -> Result<(&'a str, String),
 
 /// Runs a command that blocks on its requests to a cluster. It runs on this thread, which does not belong to the
 /// runtime.
-pub(super) fn run_outside(command: impl FnOnce(Connector) -> Result<(), Failure>) -> Result<(), Failure> {
+pub(super) fn run_outside(command: impl FnOnce(ConnectionFactory) -> Result<(), Failure>) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let connector = Connector {
+    let connector = ConnectionFactory {
         transport: TcpTransport::shared(),
         clock: SystemClock::shared(),
         runtime: runtime.handle().clone(),
@@ -207,12 +207,12 @@ pub(super) fn run_admin(
 
 /// Runs a command that connects to a cluster, on a runtime that ends with it.
 pub(super) fn run<F: Future<Output = Result<(), Failure>>>(
-    command: impl FnOnce(Connector) -> F,
+    command: impl FnOnce(ConnectionFactory) -> F,
 ) -> Result<(), Failure> {
     let runtime = runtime()?;
     let done = runtime.block_on(async {
         let runtime = Handle::current();
-        command(Connector {
+        command(ConnectionFactory {
             transport: TcpTransport::shared(),
             clock: SystemClock::shared(),
             runtime,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_client::consumer::{Consumer, FetchedBatch, RebalanceEvent};
-use strandline_client::{ClientError, Connector};
+use strandline_client::{ClientError, ConnectionFactory};
 use strandline_common::datetime;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigScope;
@@ -177,7 +177,7 @@ impl Consume {
         // A misspelt topic name is an error; the topic must not be created.
         own.push(("allow.auto.create.topics", "false"));
         let values = self.connect.values(ConfigScope::Consumer, &own)?;
-        connect::run(async |connector: Connector| {
+        connect::run(async |connector: ConnectionFactory| {
             // A write to a reader that does not read cannot be interrupted, and must not keep the process alive.
             let (stopped, clock) = (connect::stop_signal()?, connector.clock.clone());
             connector.spawn(async move {

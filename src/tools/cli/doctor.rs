@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use strandline_admin::doctor::{DiagnosisScope, DoctorReport, examine};
+use strandline_admin::doctor::{DiagnosisScope, DiagnosticReport, examine};
 use strandline_config::ConfigScope;
 use strandline_network::config::NetworkConfig;
 
@@ -47,7 +47,7 @@ impl Doctor {
     }
 }
 
-fn write(report: &DoctorReport, as_json: bool) -> Result<(), Failure> {
+fn write(report: &DiagnosticReport, as_json: bool) -> Result<(), Failure> {
     let mut output = Output::stdout();
     if as_json {
         let mut table = Table::new(&["severity", "code", "text"]);

@@ -10,14 +10,14 @@ use std::time::Duration;
 use clap::Args;
 use strandline_admin::Admin;
 use strandline_bucket::read_dir;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_common::clock::SystemClock;
 use strandline_common::numbers::grouped;
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigScope, bucket};
 use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, OFFSETS_TOPIC, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::store::data_dir::OfflineTopic;
+use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{KafkaFetchSource, LocalLogSource, ScanError};
 use strandline_store::ObjectStoreOptions;
 
@@ -82,7 +82,7 @@ impl Find {
     fn in_cluster(
         &self,
         admin: &Admin,
-        connector: &Connector,
+        connector: &ConnectionFactory,
         mut finder: TopicSearcher,
         positions: &[ScanBound; 2],
     ) -> Result<(), Failure> {
@@ -114,7 +114,7 @@ impl Find {
     fn in_dir(
         &self,
         dir: &Path,
-        connector: &Connector,
+        connector: &ConnectionFactory,
         mut finder: TopicSearcher,
         positions: &[ScanBound; 2],
     ) -> Result<(), Failure> {
@@ -135,7 +135,7 @@ impl Find {
         let catalog = scan::catalog_in(&dir);
         for name in names {
             let missing = || format!("topic {name} not found in {}", dir.root().display());
-            let topic = OfflineTopic::open(&dir, &name, &ObjectStoreOptions::default(), &connector.runtime)?
+            let topic = DataDirTopicSource::open(&dir, &name, &ObjectStoreOptions::default(), &connector.runtime)?
                 .ok_or_else(missing)?;
             topic.notes().for_each(|note| eprintln!("strandline: {note}"));
             finder.add(topic.source(), &catalog, positions.clone())?;
@@ -169,7 +169,7 @@ impl Find {
 }
 
 /// Returns a signal that begins at Ctrl-C or SIGTERM.
-fn stop_signal(connector: &Connector) -> Result<Shutdown, Failure> {
+fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
     let _entered = connector.runtime.enter();
     let (signal, stop) = (connect::stop_signal()?, Shutdown::new());
     let begun = stop.clone();
@@ -181,7 +181,7 @@ fn stop_signal(connector: &Connector) -> Result<Shutdown, Failure> {
 }
 
 /// Searches until the end or the signal, and shows the progress on a terminal.
-fn search(finder: &mut TopicSearcher, connector: &Connector, stop: &Shutdown) -> Result<(), ScanError> {
+fn search(finder: &mut TopicSearcher, connector: &ConnectionFactory, stop: &Shutdown) -> Result<(), ScanError> {
     let (is_shown, mut due, mut width) = (std::io::stderr().is_terminal(), connector.clock.monotonic() + PROGRESS, 0);
     let mut step = Ok(true);
     while matches!(step, Ok(true)) && !stop.has_begun() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strandline_admin::Admin;
-use strandline_admin::jobs::JobDescription;
+use strandline_admin::jobs::StreamingJobDescription;
 use strandline_common::datetime;
 use strandline_config::ConfigScope;
 
@@ -132,7 +132,7 @@ fn not_found(name: &str) -> String {
     format!("job {name:?} not found: `strandline jobs list` shows the cluster's jobs")
 }
 
-fn row(job: &JobDescription) -> [Value; COLUMNS.len()] {
+fn row(job: &StreamingJobDescription) -> [Value; COLUMNS.len()] {
     let report = &job.report;
     [
         json!(job.name),

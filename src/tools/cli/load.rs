@@ -14,8 +14,8 @@ use arrow_schema::{ArrowError, DataType, Field, Schema};
 use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
 use strandline_admin::retention::LOOKUP_TIMEOUT;
-use strandline_client::Connector;
-use strandline_client::producer::{BulkSender, Producer};
+use strandline_client::ConnectionFactory;
+use strandline_client::producer::{BulkProducer, Producer};
 use strandline_codecs::declared::Declared;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
@@ -23,8 +23,8 @@ use strandline_common::ids::Timestamp;
 use strandline_config::ConfigScope;
 use strandline_load::csv::Decimal;
 use strandline_load::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
-use strandline_scan::plan::{KeyOrValueSource, with_key};
-use strandline_scan::{TableSendOptions, TableSendPlan, TableSender};
+use strandline_scan::plan::{KeyOrValueColumnMapping, with_key};
+use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer};
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -114,7 +114,7 @@ fn decimal(sign: &str) -> Result<Decimal, String> {
 }
 
 /// The rows of a file, with the use of their columns.
-type Rows<'a> = (Box<dyn RecordBatchReader + 'a>, TableSendOptions);
+type Rows<'a> = (Box<dyn RecordBatchReader + 'a>, ArrowProduceOptions);
 type Declaration = Option<Arc<Declared>>;
 
 impl Load {
@@ -230,11 +230,11 @@ impl Load {
     /// Returns the rows of a table. The key is sent as text, unless its column has bytes.
     fn table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
         let schema = reader.schema();
-        let options = TableSendOptions {
-            value: KeyOrValueSource::Rest,
+        let options = ArrowProduceOptions {
+            value: KeyOrValueColumnMapping::Rest,
             timestamp: self.timestamp.clone(),
             keeps_timestamp: true,
-            ..TableSendOptions::default()
+            ..ArrowProduceOptions::default()
         };
         let Some(key) = &self.key else { return Ok((reader, options)) };
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
@@ -244,7 +244,7 @@ impl Load {
         let name = format!("{key}\0");
         let field = Field::new(&name, kind, true);
         let batches = with_key(reader, (index, !self.no_keep_key), field);
-        Ok((Box::new(batches), TableSendOptions { key: KeyOrValueSource::Column(name), ..options }))
+        Ok((Box::new(batches), ArrowProduceOptions { key: KeyOrValueColumnMapping::Column(name), ..options }))
     }
 
     /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
@@ -253,14 +253,20 @@ impl Load {
         mut batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
         is_json: bool,
     ) -> Rows<'a> {
-        let key =
-            if self.key.is_some() { KeyOrValueSource::Column(files::KEY.to_owned()) } else { KeyOrValueSource::Null };
+        let key = if self.key.is_some() {
+            KeyOrValueColumnMapping::Column(files::KEY.to_owned())
+        } else {
+            KeyOrValueColumnMapping::Null
+        };
         let mut fields: Vec<Field> = files::schema().fields().iter().map(|field| Field::clone(field)).collect();
         // The name of no field of a schema, so that the column is the value itself.
         fields[1].set_name("\0");
         fields[1].metadata_mut().extend(is_json.then(|| ("ARROW:extension:name".to_owned(), JSON.to_owned())));
-        let mut options =
-            TableSendOptions { key, value: KeyOrValueSource::Column("\0".to_owned()), ..TableSendOptions::default() };
+        let mut options = ArrowProduceOptions {
+            key,
+            value: KeyOrValueColumnMapping::Column("\0".to_owned()),
+            ..ArrowProduceOptions::default()
+        };
         if let Some(field) = self.timestamp.clone() {
             fields.push(Field::new("timestamp", DataType::Int64, true));
             options.timestamp = Some("timestamp".to_owned());
@@ -271,7 +277,7 @@ impl Load {
 
     /// Checks that all rows fit the schema.
     fn check(&self, (mut batches, options): Rows<'_>, declared: &Declaration) -> Result<(), Failure> {
-        let plan = TableSendPlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
+        let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
         Err(Failure::Sentence(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
     }
@@ -284,8 +290,8 @@ impl Load {
         let Some(column) = &self.timestamp else { return Ok(None) };
         let fail = |problem: String| Failure::Sentence(format!("{}: {problem}; nothing was sent", self.file.display()));
         let (batches, options) = read()?;
-        let options = TableSendOptions { timestamp: options.timestamp, ..TableSendOptions::default() };
-        let plan = TableSendPlan::new(&batches.schema(), &options)?;
+        let options = ArrowProduceOptions { timestamp: options.timestamp, ..ArrowProduceOptions::default() };
+        let plan = ArrowProducePlan::new(&batches.schema(), &options)?;
 
         let mut oldest: Option<Timestamp> = None;
         let mut has_rows = false;
@@ -311,10 +317,10 @@ impl Load {
         declared: Declaration,
         oldest: Option<Timestamp>,
     ) -> Result<(), Failure> {
-        let plan = TableSendPlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
+        let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(ConfigScope::Producer, &own)?;
-        connect::run_outside(|connector: Connector| {
+        connect::run_outside(|connector: ConnectionFactory| {
             let runtime = connector.runtime.clone();
             runtime.block_on(self.schema.register(declared.as_deref(), &self.topic, (&self.connect, &connector)))?;
             let producer = Producer::new(connector, &values)?;
@@ -323,7 +329,7 @@ impl Load {
                 let admin = Admin::with_network(producer.network().clone(), LOOKUP_TIMEOUT);
                 runtime.block_on(warn_if_expired(&admin, &self.topic, oldest));
             }
-            let mut sender = TableSender::new(plan, batches, BulkSender::new(&producer, &topic.name)?)?;
+            let mut sender = ArrowTableProducer::new(plan, batches, BulkProducer::new(&producer, &topic.name)?)?;
             while !sender.advance(STEP)? {}
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();

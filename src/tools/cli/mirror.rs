@@ -10,14 +10,14 @@ use axum::routing::get;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use strandline_admin::Admin;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_common::datetime;
 use strandline_common::ids::Offset;
 use strandline_config::ConfigScope;
 use strandline_metrics::table::MetricType;
 use strandline_metrics::text::write_metric;
 use strandline_mirror::{MirrorError, Options, Run, Start, Status, Summary, failover};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_scan::scan::ScanBound;
 
 use super::Failure;
@@ -145,11 +145,11 @@ impl Mirror {
     }
 }
 
-fn network(connect: &Connect, connector: &Connector) -> Result<Arc<Network>, Failure> {
+fn network(connect: &Connect, connector: &ConnectionFactory) -> Result<Arc<NetworkClient>, Failure> {
     Ok(Admin::new(connector.clone(), &connect.values(ConfigScope::Admin, &[])?)?.network().clone())
 }
 
-fn start_of(text: &str, connector: &Connector) -> Result<Start, Failure> {
+fn start_of(text: &str, connector: &ConnectionFactory) -> Result<Start, Failure> {
     match (text, ScanBound::ago(text, connector.clock.now()), datetime::parse(text)) {
         ("earliest", ..) => Ok(Start::Earliest),
         ("latest", ..) => Ok(Start::Latest),
@@ -172,7 +172,7 @@ async fn copy(
     mirror: &Arc<strandline_mirror::Mirror>,
     is_once: bool,
     metrics: Option<&str>,
-    connector: &Connector,
+    connector: &ConnectionFactory,
 ) -> Result<(), Failure> {
     let run = Arc::new(mirror.begin().await.map_err(failure)?);
     if let Some(address) = metrics {

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use strandline_client::Connector;
-use strandline_client::producer::{Delivery, Producer, ProducerRecord, RecordNotAccepted};
+use strandline_client::ConnectionFactory;
+use strandline_client::producer::{Producer, ProducerRecord, ProducerTrySendError, RecordDeliveryFuture};
 use strandline_codecs::declared::{Datum, Declared, Fit, Warnings};
 use strandline_config::ConfigScope;
 use strandline_load::text::without_mark;
@@ -113,7 +113,7 @@ impl Produce {
             .map(|(name, value)| Header { key: name.as_bytes(), value: value.map(str::as_bytes) })
             .collect();
         let declared = self.schema.read()?;
-        connect::run(async |connector: Connector| {
+        connect::run(async |connector: ConnectionFactory| {
             self.schema.register(declared.as_deref(), &topic, (&self.connect, &connector)).await?;
             let producer = Producer::new(connector, &values)?;
             let mut sending = Sending {
@@ -197,7 +197,7 @@ struct Sending<'a> {
     /// The fields that a warning has named.
     doubted: BTreeSet<String>,
     /// Records whose result is not known yet, in the order of the input.
-    waiting: VecDeque<Delivery>,
+    waiting: VecDeque<RecordDeliveryFuture>,
     written: u64,
 }
 
@@ -305,8 +305,8 @@ impl Sending<'_> {
         }
         let sent = match self.producer.try_send(&record) {
             Ok(delivery) => Ok(delivery),
-            Err(RecordNotAccepted::WouldBlock) => self.producer.send_async(&record).await,
-            Err(RecordNotAccepted::Failed(error)) => Err(error),
+            Err(ProducerTrySendError::WouldBlock) => self.producer.send_async(&record).await,
+            Err(ProducerTrySendError::Failed(error)) => Err(error),
         };
         match sent {
             Ok(delivery) => self.waiting.push_back(delivery),
@@ -324,7 +324,7 @@ impl Sending<'_> {
 
     /// Checks the results of the oldest records.
     fn look(&mut self) -> Result<(), Failure> {
-        while let Some(result) = self.waiting.front().and_then(Delivery::result) {
+        while let Some(result) = self.waiting.front().and_then(RecordDeliveryFuture::result) {
             if let Err(error) = result {
                 let at = self.written + 1;
                 return Err(Failure::Sentence(format!("record {at} was not written: {error}")));

@@ -18,7 +18,7 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_network::offsets::LATEST;
 use strandline_snapshot::{expired_records, origin_in_store};
 use strandline_store::ObjectStoreOptions;
-use strandline_tiered::topics::{StoredTopic, StoredTopics};
+use strandline_tiered::topics::{RemoteStorageTopic, RemoteTopicCatalog};
 
 use super::Failure;
 use super::connect::pair;
@@ -61,14 +61,14 @@ impl StoreArgs {
     }
 
     /// Like [`StoreArgs::list`], after [`StoreArgs::data_dir`] has found nothing.
-    pub(super) async fn list_for_scan(&self, url: &str) -> Result<StoredTopics, Failure> {
-        let listed = StoredTopics::list(url, &self.options()?, self.cluster_id.as_deref()).await;
+    pub(super) async fn list_for_scan(&self, url: &str) -> Result<RemoteTopicCatalog, Failure> {
+        let listed = RemoteTopicCatalog::list(url, &self.options()?, self.cluster_id.as_deref()).await;
         Ok(listed.map_err(|error| if self.cluster_id.is_none() { error.without_data_dir() } else { error })?)
     }
 
     /// Lists the topics in the store at `url`.
-    pub(super) async fn list(&self, url: &str) -> Result<StoredTopics, Failure> {
-        Ok(StoredTopics::list(url, &store_options(&self.options)?, self.cluster_id.as_deref()).await?)
+    pub(super) async fn list(&self, url: &str) -> Result<RemoteTopicCatalog, Failure> {
+        Ok(RemoteTopicCatalog::list(url, &store_options(&self.options)?, self.cluster_id.as_deref()).await?)
     }
 }
 
@@ -90,7 +90,7 @@ async fn default_retention(admin: &Admin) -> Option<BTreeMap<&'static str, i64>>
 }
 
 /// Sets the limits that a topic had from its brokers, unless the new defaults keep as much. Returns a sentence for each.
-fn keep_retention(new: &mut NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&str, i64>) -> Vec<String> {
+fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Vec<String> {
     let mut notes = Vec::new();
     for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
         let known = topic.info.retention.get(name).copied();
@@ -114,7 +114,7 @@ fn keep_retention(new: &mut NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&
 }
 
 /// Returns a sentence if the retention of a restored topic deletes records at once.
-fn expired(new: &NewTopic, topic: &StoredTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
+fn expired(new: &NewTopic, topic: &RemoteStorageTopic, defaults: &BTreeMap<&str, i64>) -> Option<String> {
     let name = key::RETENTION_MS.name();
     let limit = new.configs.get(name).map_or(defaults.get(name).copied(), |own| own.parse().ok())?;
     let oldest =
@@ -180,7 +180,7 @@ impl Restore {
         done
     }
 
-    fn new_topic(&self, name: &str, topic: &StoredTopic) -> NewTopic {
+    fn new_topic(&self, name: &str, topic: &RemoteStorageTopic) -> NewTopic {
         let info = topic.info.clone();
         let last = topic.partitions.keys().max().map_or(0, |last| last + 1);
         let mut configs = info.configs;

@@ -13,7 +13,7 @@ use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::clock::SystemClock;
 use strandline_common::datetime;
@@ -27,10 +27,10 @@ use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
-use strandline_scan::store::data_dir::OfflineTopic;
+use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
-    Binary, Form, KafkaFetchSource, LocalLogSource, PayloadDecoding, Scan, ScanColumn, ScanError, ScanOptions,
-    ScanSchema, ValueSchemas,
+    Binary, Form, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
+    ScanSchema, TopicScan, ValueSchemas,
 };
 
 use super::Failure;
@@ -228,7 +228,7 @@ impl ScanTopic {
     }
 
     /// Returns the schemas in a registry.
-    fn in_registry(&self, connector: &Connector, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+    fn in_registry(&self, connector: &ConnectionFactory, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
         match self.connect.registry(self.schema_registry.as_deref())? {
             Some(settings) => {
                 let client = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
@@ -244,8 +244,9 @@ impl ScanTopic {
     }
 
     /// Opens the topic in a data dir.
-    fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &Connector) -> Result<SharedScanSource, Failure> {
-        let Some(topic) = OfflineTopic::open(dir, &self.topic, &self.store.options()?, &connector.runtime)? else {
+    fn topic_in(&self, dir: &ReadOnlyDataDir, connector: &ConnectionFactory) -> Result<SharedScanSource, Failure> {
+        let Some(topic) = DataDirTopicSource::open(dir, &self.topic, &self.store.options()?, &connector.runtime)?
+        else {
             let sentence = format!("topic {} not found in {}", self.topic, dir.root().display());
             return Err(Failure::Sentence(sentence));
         };
@@ -257,12 +258,12 @@ impl ScanTopic {
         let [key, value] = self.formats();
         let shape = ScanSchema {
             key: match key {
-                "auto" | "json" | "schema" => PayloadDecoding::Binary,
-                key => PayloadDecoding::parse("--key-format", key)?,
+                "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
+                key => PrimitiveSerdeFormat::parse("--key-format", key)?,
             },
             value: match value {
-                "auto" | "json" | "schema" | "debezium" => PayloadDecoding::Binary,
-                value => PayloadDecoding::parse("--value-format", value)?,
+                "auto" | "json" | "schema" | "debezium" => PrimitiveSerdeFormat::Binary,
+                value => PrimitiveSerdeFormat::parse("--value-format", value)?,
             },
             // Most programs that read Arrow's files can process this layout, but not views.
             binary: if matches!(self.format, Format::Arrow | Format::Parquet) { Binary::Large } else { Binary::View },
@@ -290,7 +291,7 @@ impl ScanTopic {
     ) -> Result<(), Failure> {
         let shape = options.shape.clone();
         let pinned = (options.start.clone(), options.end.clone());
-        let scan = Scan::searching(source, options, self.read_to_end)?;
+        let scan = TopicScan::searching(source, options, self.read_to_end)?;
         if let (start, ScanBound::Offset(end)) = pinned {
             let first = scan.ranges().iter().map(|range| range.start).max().unwrap_or(0);
             let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);

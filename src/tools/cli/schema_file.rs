@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_codecs::declared::{Declaration, Declared};
 use strandline_registry::client::RegistryClient;
 
@@ -41,7 +41,7 @@ impl SchemaFile {
         &self,
         declared: Option<&Declared>,
         topic: &str,
-        (connect, connector): (&Connect, &Connector),
+        (connect, connector): (&Connect, &ConnectionFactory),
     ) -> Result<(), Failure> {
         let Some(declared) = declared.filter(|it| it.needs_id()) else { return Ok(()) };
         let settings = connect.registry(self.schema_registry.as_deref())?;

@@ -11,7 +11,7 @@ use strandline_common::numbers::bytes;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
-use strandline_scan::{Form, KafkaFetchSource, Scan, ScanError, ScanOptions};
+use strandline_scan::{Form, KafkaFetchSource, ScanError, ScanOptions, TopicScan};
 
 use super::Failure;
 use super::table::Table;
@@ -75,7 +75,7 @@ async fn sizes(admin: &Admin) -> HashMap<TopicPartition, i64> {
 async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<&'static str>; 2] {
     let (source, catalog) = (KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout()), catalog.clone());
     let reading = tokio::task::spawn_blocking(move || {
-        let scan = Scan::new(Arc::new(source), ScanOptions::default())?;
+        let scan = TopicScan::new(Arc::new(source), ScanOptions::default())?;
         let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));
         Ok::<_, ScanError>([name(Form::Key)?, name(Form::Value)?])
     });

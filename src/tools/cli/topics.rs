@@ -11,7 +11,7 @@ use strandline_common::datetime;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigScope;
 use strandline_network::MetadataRequestScope;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
 };
@@ -290,7 +290,7 @@ async fn alter(
 
 /// Returns the current state of these topics, or of all except Kafka's internal ones, by name. An unknown name is an
 /// error at once: waiting for the topic, as a producer does, would not help with a misspelt name.
-pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<TopicView>>, Failure> {
+pub(super) async fn known(admin: &Admin, names: &[String]) -> Result<Vec<Arc<CachedTopicMetadata>>, Failure> {
     if names.is_empty() {
         return Ok(admin.list_topics(false).await?);
     }
@@ -319,7 +319,7 @@ pub(super) fn each<K, T>(results: PerItemResults<K, T>, mut done: impl FnMut(K, 
     if all_well { Ok(()) } else { Err(Failure::Reported) }
 }
 
-pub(super) fn replication(topic: &TopicView) -> usize {
+pub(super) fn replication(topic: &CachedTopicMetadata) -> usize {
     topic.partitions.first().map_or(0, |partition| partition.replicas.len())
 }
 

@@ -10,7 +10,7 @@ use strandline_common::units;
 use strandline_console::clients::PushedMetrics;
 use strandline_console::control::{self, Change, ClusterState, Control, Pending};
 use strandline_metrics::samples::MetricSample;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 
 use super::local::LocalCluster;
 use super::runner::BrokerState;
@@ -89,7 +89,7 @@ impl Control for LocalControl {
         Box::pin(self.apply(change))
     }
 
-    fn doubt_unreachable(&self, network: &Network) {
+    fn doubt_unreachable(&self, network: &NetworkClient) {
         self.cluster.doubt_unheard(network);
     }
 }

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_broker::{
-    KafkaRelease, LoggedRequest, RequestFault, RequestFaultEffect, RequestFaultFilter, TransportFault, can_be_refused,
-    can_be_refused_for_a_topic,
+    KafkaRelease, RequestFault, RequestFaultEffect, RequestFaultFilter, RequestLogEntry, TransportFault,
+    can_be_refused, can_be_refused_for_a_topic,
 };
 use strandline_common::ids::NodeId;
 use strandline_log::fs::faulty::DiskFault;
@@ -131,7 +131,7 @@ impl LocalCluster {
     ///
     /// # Errors
     /// [`LocalError::State`], [`LocalError::Unknown`].
-    pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<LoggedRequest>>, LocalError> {
+    pub async fn requests(&self, id: NodeId, start: u64) -> Result<Option<Vec<RequestLogEntry>>, LocalError> {
         match self.ask_of(id, Order::Requests(start)).await? {
             Answer::Requests(requests) => Ok(requests),
             _ => Ok(None),

@@ -26,7 +26,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use strandline_admin::Admin;
 use strandline_broker::Broker;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_common::ids::NodeId;
 use strandline_common::supervisor::Supervisor;
 use strandline_common::transport::{self, BoxStream, SharedTransport, Transport, TransportListener};
@@ -236,7 +236,7 @@ fn admin(settings: &BrokerSettings, open: &Server, advertised: &[BrokerEndpoint]
         advertised: advertised.iter().find(|endpoint| *endpoint.name == *open.spec().endpoint.name).cloned(),
         local: (address.ip().to_string(), address.port()),
     };
-    let connector = Connector {
+    let connector = ConnectionFactory {
         transport: Arc::new(direct),
         clock: settings.socket_clock.clone(),
         runtime: Handle::current(),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use strandline_broker::{Broker, BrokerSnapshot, BrokerSnapshotPartition, KafkaRelease, LoggedRequest, RequestFault};
+use strandline_broker::{Broker, BrokerSnapshot, BrokerSnapshotPartition, KafkaRelease, RequestFault, RequestLogEntry};
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_controller::{QuorumNode, write_metadata};
@@ -98,7 +98,7 @@ pub(super) enum Answer {
     /// Whether all requests were refused.
     Refused(bool),
     /// The recorded requests; `None` if none were ever recorded.
-    Requests(Option<Vec<LoggedRequest>>),
+    Requests(Option<Vec<RequestLogEntry>>),
     /// Kafka's error code.
     Code(i16),
     /// The leader.

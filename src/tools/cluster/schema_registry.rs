@@ -6,7 +6,7 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use strandline_broker::Broker;
-use strandline_broker::schemas::{RegistryRequest, RegistryResponse};
+use strandline_broker::schemas::{SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
 use strandline_common::principal::Principal;
 use strandline_registry::Problem;
 
@@ -23,7 +23,7 @@ pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Respon
 
 /// Answers a request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
-    let own = RegistryRequest {
+    let own = SchemaRegistryHttpRequest {
         method: request.method.as_str().to_owned(),
         path: request.uri.path().to_owned(),
         query: request.uri.query().unwrap_or_default().to_owned(),
@@ -32,7 +32,7 @@ pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&
     respond(broker.schemas().answer(&own, client).await, request.headers)
 }
 
-fn respond(response: RegistryResponse, headers: &HeaderMap) -> Response {
+fn respond(response: SchemaRegistryHttpResponse, headers: &HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     // The first type that the client names.
     let named =

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use strandline_bucket::{Bucket, BucketOptions};
+use strandline_bucket::{BucketOptions, ObjectStoreFs};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_config::{ConfigValues, bucket, rules};
 use strandline_log::fs::{FsyncMode, SharedFs};
@@ -120,10 +120,10 @@ impl BrokerSettings {
         let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());
         let opening = opening.map_err(|error| failed(to, error))?;
         // A claim would end a broker that runs there. The changes of a reader stay on this machine.
-        if let Some((existing, _)) = Bucket::read(opening.clone()).map_err(|error| failed(to, error))? {
+        if let Some((existing, _)) = ObjectStoreFs::read(opening.clone()).map_err(|error| failed(to, error))? {
             Destination::claim(&(existing as SharedFs), to, FsyncMode::Lazy)?;
         }
-        let bucket = Bucket::open(opening).map_err(|error| failed(to, error))?;
+        let bucket = ObjectStoreFs::open(opening).map_err(|error| failed(to, error))?;
         // An archive is unpacked on the local disk, so that its bytes are uploaded once.
         let folder = if is_archive(from) { bucket.scratch() } else { from.to_owned() };
         if is_archive(from) {

@@ -10,7 +10,7 @@ use strandline_admin::topics::{CreatedTopic, NewTopic};
 use strandline_admin::{Admin, PerItemResults};
 use strandline_client as client;
 use strandline_common::ids::NodeId;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 
 use super::health::Conditions;
 use super::local::{LocalCluster, LocalError, Member};
@@ -227,7 +227,7 @@ impl LocalCluster {
 
     /// Lets a client of this cluster try unreachable brokers last, because a paused broker accepts requests but does
     /// not answer.
-    pub fn doubt_unheard(&self, network: &Network) {
+    pub fn doubt_unheard(&self, network: &NetworkClient) {
         for member in self.members.iter() {
             if member.state() != BrokerState::Running {
                 member.bootstrap.lock().split(',').for_each(|address| network.doubt_at(address));

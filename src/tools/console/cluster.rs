@@ -7,7 +7,7 @@ use axum::extract::State;
 use serde::Serialize;
 use strandline_admin::health;
 use strandline_common::ids::NodeId;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 
 use super::Console;
 use super::answer::Problem;
@@ -87,7 +87,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
 }
 
 impl Summary {
-    fn count(&mut self, topic: &TopicView) {
+    fn count(&mut self, topic: &CachedTopicMetadata) {
         if !topic.internal {
             self.topics += 1;
             self.partitions += topic.partitions.len();

@@ -12,7 +12,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{NodeId, Timestamp};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 
 use super::Console;
 use super::answer::{Problem, check_change};
@@ -27,7 +27,7 @@ pub trait Control: Debug + Send + Sync {
     /// Changes the cluster. An error is a sentence for the user.
     fn change(&self, change: Change) -> Pending<'_, Result<(), String>>;
     /// Marks brokers that are paused or do not run as doubtful, so that requests go to the others first.
-    fn doubt_unreachable(&self, network: &Network);
+    fn doubt_unreachable(&self, network: &NetworkClient);
 }
 
 /// The state of an embedded cluster.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
-use strandline_admin::jobs::JobDescription;
+use strandline_admin::jobs::StreamingJobDescription;
 
 use super::answer::{Page, Params, Problem};
 use super::{Console, PATIENCE, SOON};
@@ -24,7 +24,7 @@ pub(super) struct JobQuery {
 #[derive(Debug, Serialize)]
 pub(super) struct Jobs {
     total: usize,
-    rows: Vec<JobDescription>,
+    rows: Vec<StreamingJobDescription>,
     /// The state topics that could not be read.
     unreadable: Vec<String>,
 }
@@ -52,7 +52,7 @@ pub(super) async fn list(
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Params(JobQuery { name }): Params<JobQuery>,
-) -> Result<Json<JobDescription>, Problem> {
+) -> Result<Json<StreamingJobDescription>, Problem> {
     let mut listing = console.admin().list_jobs(Some(std::slice::from_ref(&name)), PATIENCE).await?;
     if let Some((_, error)) = listing.unreadable.pop() {
         return Err(error.into());
@@ -62,7 +62,7 @@ pub(super) async fn get(
 }
 
 /// Returns the jobs that can be read quickly, for pages that work without them.
-pub(super) async fn available(console: &Console) -> Vec<JobDescription> {
+pub(super) async fn available(console: &Console) -> Vec<StreamingJobDescription> {
     console.admin().list_jobs(None, SOON).await.unwrap_or_default().jobs
 }
 

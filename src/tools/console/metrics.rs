@@ -18,7 +18,7 @@ use strandline_metrics::groups::add_progress;
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_metrics::text::{ExpositionFormat, encode};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::answer::Problem;
@@ -45,7 +45,7 @@ async fn metrics(State(console): State<Arc<Console>>, headers: HeaderMap) -> Res
 /// Adds the topics, and returns the end offsets of the partitions whose leaders answer soon.
 async fn add_topics(
     console: &Console,
-    topics: &[Arc<TopicView>],
+    topics: &[Arc<CachedTopicMetadata>],
     samples: &mut MetricSamples,
 ) -> HashMap<TopicPartition, Offset> {
     let mut names: Vec<TopicPartition> = Vec::new();

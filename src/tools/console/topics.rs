@@ -9,10 +9,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 use strandline_admin::configs::{ConfigResource, mirror_state};
-use strandline_admin::jobs::JobDescription;
+use strandline_admin::jobs::StreamingJobDescription;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 
 use super::answer::{Page, Params, Problem, Rows};
@@ -76,7 +76,7 @@ pub(super) async fn list(
     let with_internal = query.internal.unwrap_or(false);
     let mut topics = console.ask(console.admin().list_topics(with_internal)).await?;
     let jobs = super::jobs::available(&console).await;
-    let of_jobs: HashSet<String> = jobs.iter().flat_map(JobDescription::internal_topics).collect();
+    let of_jobs: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
     topics.retain(|topic| with_internal || !of_jobs.contains(&*topic.name));
     if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
@@ -110,14 +110,14 @@ pub(super) async fn get(
 }
 
 /// Returns the metadata of a topic.
-pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<TopicView>, Problem> {
+pub(super) async fn find(console: &Console, name: &str) -> Result<Arc<CachedTopicMetadata>, Problem> {
     let names = [name.to_owned()];
     let described = console.ask(console.admin().describe_topics(&names)).await?.pop();
     let (_, topic) = described.ok_or_else(|| Problem::missing(format!("there is no topic {name:?}")))?;
     Ok(topic?)
 }
 
-async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Vec<TopicRow> {
+async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Sizes) -> Vec<TopicRow> {
     let mut wanted = Vec::new();
     for topic in topics {
         if wanted.len() + topic.partitions.len() > MAX_PARTITIONS {
@@ -140,7 +140,7 @@ async fn rows(console: &Console, topics: &[Arc<TopicView>], sizes: &Sizes) -> Ve
         (*all, *written) = (*all + records, *written + end);
     }
     let (remote, lags, sizes) = (sizes.remote(), sizes.table_lags(), sizes.topics());
-    let row = |topic: &Arc<TopicView>| {
+    let row = |topic: &Arc<CachedTopicMetadata>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
         let has_problem = |with_leader: bool| {
             let partitions = topic.partitions.iter().filter(|partition| partition.leader.is_some() == with_leader);

@@ -16,7 +16,7 @@ use strandline_admin::Admin;
 use strandline_common::ids::Offset;
 use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
 use strandline_config::topic as key;
-use strandline_network::{Network, offsets};
+use strandline_network::{NetworkClient, offsets};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
@@ -67,7 +67,10 @@ impl Report {
 /// # Errors
 /// A named topic is no mirror topic, in which case nothing is changed; a topic has a partition without a leader, in which case
 /// the others are writable; or a request to the cluster fails.
-pub fn failover(target: Arc<Network>, topics: Option<&[String]>) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
+pub fn failover(
+    target: Arc<NetworkClient>,
+    topics: Option<&[String]>,
+) -> BoxFuture<'_, Result<Vec<String>, MirrorError>> {
     Box::pin(async move {
         target.any().await.map_err(MirrorError::Target)?;
         let target = Admin::with_network(target, CALL);

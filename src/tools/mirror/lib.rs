@@ -46,7 +46,7 @@ use strandline_admin::Admin;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_connection::ClientError;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 
 pub use failover::failover;
 pub use promote::Promoted;
@@ -189,7 +189,7 @@ pub struct Mirror {
 
 impl Mirror {
     /// Creates a mirror on connections that nothing else uses. It sends no request yet.
-    pub fn new(source: Arc<Network>, target: Arc<Network>, options: Options) -> Arc<Mirror> {
+    pub fn new(source: Arc<NetworkClient>, target: Arc<NetworkClient>, options: Options) -> Arc<Mirror> {
         let [source, target] = [source, target].map(|network| Admin::with_network(network, CALL));
         Arc::new(Mirror { source, target, options })
     }

@@ -8,7 +8,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
 use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets};
-use strandline_network::{ConnectionKind, Network};
+use strandline_network::{BrokerConnectionPurpose, NetworkClient};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -57,7 +57,7 @@ fn by_topic<T>(items: impl IntoIterator<Item = (Ticket, T)>) -> Vec<(Ticket, Vec
 
 /// Appends to mirror partitions, and waits for their replicas.
 pub(super) async fn append(
-    target: &Network,
+    target: &NetworkClient,
     leader: NodeId,
     tickets: &[Ticket],
     appends: Vec<Append>,
@@ -77,7 +77,7 @@ pub(super) async fn append(
     let topic_data = by_topic(tickets.iter().zip(appends).map(data)).into_iter().map(topic).collect();
     let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: CALL.as_millis() as i32, topic_data };
     // Requests that wait have a connection of their own.
-    let response = target.connection_for(leader, ConnectionKind::Fetch).await?.call(&request).await?;
+    let response = target.connection_for(leader, BrokerConnectionPurpose::Fetch).await?.call(&request).await?;
     let mut found = HashMap::new();
     for topic in response.responses {
         found.extend(topic.partition_responses.into_iter().map(|answer| ((topic.topic_id, answer.index), answer)));
@@ -87,7 +87,7 @@ pub(super) async fn append(
 
 /// Asks where a leader epoch ends in each partition.
 pub(super) async fn epoch_ends(
-    source: &Network,
+    source: &NetworkClient,
     leader: NodeId,
     tickets: &[Ticket],
     epochs: Vec<LeaderEpoch>,
@@ -110,12 +110,12 @@ pub(super) async fn epoch_ends(
 
 /// Fetches committed records. The broker waits for them up to `max_wait`.
 pub(super) async fn fetch(
-    source: &Network,
+    source: &NetworkClient,
     leader: NodeId,
     tickets: &[Ticket],
     max_wait: Duration,
 ) -> Answers<PartitionData> {
-    let connection = source.connection_for(leader, ConnectionKind::Fetch).await?;
+    let connection = source.connection_for(leader, BrokerConnectionPurpose::Fetch).await?;
     let mut version = connection.version(ApiKey::Fetch)?;
     if tickets.iter().any(|ticket| ticket.topic_id.is_zero()) {
         version = version.min(TOPIC_IDS - 1);
@@ -160,7 +160,7 @@ pub(super) async fn fetch(
 }
 
 /// Returns the log start and the high watermark of each partition.
-pub(super) async fn ranges(source: &Network, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
+pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> Answers<(Offset, Offset)> {
     let list = async |time| {
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
         list_offsets(source, &wanted, false, CALL).await
@@ -170,7 +170,7 @@ pub(super) async fn ranges(source: &Network, tickets: &[Ticket]) -> Answers<(Off
 }
 
 /// Returns the last stable offset of a partition if it has no batch from the ticket's offset up to there.
-pub(super) async fn end_of_hole(source: &Arc<Network>, ticket: &Ticket) -> Result<Option<Offset>> {
+pub(super) async fn end_of_hole(source: &Arc<NetworkClient>, ticket: &Ticket) -> Result<Option<Offset>> {
     let (partition, offset) = (TopicPartition::clone(&ticket.id), ticket.offset);
     let fetch = FetchBatchesRequest { partition, offset, max_bytes: 1, read_committed: true, check_crcs: false };
     let fetched = fetch.fetch(source, CALL).await?;

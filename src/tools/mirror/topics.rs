@@ -12,7 +12,7 @@ use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
 use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
 use strandline_network::MetadataRequestScope;
-use strandline_network::metadata::{ClusterView, TopicView};
+use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
 use strandline_network::offsets::{self, LATEST};
 use strandline_protocol::ErrorCode;
 
@@ -61,7 +61,7 @@ pub(super) enum Changes {
 
 /// The topics of the target that a selection has, with their configs.
 pub(super) struct Copies {
-    pub(super) view: Arc<ClusterView>,
+    pub(super) view: Arc<MetadataSnapshot>,
     pub(super) configs: BTreeMap<String, ClientResult<Configs>>,
 }
 
@@ -100,7 +100,7 @@ impl Copies {
     }
 }
 
-async fn view_of(cluster: &Admin) -> ClientResult<Arc<ClusterView>> {
+async fn view_of(cluster: &Admin) -> ClientResult<Arc<MetadataSnapshot>> {
     offsets::retrying(cluster.network(), CALL, || cluster.network().refresh(MetadataRequestScope::All, false)).await
 }
 
@@ -147,7 +147,7 @@ fn mismatch(name: &str, copy: &Configs, cluster_id: &str, topic_id: Option<Uuid>
 
 /// Returns the survey of a copy that is stopping or stopped. It fails if the source has another topic of its name, whose
 /// records would be left out.
-fn ended(name: &str, state: State, copy: &Configs, source: &ClusterView) -> Surveyed {
+fn ended(name: &str, state: State, copy: &Configs, source: &MetadataSnapshot) -> Surveyed {
     let cluster_id = source.cluster_id.as_deref().unwrap_or_default();
     let failure = source.topics.get(name).and_then(|topic| mismatch(name, copy, cluster_id, Some(topic.id)));
     let history = copy.source().zip(copy.failovers());
@@ -234,8 +234,8 @@ impl Mirror {
         &self,
         name: &str,
         cluster_id: &str,
-        original: Option<(&Arc<TopicView>, Configs)>,
-        copy: Option<(&Arc<TopicView>, &Configs)>,
+        original: Option<(&Arc<CachedTopicMetadata>, Configs)>,
+        copy: Option<(&Arc<CachedTopicMetadata>, &Configs)>,
         changes: Changes,
         lacking: &mut Lacking,
     ) -> Surveyed {

@@ -10,7 +10,7 @@ use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::mirror::STOPPED;
 use strandline_config::topic as key;
 use strandline_connection::ClientError;
-use strandline_network::{MetadataRequestScope, Network, offsets};
+use strandline_network::{MetadataRequestScope, NetworkClient, offsets};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
@@ -68,7 +68,7 @@ pub(super) async fn until_writable(target: &Admin, topics: &[String]) -> Result<
 }
 
 /// Fails with a retriable error unless each leader of these topics refuses the appends of a mirror.
-async fn check_writable(target: &Network, topics: &[String]) -> Result<(), ClientError> {
+async fn check_writable(target: &NetworkClient, topics: &[String]) -> Result<(), ClientError> {
     for (topic, responses) in ask_leaders(target, topics).await? {
         for (index, response) in (0..).zip(responses) {
             let id = TopicPartition::new(topic.as_str(), index);
@@ -93,7 +93,7 @@ async fn check_writable(target: &Network, topics: &[String]) -> Result<(), Clien
 
 /// Sends the leaders of these topics an append that can never succeed. The error code of each response shows the state of its
 /// partition. A topic that does not exist is left out.
-pub(super) async fn ask_leaders(target: &Network, topics: &[String]) -> Result<Responses, ClientError> {
+pub(super) async fn ask_leaders(target: &NetworkClient, topics: &[String]) -> Result<Responses, ClientError> {
     let names: Vec<Arc<str>> = topics.iter().map(|name| name.as_str().into()).collect();
     let view = target.refresh(MetadataRequestScope::Topics(&names), false).await?;
     let topics: Vec<_> = names.iter().filter_map(|name| view.topics.get(name)).collect();
@@ -118,7 +118,11 @@ pub(super) async fn ask_leaders(target: &Network, topics: &[String]) -> Result<R
 }
 
 /// Returns the responses of one leader. There are none if it fails or hangs, which must not hold up the others.
-async fn ask_leader(target: &Network, leader: NodeId, tickets: &[Ticket]) -> Vec<Option<PartitionProduceResponse>> {
+async fn ask_leader(
+    target: &NetworkClient,
+    leader: NodeId,
+    tickets: &[Ticket],
+) -> Vec<Option<PartitionProduceResponse>> {
     let question = Append { expected_end: -1, log_start: 0, batches: Bytes::new(), records: 0 };
     tokio::select! {
         answers = requests::append(target, leader, tickets, vec![question; tickets.len()]) => answers.unwrap_or_default(),

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use strandline_common::ids::Uuid;
 use strandline_common::shutdown::{Shutdown, ShutdownOnDrop};
-use strandline_network::{MetadataRequestScope, Network};
+use strandline_network::{MetadataRequestScope, NetworkClient};
 
 /// The pause between two looks at the client's metadata. A reader that fails refreshes it.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
 
 /// Watches some topics until it is dropped.
 pub(super) struct Watch {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     /// The id of each topic, which is zero before Kafka 2.8.
     ids: Arc<HashMap<String, Uuid>>,
     deleted: Shutdown,
@@ -22,7 +22,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Begins to watch these topics, which the metadata of `network` has.
-    pub(super) fn begin(network: &Arc<Network>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
+    pub(super) fn begin(network: &Arc<NetworkClient>, topics: impl Iterator<Item = (String, Uuid)>) -> Watch {
         let (ended, _ends) = Shutdown::scoped();
         let watch =
             Watch { network: network.clone(), ids: Arc::new(topics.collect()), deleted: Shutdown::new(), _ends };
@@ -50,7 +50,7 @@ impl Watch {
     }
 }
 
-fn lacks_any(network: &Network, ids: &HashMap<String, Uuid>) -> bool {
+fn lacks_any(network: &NetworkClient, ids: &HashMap<String, Uuid>) -> bool {
     let view = network.view();
     ids.iter().any(|(name, id)| view.topics.get(name.as_str()).is_none_or(|topic| topic.id != *id))
 }

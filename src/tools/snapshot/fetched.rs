@@ -36,7 +36,7 @@ use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::{OpenMode, SharedFs};
 use strandline_metadata::records::{PartitionRecord, RemoveTopicRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType, plan};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::Str;
 use strandline_record::{Batch, BatchError, batches};
@@ -230,7 +230,7 @@ impl Fetched<'_> {
     /// Copies what is new. Returns the groups, a note about unfinished commits, and how the cluster has overtaken the round.
     fn round(
         &mut self,
-        views: &[Arc<TopicView>],
+        views: &[Arc<CachedTopicMetadata>],
         watch: &Watch,
         is_whole: bool,
         mask: &mut Option<Mask>,
@@ -245,7 +245,7 @@ impl Fetched<'_> {
     }
 
     /// Removes the topics from the copy that the cluster lacks, or has with another id.
-    fn leave_out(&mut self, current: &[Arc<TopicView>]) -> Result<(), FetchedError> {
+    fn leave_out(&mut self, current: &[Arc<CachedTopicMetadata>]) -> Result<(), FetchedError> {
         let current: HashMap<&str, Uuid> = current.iter().map(|topic| (&*topic.name, topic.id)).collect();
         let is_gone = |name: &String, topic: &mut FetchedTopic| current.get(name.as_str()) != Some(&topic.ids.0);
         for (name, topic) in self.topics.extract_if(.., is_gone) {
@@ -271,7 +271,7 @@ impl Fetched<'_> {
     }
 
     /// Returns these topics, or all, in the order of their names. Only in the first round must all of them exist.
-    fn views(&self, topics: Option<&[String]>, is_first: bool) -> Result<Vec<Arc<TopicView>>, ClientError> {
+    fn views(&self, topics: Option<&[String]>, is_first: bool) -> Result<Vec<Arc<CachedTopicMetadata>>, ClientError> {
         let mut topics = match topics {
             None => self.wait(self.admin.list_topics(false))?,
             Some(names) => {
@@ -287,7 +287,7 @@ impl Fetched<'_> {
     }
 
     /// Adds a topic with its configs and its partitions to the metadata, as far as that lacks them.
-    fn add_topic(&mut self, topic: &TopicView) -> Result<(), FetchedError> {
+    fn add_topic(&mut self, topic: &CachedTopicMetadata) -> Result<(), FetchedError> {
         let id = match self.topics.get(&*topic.name) {
             Some(known) => known.ids.1,
             None => self.add_configs(topic)?,
@@ -312,7 +312,7 @@ impl Fetched<'_> {
     }
 
     /// Adds a new topic with its configs to the metadata, and returns its id.
-    fn add_configs(&mut self, topic: &TopicView) -> Result<Uuid, FetchedError> {
+    fn add_configs(&mut self, topic: &CachedTopicMetadata) -> Result<Uuid, FetchedError> {
         let described =
             self.wait(self.admin.describe_configs(&[ConfigResource::Topic(topic.name.to_string())], false))?;
         let id = if topic.id.is_zero() { Uuid::random() } else { topic.id };
@@ -342,7 +342,7 @@ impl Fetched<'_> {
     /// Fails at once after `stop`.
     fn add_new_records(
         &mut self,
-        topics: &[Arc<TopicView>],
+        topics: &[Arc<CachedTopicMetadata>],
         before: &CheckpointOffsets,
         stop: &Shutdown,
         mask: &mut Option<Mask>,
@@ -511,7 +511,7 @@ async fn wait_for_commits(admin: &Admin) -> Result<Option<String>, ClientError> 
 }
 
 /// Returns all partitions of these topics.
-fn partitions(topics: &[Arc<TopicView>]) -> Vec<TopicPartition> {
+fn partitions(topics: &[Arc<CachedTopicMetadata>]) -> Vec<TopicPartition> {
     let each = topics.iter().flat_map(|topic| (0..).zip(&topic.partitions).map(|(index, _)| (&*topic.name, index)));
     each.map(|(topic, index)| TopicPartition::new(topic, index)).collect()
 }

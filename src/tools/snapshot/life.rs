@@ -16,14 +16,14 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use strandline_broker::{PointInTimeRestore, UnrecoveredSnapshot, is_tiered, settle};
+use strandline_broker::{PointInTimeRestore, SnapshotRecoveryInput, is_tiered, settle};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::tiered::{RolledBackRecords, TopicOrigin};
 use strandline_config::{ConfigValues, mirror, topic as key};
 use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::{FileSystem, SharedFs};
 use strandline_metadata::{MetadataImage, ResourceType};
-use strandline_tiered::topics::StoredTopic;
+use strandline_tiered::topics::RemoteStorageTopic;
 use strandline_tiered::{RemoteLogState, RemotePartitionDir};
 
 use super::assemble::{Assembled, CopyError};
@@ -74,7 +74,7 @@ pub(super) fn remote_ranges(
 }
 
 /// Returns the origin of a topic that continues what a store has of it.
-pub fn origin_in_store(name: &str, topic: &StoredTopic) -> TopicOrigin {
+pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
     let latest_epoch = |state: &RemoteLogState| {
         let epochs = state.segments.iter().flat_map(|segment| segment.epochs.iter().map(|(epoch, _)| *epoch));
         epochs.fold(state.leader_epoch, i32::max)
@@ -115,7 +115,7 @@ impl Assembled {
         // Markers follow, which the origin does not have.
         let mut continued = self.ends.clone();
         continued.extend(lineage.as_of.into_iter().flat_map(|as_of| as_of.cuts.clone()));
-        let copy = UnrecoveredSnapshot {
+        let copy = SnapshotRecoveryInput {
             root: &self.root,
             image: &self.image,
             ends: &self.ends,

@@ -18,7 +18,7 @@ use ring::hmac;
 use serde_json::Value;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::Offset;
-use strandline_record::{Batch, BatchError, RecordContent};
+use strandline_record::{Batch, BatchError, RecordKeyValueHeaders};
 
 use super::json;
 
@@ -34,7 +34,7 @@ const HEADER: &str = "header:";
 const LISTED: usize = 1_000;
 
 /// Returns what the copy of a record contains, or why there is none.
-pub type MaskFunction = Box<dyn FnMut(&str, RecordContent) -> Result<RecordContent, String> + Send>;
+pub type MaskFunction = Box<dyn FnMut(&str, RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> + Send>;
 
 /// What replaces personal details.
 pub struct Mask(Kind);
@@ -118,7 +118,7 @@ struct Seen {
 }
 
 impl Names {
-    fn replace(&mut self, topic: &str, mut content: RecordContent) -> Result<RecordContent, String> {
+    fn replace(&mut self, topic: &str, mut content: RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> {
         if !self.topics.contains_key(topic) {
             self.topics.insert(topic.to_owned(), Seen::default());
         }
@@ -229,9 +229,9 @@ mod tests {
         names
     }
 
-    fn record(value: &str) -> RecordContent {
+    fn record(value: &str) -> RecordKeyValueHeaders {
         let headers = vec![(b"user".to_vec(), Some(b"Ann".to_vec())), (b"trace".to_vec(), None)];
-        RecordContent { key: Some(b"Ann".to_vec()), value: Some(value.into()), headers }
+        RecordKeyValueHeaders { key: Some(b"Ann".to_vec()), value: Some(value.into()), headers }
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
         }
         let mut names = self::names(&["name"]);
         assert_eq!(names.check(), Ok(()), "there are no records");
-        names.replace("t", RecordContent { value: None, ..record("") }).unwrap();
+        names.replace("t", RecordKeyValueHeaders { value: None, ..record("") }).unwrap();
         assert_eq!(names.check(), Ok(()), "a deleted record has no fields");
     }
 }

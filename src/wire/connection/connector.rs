@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 /// The transport, clock and runtime that a client uses, and the protection of its connections.
 #[derive(Debug, Clone)]
-pub struct Connector {
+pub struct ConnectionFactory {
     /// Opens connections.
     pub transport: SharedTransport,
     /// The current time, and timers.
@@ -26,7 +26,7 @@ pub struct Connector {
     pub security: ClientSecurity,
 }
 
-impl Connector {
+impl ConnectionFactory {
     /// Starts a task that no client owns. A panic is only logged, so the task must release its waiters when it is dropped.
     #[track_caller]
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {

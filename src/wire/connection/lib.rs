@@ -29,16 +29,17 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::{
-    AnyMessage, ApiKey, ErrorCode, Frame, Request, RequestHeader, Str, Versions, decode_response, encode_any_request,
+    AnyMessage, ApiKey, ApiVersionRange, ErrorCode, Frame, Request, RequestHeader, Str, decode_response,
+    encode_any_request,
 };
 use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-pub use connector::Connector;
+pub use connector::ConnectionFactory;
 pub use error::{ClientError, Result, lost};
 use login::{Reauthentication, renew};
 use read::{is_other_server, read};
@@ -64,10 +65,10 @@ pub struct Connection {
     /// The requests that wait for the end of a login; `None` if there is no login in progress.
     held: Mutex<Option<Vec<OutgoingRequest>>>,
     renewals: mpsc::UnboundedSender<Reauthentication>,
-    versions: OnceLock<Vec<(ApiKey, Versions)>>,
+    versions: OnceLock<Vec<(ApiKey, ApiVersionRange)>>,
     correlation: AtomicI32,
     options: ConnectionOptions,
-    connector: Connector,
+    connector: ConnectionFactory,
 }
 
 #[derive(Debug)]
@@ -98,12 +99,12 @@ struct ConnectionState {
 struct OutgoingRequest {
     frame: Frame,
     correlation: i32,
-    reply: CompletionSender,
+    reply: RequestCompletionSender,
 }
 
 /// What the caller of a request waits for.
 #[derive(Debug)]
-enum CompletionSender {
+enum RequestCompletionSender {
     Response(oneshot::Sender<Bytes>),
     /// The request has no response. The caller gets no bytes when the system has taken all of the request.
     Write(oneshot::Sender<Bytes>),
@@ -150,7 +151,7 @@ impl Connection {
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
     /// for a broker that does not support ApiVersions.
     pub async fn dial(
-        connector: &Connector,
+        connector: &ConnectionFactory,
         host: &str,
         port: u16,
         options: ConnectionOptions,
@@ -163,7 +164,7 @@ impl Connection {
     /// # Errors
     /// The errors of [`Connection::dial`].
     pub fn dial_watched<'a>(
-        connector: &'a Connector,
+        connector: &'a ConnectionFactory,
         host: &'a str,
         port: u16,
         options: ConnectionOptions,
@@ -206,7 +207,7 @@ impl Connection {
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], or an error for a broker that does not support
     /// ApiVersions.
     async fn open(
-        connector: &Connector,
+        connector: &ConnectionFactory,
         stream: BoxStream,
         address: Arc<str>,
         options: ConnectionOptions,
@@ -243,7 +244,7 @@ impl Connection {
         Ok(Arc::new(connection))
     }
 
-    async fn negotiate(&self) -> Result<Vec<(ApiKey, Versions)>> {
+    async fn negotiate(&self) -> Result<Vec<(ApiKey, ApiVersionRange)>> {
         let request = ApiVersionsRequest {
             client_software_name: Str::from_static("strandline"),
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
@@ -260,10 +261,9 @@ impl Connection {
             let context = format!("ApiVersions {version} to {}", self.shared.address);
             return Err(ClientError::kafka(response.error_code, context));
         }
-        let versions = response
-            .api_keys
-            .iter()
-            .filter_map(|api| Some((ApiKey::from_i16(api.api_key)?, Versions::new(api.min_version, api.max_version))));
+        let versions = response.api_keys.iter().filter_map(|api| {
+            Some((ApiKey::from_i16(api.api_key)?, ApiVersionRange::new(api.min_version, api.max_version)))
+        });
         Ok(versions.collect())
     }
 
@@ -377,7 +377,7 @@ impl Connection {
     pub fn send<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, CompletionSender::Write(sender), false)?;
+        self.post(request, version, RequestCompletionSender::Write(sender), false)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: false, request: PhantomData })
     }
 
@@ -388,20 +388,20 @@ impl Connection {
     pub fn start<R: Request>(self: &Arc<Self>, request: &R, version: i16) -> Result<PendingResponse<R>> {
         let (sender, receiver) = oneshot::channel();
         self.shared.is_ordered.store(true, Ordering::Relaxed);
-        self.post(request, version, CompletionSender::Response(sender), false)?;
+        self.post(request, version, RequestCompletionSender::Response(sender), false)?;
         Ok(PendingResponse { connection: self.clone(), receiver, version, has_response: true, request: PhantomData })
     }
 
     async fn exchange<R: Request>(&self, request: &R, version: i16, timeout: Duration) -> Result<Bytes> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, CompletionSender::Response(sender), false)?;
+        self.post(request, version, RequestCompletionSender::Response(sender), false)?;
         self.reply(R::KEY, receiver, timeout).await
     }
 
     /// Sends a request of a login, which other requests wait for.
     async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
-        self.post(request, version, CompletionSender::Response(sender), true)?;
+        self.post(request, version, RequestCompletionSender::Response(sender), true)?;
         let frame = self.reply(R::KEY, receiver, self.options.request_timeout).await?;
         self.decode::<R>(frame, version)
     }
@@ -431,7 +431,13 @@ impl Connection {
         Err(ClientError::timeout(format!("{api} to {}", self.shared.address), timeout))
     }
 
-    fn post<R: Request>(&self, request: &R, version: i16, reply: CompletionSender, is_login: bool) -> Result<()> {
+    fn post<R: Request>(
+        &self,
+        request: &R,
+        version: i16,
+        reply: RequestCompletionSender,
+        is_login: bool,
+    ) -> Result<()> {
         self.post_any(R::KEY, request, version, reply, is_login)
     }
 
@@ -440,7 +446,7 @@ impl Connection {
         api_key: ApiKey,
         request: &dyn AnyMessage,
         api_version: i16,
-        reply: CompletionSender,
+        reply: RequestCompletionSender,
         is_login: bool,
     ) -> Result<()> {
         if self.is_closed() {
@@ -465,9 +471,9 @@ impl Connection {
     }
 
     /// Sends nothing for the time that a response asks for.
-    fn mute(&self, response: &mut dyn Fields, version: i16) {
+    fn mute(&self, response: &mut dyn VisitMessageFields, version: i16) {
         response.each_field(version, &mut |field| {
-            if let ("throttle_time_ms", Value::I32(millis)) = (field.name, field.value)
+            if let ("throttle_time_ms", FieldValueMut::I32(millis)) = (field.name, field.value)
                 && *millis > 0
             {
                 let until = self.connector.clock.monotonic() + Duration::from_millis(u64::from(millis.unsigned_abs()));
@@ -522,7 +528,7 @@ impl ConnectionState {
         self.awaited_since.store(self.last_used.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    fn touch(&self, connector: &Connector) {
+    fn touch(&self, connector: &ConnectionFactory) {
         self.last_used.store(connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
     }
 }
@@ -551,10 +557,10 @@ async fn run(
     shared: Arc<ConnectionState>,
     stream: BoxStream,
     (queue, due): (mpsc::UnboundedReceiver<OutgoingRequest>, mpsc::UnboundedReceiver<Reauthentication>),
-    connector: Connector,
+    connector: ConnectionFactory,
     options: ConnectionOptions,
 ) {
-    let _release = FailPendingOnDrop(&shared);
+    let _release = ConnectionCloseGuard(&shared);
     let (reader, writer) = tokio::io::split(stream);
     let closed = |cause: &str| ClientError::disconnected(&shared.address, cause);
     let cause = tokio::select! {
@@ -580,9 +586,9 @@ async fn run(
 }
 
 /// Closes a connection and fails its waiting callers when its task ends, even by a panic or cancellation.
-struct FailPendingOnDrop<'a>(&'a ConnectionState);
+struct ConnectionCloseGuard<'a>(&'a ConnectionState);
 
-impl Drop for FailPendingOnDrop<'_> {
+impl Drop for ConnectionCloseGuard<'_> {
     fn drop(&mut self) {
         self.0.fail(ClientError::disconnected(&self.0.address, "its task ended unexpectedly"));
         self.0.waiting.lock().clear();
@@ -593,7 +599,7 @@ async fn write(
     mut writer: impl AsyncWriteExt + Unpin,
     shared: &ConnectionState,
     mut queue: mpsc::UnboundedReceiver<OutgoingRequest>,
-    connector: &Connector,
+    connector: &ConnectionFactory,
 ) -> io::Result<()> {
     while let Some(OutgoingRequest { mut frame, correlation, reply }) = queue.recv().await {
         let muted_until = shared.muted_until.load(Ordering::Relaxed);
@@ -601,7 +607,7 @@ async fn write(
             connector.clock.sleep(Duration::from_millis(muted_until).saturating_sub(connector.clock.monotonic())).await;
         }
         let written = match reply {
-            CompletionSender::Response(reply) => {
+            RequestCompletionSender::Response(reply) => {
                 shared.waiting.lock().push_back((correlation, reply));
                 if shared.in_flight.load(Ordering::Relaxed) == 0 {
                     shared.await_response();
@@ -609,7 +615,7 @@ async fn write(
                 shared.in_flight.fetch_add(1, Ordering::Release);
                 None
             }
-            CompletionSender::Write(written) => Some(written),
+            RequestCompletionSender::Write(written) => Some(written),
         };
         writer.write_all_buf(&mut frame).await?;
         // TLS may keep the end of the data until it is flushed.
@@ -625,7 +631,7 @@ async fn write(
 }
 
 /// Returns when the connection was not used for `max_idle`.
-async fn idle(shared: &ConnectionState, connector: &Connector, max_idle: Option<Duration>) {
+async fn idle(shared: &ConnectionState, connector: &ConnectionFactory, max_idle: Option<Duration>) {
     let Some(max_idle) = max_idle else { return std::future::pending().await };
     loop {
         let used = Duration::from_millis(shared.last_used.load(Ordering::Relaxed));

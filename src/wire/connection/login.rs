@@ -13,7 +13,7 @@ use strandline_security::SaslClientLogin;
 use tokio::sync::mpsc;
 
 use super::{Connection, OutgoingRequest};
-use crate::{ClientError, Connector, Result};
+use crate::{ClientError, ConnectionFactory, Result};
 
 /// A broker refuses another login on a connection before this time.
 const SOONEST: Duration = Duration::from_secs(1);
@@ -26,7 +26,10 @@ pub(super) struct Reauthentication {
 }
 
 /// Logs in again whenever that is due. Returns the error if it fails.
-pub(super) async fn renew(mut due: mpsc::UnboundedReceiver<Reauthentication>, connector: &Connector) -> ClientError {
+pub(super) async fn renew(
+    mut due: mpsc::UnboundedReceiver<Reauthentication>,
+    connector: &ConnectionFactory,
+) -> ClientError {
     while let Some(Reauthentication { connection, after }) = due.recv().await {
         connector.clock.sleep(after).await;
         let Some(connection) = connection.upgrade() else { break };

@@ -9,7 +9,7 @@ use strandline_security::tls_errors;
 use tokio::io::AsyncReadExt;
 
 use super::ConnectionState;
-use crate::Connector;
+use crate::ConnectionFactory;
 
 /// The largest response that is read: far more than any request here asks for.
 const MAX_RESPONSE: usize = 1 << 30;
@@ -36,7 +36,7 @@ pub(super) fn is_other_server(error: &io::Error) -> bool {
 pub(super) async fn read(
     mut reader: impl AsyncReadExt + Unpin,
     shared: &ConnectionState,
-    connector: &Connector,
+    connector: &ConnectionFactory,
 ) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
     let pool = BufferPool::new(POOL);

@@ -22,7 +22,7 @@ use strandline_security::ClientSecurity;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::Handle;
 
-use super::Connector;
+use super::ConnectionFactory;
 
 /// The broker's reaction to a request.
 pub enum ScriptedResponse<T> {
@@ -36,12 +36,12 @@ pub enum ScriptedResponse<T> {
     HangUp,
 }
 
-type ResponseScript = Box<dyn FnMut(Decoder, i16, i32) -> ScriptedResponse<Frame> + Send>;
+type FakeBrokerRequestHandler = Box<dyn FnMut(Decoder, i16, i32) -> ScriptedResponse<Frame> + Send>;
 
 /// A cluster of one broker, id 1, at `fake:9092`, unless others are added.
 pub struct FakeBroker {
     clock: Arc<ManualClock>,
-    scripts: Mutex<HashMap<ApiKey, ResponseScript>>,
+    scripts: Mutex<HashMap<ApiKey, FakeBrokerRequestHandler>>,
     /// The API and version of each request so far.
     pub requests: Mutex<Vec<(ApiKey, i16)>>,
     /// How many connections were opened.
@@ -77,7 +77,7 @@ impl FakeBroker {
 
     /// Sets the script for requests of one API.
     pub fn on<R: Request>(&self, mut script: impl FnMut(R, i16) -> ScriptedResponse<R::Response> + Send + 'static) {
-        let script: ResponseScript = Box::new(move |mut decoder, version, correlation| {
+        let script: FakeBrokerRequestHandler = Box::new(move |mut decoder, version, correlation| {
             let encode = |response| encode_response::<R>(&response, version, correlation).unwrap();
             match script(R::decode(&mut decoder, version).unwrap(), version) {
                 ScriptedResponse::Reply(response) => ScriptedResponse::Reply(encode(response)),
@@ -91,7 +91,7 @@ impl FakeBroker {
 
     /// Sets a script that answers requests of one API with bytes, from the version and the correlation id.
     pub fn on_raw(&self, api: ApiKey, mut script: impl FnMut(i16, i32) -> Frame + Send + 'static) {
-        let script: ResponseScript =
+        let script: FakeBrokerRequestHandler =
             Box::new(move |_, version, correlation| ScriptedResponse::Reply(script(version, correlation)));
         self.scripts.lock().insert(api, script);
     }
@@ -161,9 +161,9 @@ impl Transport for FakeTransport {
 }
 
 /// Returns the broker's transport, and a clock that only the test advances.
-pub fn connector(broker: &Arc<FakeBroker>) -> (Connector, Arc<ManualClock>) {
+pub fn connector(broker: &Arc<FakeBroker>) -> (ConnectionFactory, Arc<ManualClock>) {
     let clock = broker.clock.clone();
-    let connector = Connector {
+    let connector = ConnectionFactory {
         transport: Arc::new(FakeTransport(broker.clone())),
         clock: clock.clone(),
         runtime: Handle::current(),

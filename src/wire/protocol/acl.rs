@@ -16,7 +16,7 @@ pub const ANY: i8 = 1;
 /// A text that names nothing of the expected kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {what}: it must be one of {known}")]
-pub struct UnknownName {
+pub struct ParseAclEnumError {
     text: String,
     what: &'static str,
     known: String,
@@ -61,13 +61,13 @@ macro_rules! codes {
         }
 
         impl FromStr for $name {
-            type Err = UnknownName;
+            type Err = ParseAclEnumError;
 
             /// Reads Kafka's name, in capitals or not, with `_`, `-` or nothing between the words.
-            fn from_str(text: &str) -> Result<$name, UnknownName> {
+            fn from_str(text: &str) -> Result<$name, ParseAclEnumError> {
                 let plain = |text: &str| text.replace(['_', '-'], "").to_ascii_lowercase();
                 let found = $name::ALL.iter().copied().find(|value| plain(value.name()) == plain(text));
-                found.ok_or_else(|| UnknownName {
+                found.ok_or_else(|| ParseAclEnumError {
                     text: text.to_owned(),
                     what: $what,
                     known: $name::ALL.iter().map(|value| value.name()).collect::<Vec<_>>().join(", "),

@@ -22,7 +22,7 @@
 use std::fmt;
 
 use super::acl::Operation;
-use super::primitives::Versions;
+use super::primitives::ApiVersionRange;
 use crate::is_given;
 
 /// One row of the table.
@@ -35,11 +35,11 @@ pub struct ApiSpec {
     /// The name of its message file and of its handler file, without `.rs`.
     pub file: &'static str,
     /// The versions that are fully served.
-    pub served: Versions,
+    pub served: ApiVersionRange,
     /// The versions in the response to ApiVersions. They begin below `served` if old clients must find them (Produce).
-    pub advertised: Versions,
+    pub advertised: ApiVersionRange,
     /// The flexible versions.
-    pub flexible: Versions,
+    pub flexible: ApiVersionRange,
     /// Whether only the active controller can answer it. Other brokers forward it.
     pub on_controller: bool,
     /// Whether only brokers and controllers use it. It is then served only on a controller's listener.
@@ -56,14 +56,14 @@ pub struct RequiredPermission {
     /// The operation.
     pub operation: Operation,
     /// The resources on which it is needed.
-    pub on: PermissionTarget,
+    pub on: RequiredAclResource,
     /// The operation on the cluster that is enough instead.
     pub or: Option<Operation>,
 }
 
 /// The resources on which a request needs a permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PermissionTarget {
+pub enum RequiredAclResource {
     /// The cluster.
     Cluster,
     /// The groups that the request names.
@@ -81,7 +81,7 @@ const OWN: i16 = 10_000;
 
 /// The permission for requests between nodes.
 const CLUSTER_ACTION: &[RequiredPermission] =
-    &[RequiredPermission { operation: Operation::ClusterAction, on: PermissionTarget::Cluster, or: None }];
+    &[RequiredPermission { operation: Operation::ClusterAction, on: RequiredAclResource::Cluster, or: None }];
 
 /// Calls the macro `$then` with the table.
 #[macro_export]
@@ -220,13 +220,13 @@ macro_rules! apis {
                 match self {
                     $(ApiKey::$api => &const {
                         #[allow(unused_mut)]
-                        let mut advertised = Versions::new($min, $max);
+                        let mut advertised = ApiVersionRange::new($min, $max);
                         $(advertised.min = $from;)?
                         ApiSpec {
                             key: $key,
                             name: stringify!($api),
                             file: stringify!($file),
-                            served: Versions::new($min, $max),
+                            served: ApiVersionRange::new($min, $max),
                             advertised,
                             flexible: flexible!($flexible),
                             on_controller: is_given!($($controller)?),
@@ -235,7 +235,7 @@ macro_rules! apis {
                                 CLUSTER_ACTION
                             } else {
                                 &[$($(
-                                    RequiredPermission { operation: Operation::$operation, on: PermissionTarget::$on, or: or!($($or)?) },
+                                    RequiredPermission { operation: Operation::$operation, on: RequiredAclResource::$on, or: or!($($or)?) },
                                 )*)?]
                             },
                             checked_by_handler: is_given!($($handler)?),
@@ -249,10 +249,10 @@ macro_rules! apis {
 
 macro_rules! flexible {
     (none) => {
-        Versions::NONE
+        ApiVersionRange::NONE
     };
     ($from:literal) => {
-        Versions::new($from, i16::MAX)
+        ApiVersionRange::new($from, i16::MAX)
     };
 }
 
@@ -413,7 +413,7 @@ mod tests {
     fn only_produce_advertises_more_than_it_serves() {
         let wider: Vec<_> = ApiKey::ALL.iter().filter(|api| api.spec().served != api.spec().advertised).collect();
         assert_eq!(wider, [&ApiKey::Produce]);
-        assert_eq!(ApiKey::Produce.spec().served, Versions::new(3, 13));
+        assert_eq!(ApiKey::Produce.spec().served, ApiVersionRange::new(3, 13));
     }
 
     #[test]

@@ -5,15 +5,15 @@
 
 use std::fmt;
 
-use super::fields::Value;
-use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, Entropy, Version, Wire};
+use super::fields::FieldValueMut;
+use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, MessageVersion, RandomSource, WireCodec};
 
 /// An error code in a response; [`ErrorCode::NONE`] for success.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct ErrorCode(i16);
 
 /// One line of the table.
-struct ErrorDef {
+struct ErrorCodeDefinition {
     code: i16,
     name: &'static str,
     retriable: bool,
@@ -39,8 +39,8 @@ macro_rules! errors {
         }
 
         /// The table, which begins at -1 and has no gaps.
-        const LINES: &[ErrorDef] = &[
-            $(ErrorDef {
+        const LINES: &[ErrorCodeDefinition] = &[
+            $(ErrorCodeDefinition {
                 code: $code,
                 name: stringify!($name),
                 retriable: retriable!($retriable),
@@ -206,11 +206,11 @@ impl ErrorCode {
         self.0
     }
 
-    fn known(self) -> Option<&'static ErrorDef> {
+    fn known(self) -> Option<&'static ErrorCodeDefinition> {
         LINES.get(usize::try_from(i32::from(self.0) + 1).ok()?)
     }
 
-    fn line(self) -> &'static ErrorDef {
+    fn line(self) -> &'static ErrorCodeDefinition {
         self.known().unwrap_or(&LINES[0])
     }
 
@@ -269,26 +269,26 @@ impl fmt::Debug for ErrorCode {
 
 impl std::error::Error for ErrorCode {}
 
-impl Wire for ErrorCode {
+impl WireCodec for ErrorCode {
     const MIN_LEN: usize = 2;
 
     #[inline]
-    fn read(decoder: &mut Decoder, _version: Version) -> Result<Self, DecodeError> {
+    fn read(decoder: &mut Decoder, _version: MessageVersion) -> Result<Self, DecodeError> {
         decoder.i16().map(ErrorCode)
     }
 
     #[inline]
-    fn write(&self, encoder: &mut Encoder, _version: Version) -> Result<(), EncodeError> {
+    fn write(&self, encoder: &mut Encoder, _version: MessageVersion) -> Result<(), EncodeError> {
         encoder.i16(self.0);
         Ok(())
     }
 
-    fn sample<E: Entropy>(entropy: &mut E, _version: Version) -> Self {
+    fn sample<E: RandomSource>(entropy: &mut E, _version: MessageVersion) -> Self {
         ErrorCode(entropy.below(135) as i16 - 1)
     }
 
-    fn value(&mut self) -> Value<'_> {
-        Value::Error(self)
+    fn value(&mut self) -> FieldValueMut<'_> {
+        FieldValueMut::Error(self)
     }
 }
 

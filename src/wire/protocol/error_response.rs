@@ -11,7 +11,7 @@ use strandline_common::ids::Uuid;
 
 use super::api::ApiKey;
 use super::error::ErrorCode;
-use super::fields::{Field, Fields, MessageArray, Value};
+use super::fields::{FieldValueMut, MessageArray, MessageFieldMut, VisitMessageFields};
 use super::message::{AnyMessage, Request};
 use super::messages::{new_request, new_response};
 use super::primitives::Str;
@@ -32,15 +32,26 @@ pub fn refuse<R: Request>(request: &mut R, version: i16, code: ErrorCode) -> Opt
 }
 
 /// Does the same for a request of `api`.
-pub fn refuse_any(api: ApiKey, request: &mut dyn Fields, version: i16, code: ErrorCode) -> Option<Box<dyn AnyMessage>> {
+pub fn refuse_any(
+    api: ApiKey,
+    request: &mut dyn VisitMessageFields,
+    version: i16,
+    code: ErrorCode,
+) -> Option<Box<dyn AnyMessage>> {
     let mut response = new_response(api);
     refuse_in(&mut *response, api, request, version, code).then_some(response)
 }
 
-fn refuse_in(response: &mut dyn Fields, api: ApiKey, request: &mut dyn Fields, version: i16, code: ErrorCode) -> bool {
+fn refuse_in(
+    response: &mut dyn VisitMessageFields,
+    api: ApiKey,
+    request: &mut dyn VisitMessageFields,
+    version: i16,
+    code: ErrorCode,
+) -> bool {
     let named = read_struct(request, version);
     // The error of a whole Fetch is about its session: clients do not report it to the application.
-    let refusal = ResponseErrorPlacement { version, code, items_first: api == ApiKey::Fetch };
+    let refusal = ErrorResponseParams { version, code, items_first: api == ApiKey::Fetch };
     refusal.copy_names(response, &named);
     refusal.fill(response, &named)
 }
@@ -48,18 +59,18 @@ fn refuse_in(response: &mut dyn Fields, api: ApiKey, request: &mut dyn Fields, v
 /// Does the same, but sets the error for each item that the request names, even if the response has an error of its own.
 pub fn refuse_items(
     api: ApiKey,
-    request: &mut dyn Fields,
+    request: &mut dyn VisitMessageFields,
     version: i16,
     code: ErrorCode,
 ) -> Option<Box<dyn AnyMessage>> {
     let mut response = new_response(api);
     let named = read_struct(request, version);
-    ResponseErrorPlacement { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
+    ErrorResponseParams { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
 }
 
 /// An item in a list of a request: what it names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RequestListItem {
+pub struct RequestedResourceId {
     /// The name of a topic, group or resource.
     pub name: Option<Str>,
     /// The id of a topic.
@@ -68,12 +79,12 @@ pub struct RequestListItem {
     pub kind: Option<i64>,
 }
 
-impl RequestListItem {
-    fn of(value: Value<'_>, version: i16) -> RequestListItem {
-        let mut item = RequestListItem::default();
+impl RequestedResourceId {
+    fn of(value: FieldValueMut<'_>, version: i16) -> RequestedResourceId {
+        let mut item = RequestedResourceId::default();
         match value {
-            Value::Text(name) => item.name = Some(name.clone()),
-            Value::Struct(fields) => {
+            FieldValueMut::Text(name) => item.name = Some(name.clone()),
+            FieldValueMut::Struct(fields) => {
                 fields.each_field(version, &mut |field| match (meaning(field.name), read(field.value, version)) {
                     (Some("group_id" | "transactional_id"), Some(EchoedRequestField::Text(name))) => {
                         item.name = Some(name)
@@ -100,12 +111,12 @@ pub fn remove(
     request: &mut dyn AnyMessage,
     version: i16,
     list: &str,
-    allows: &mut dyn FnMut(&RequestListItem) -> bool,
+    allows: &mut dyn FnMut(&RequestedResourceId) -> bool,
 ) -> Option<(Box<dyn AnyMessage>, bool)> {
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
-        if let (true, Value::List(items)) = (field.name.starts_with(list), field.value) {
-            items.each_item(&mut |item| is_allowed.push(allows(&RequestListItem::of(item, version))));
+        if let (true, FieldValueMut::List(items)) = (field.name.starts_with(list), field.value) {
+            items.each_item(&mut |item| is_allowed.push(allows(&RequestedResourceId::of(item, version))));
         }
     });
     if is_allowed.iter().all(|is_allowed| *is_allowed) {
@@ -115,7 +126,7 @@ pub fn remove(
     for (request, is_kept) in [(request, true), (&mut *removed, false)] {
         let mut decisions = is_allowed.iter();
         request.each_field(version, &mut |field| {
-            if let (true, Value::List(items)) = (field.name.starts_with(list), field.value) {
+            if let (true, FieldValueMut::List(items)) = (field.name.starts_with(list), field.value) {
                 items.retain(&mut |_| decisions.next() == Some(&is_kept));
             }
         });
@@ -131,7 +142,7 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
     let mut request = new_request(api);
     let mut has_topic = false;
     request.each_field(version, &mut |field| {
-        if let (true, Value::List(list)) = (is_topics(field.name), field.value) {
+        if let (true, FieldValueMut::List(list)) = (is_topics(field.name), field.value) {
             has_topic |= list.push(&mut |mut item| set_topic(&mut item, version, &topic));
         }
     });
@@ -148,7 +159,7 @@ pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> 
     let keep = |is_wanted: bool| {
         let (mut part, mut count) = (request.clone_any(), 0);
         part.each_field(version, &mut |field| {
-            if let (true, Value::List(list)) = (is_topics(field.name), field.value) {
+            if let (true, FieldValueMut::List(list)) = (is_topics(field.name), field.value) {
                 list.retain(&mut |mut item| {
                     let is_kept = is_topic(&mut item, version, topic) == is_wanted;
                     count += usize::from(is_kept);
@@ -162,16 +173,16 @@ pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> 
 }
 
 /// Appends the items of `part` to `response`.
-pub fn merge(response: &mut dyn Fields, version: i16, part: &mut dyn Fields) {
+pub fn merge(response: &mut dyn VisitMessageFields, version: i16, part: &mut dyn VisitMessageFields) {
     let mut lists: Vec<(&str, &mut dyn MessageArray)> = Vec::new();
     part.each_field(version, &mut |field| {
-        if let Value::List(list) = field.value {
+        if let FieldValueMut::List(list) = field.value {
             lists.push((field.name, list));
         }
     });
     response.each_field(version, &mut |field| {
         let from = lists.iter_mut().find(|(name, _)| *name == field.name);
-        if let (Value::List(list), Some((_, from))) = (field.value, from) {
+        if let (FieldValueMut::List(list), Some((_, from))) = (field.value, from) {
             list.append(&mut **from);
         }
     });
@@ -179,25 +190,30 @@ pub fn merge(response: &mut dyn Fields, version: i16, part: &mut dyn Fields) {
 
 /// Replaces the results of `topic` in `response` by the error `code`, or those of all topics if it is `None`. Returns
 /// whether there were any.
-pub fn refuse_topics(response: &mut dyn Fields, version: i16, topic: Option<&TopicNameAndId>, code: ErrorCode) -> bool {
-    let refusal = ResponseErrorPlacement { version, code, items_first: false };
+pub fn refuse_topics(
+    response: &mut dyn VisitMessageFields,
+    version: i16,
+    topic: Option<&TopicNameAndId>,
+    code: ErrorCode,
+) -> bool {
+    let refusal = ErrorResponseParams { version, code, items_first: false };
     let mut is_refused = false;
     response.each_field(version, &mut |field| {
-        let Value::List(list) = field.value else { return };
+        let FieldValueMut::List(list) = field.value else { return };
         for at in 0..list.count() {
             let mut item = list.item(at);
             let is_it = match topic {
                 Some(topic) => is_topic(&mut item, version, topic),
                 None => has_topic_name(&mut item, version),
             };
-            let Value::Struct(item) = item else { continue };
+            let FieldValueMut::Struct(item) = item else { continue };
             if !is_it {
                 is_refused |= refuse_topics(item, version, topic, code);
                 continue;
             }
             let named = read_struct(item, version);
             is_refused |= list.replace(at, &mut |new| match new {
-                Value::Struct(new) => refusal.fill_item(new, &named),
+                FieldValueMut::Struct(new) => refusal.fill_item(new, &named),
                 _ => false,
             });
         }
@@ -206,10 +222,10 @@ pub fn refuse_topics(response: &mut dyn Fields, version: i16, topic: Option<&Top
 }
 
 /// Returns the int in the field `name`, which may be in a struct inside the request.
-pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
+pub fn int(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<i64> {
     let mut found = None;
     request.each_field(version, &mut |field| match field.value {
-        Value::Struct(inner) => found = found.or_else(|| int(inner, version, name)),
+        FieldValueMut::Struct(inner) => found = found.or_else(|| int(inner, version, name)),
         value if field.name == name => {
             if let Some(EchoedRequestField::Int(int)) = read(value, version) {
                 found = Some(int);
@@ -221,7 +237,7 @@ pub fn int(request: &mut dyn Fields, version: i16, name: &str) -> Option<i64> {
 }
 
 /// Returns the text in the field `name` of the request; `None` if it is null.
-pub fn text(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
+pub fn text(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| {
         if let (true, Some(EchoedRequestField::Text(text))) = (field.name == name, read(field.value, version)) {
@@ -240,26 +256,26 @@ enum EchoedRequestField {
     Struct(Vec<(&'static str, EchoedRequestField)>),
 }
 
-fn read(value: Value<'_>, version: i16) -> Option<EchoedRequestField> {
+fn read(value: FieldValueMut<'_>, version: i16) -> Option<EchoedRequestField> {
     Some(match value {
-        Value::Text(text) => EchoedRequestField::Text(text.clone()),
-        Value::NullableText(text) => EchoedRequestField::Text(text.clone()?),
-        Value::Id(id) => EchoedRequestField::Id(*id),
-        Value::I8(int) => EchoedRequestField::Int((*int).into()),
-        Value::I16(int) => EchoedRequestField::Int((*int).into()),
-        Value::I32(int) => EchoedRequestField::Int((*int).into()),
-        Value::I64(int) => EchoedRequestField::Int(*int),
-        Value::Struct(fields) => read_struct(fields, version),
-        Value::List(list) => {
+        FieldValueMut::Text(text) => EchoedRequestField::Text(text.clone()),
+        FieldValueMut::NullableText(text) => EchoedRequestField::Text(text.clone()?),
+        FieldValueMut::Id(id) => EchoedRequestField::Id(*id),
+        FieldValueMut::I8(int) => EchoedRequestField::Int((*int).into()),
+        FieldValueMut::I16(int) => EchoedRequestField::Int((*int).into()),
+        FieldValueMut::I32(int) => EchoedRequestField::Int((*int).into()),
+        FieldValueMut::I64(int) => EchoedRequestField::Int(*int),
+        FieldValueMut::Struct(fields) => read_struct(fields, version),
+        FieldValueMut::List(list) => {
             let mut items = Vec::new();
             list.each_item(&mut |item| items.extend(read(item, version)));
             EchoedRequestField::List(items)
         }
-        Value::Error(_) | Value::Other => return None,
+        FieldValueMut::Error(_) | FieldValueMut::Other => return None,
     })
 }
 
-fn read_struct(fields: &mut dyn Fields, version: i16) -> EchoedRequestField {
+fn read_struct(fields: &mut dyn VisitMessageFields, version: i16) -> EchoedRequestField {
     let mut named = Vec::new();
     fields.each_field(version, &mut |field| {
         // These partitions are only removed from a fetch session.
@@ -288,15 +304,15 @@ fn is_topics(name: &str) -> bool {
 }
 
 /// Returns whether an item of a request or a response is `topic`.
-fn is_topic(item: &mut Value<'_>, version: i16, topic: &TopicNameAndId) -> bool {
+fn is_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     match item {
-        Value::Text(name) => name.as_str() == topic.name,
-        Value::Struct(item) => {
+        FieldValueMut::Text(name) => name.as_str() == topic.name,
+        FieldValueMut::Struct(item) => {
             let mut is_it = false;
             item.each_field(version, &mut |field| match (meaning(field.name), field.value) {
-                (Some("topic"), Value::Text(name)) => is_it |= name.as_str() == topic.name,
-                (Some("topic"), Value::NullableText(name)) => is_it |= name.as_deref() == Some(&topic.name),
-                (Some("topic_id"), Value::Id(id)) => is_it |= topic.id == Some(*id),
+                (Some("topic"), FieldValueMut::Text(name)) => is_it |= name.as_str() == topic.name,
+                (Some("topic"), FieldValueMut::NullableText(name)) => is_it |= name.as_deref() == Some(&topic.name),
+                (Some("topic_id"), FieldValueMut::Id(id)) => is_it |= topic.id == Some(*id),
                 _ => {}
             });
             is_it
@@ -305,47 +321,55 @@ fn is_topic(item: &mut Value<'_>, version: i16, topic: &TopicNameAndId) -> bool 
     }
 }
 
-fn has_topic_name(item: &mut Value<'_>, version: i16) -> bool {
+fn has_topic_name(item: &mut FieldValueMut<'_>, version: i16) -> bool {
     let mut has_name = false;
-    if let Value::Struct(item) = item {
+    if let FieldValueMut::Struct(item) = item {
         item.each_field(version, &mut |field| has_name |= matches!(meaning(field.name), Some("topic" | "topic_id")));
     }
     has_name
 }
 
-fn set_topic(item: &mut Value<'_>, version: i16, topic: &TopicNameAndId) -> bool {
+fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     let mut is_set = false;
     match item {
-        Value::Text(text) => (**text, is_set) = (topic.name.as_str().into(), true),
-        Value::Struct(item) => item.each_field(version, &mut |field| match (meaning(field.name), field.value) {
-            (Some("topic"), Value::Text(text)) => (*text, is_set) = (topic.name.as_str().into(), true),
-            (Some("topic"), Value::NullableText(text)) => (*text, is_set) = (Some(topic.name.as_str().into()), true),
-            (Some("topic_id"), Value::Id(id)) => (*id, is_set) = (topic.id.unwrap_or_default(), true),
-            // Without a partition some responses have no error for the topic.
-            (_, Value::List(partitions)) => drop(partitions.push(&mut |_| true)),
-            _ => {}
-        }),
+        FieldValueMut::Text(text) => (**text, is_set) = (topic.name.as_str().into(), true),
+        FieldValueMut::Struct(item) => {
+            item.each_field(version, &mut |field| match (meaning(field.name), field.value) {
+                (Some("topic"), FieldValueMut::Text(text)) => (*text, is_set) = (topic.name.as_str().into(), true),
+                (Some("topic"), FieldValueMut::NullableText(text)) => {
+                    (*text, is_set) = (Some(topic.name.as_str().into()), true)
+                }
+                (Some("topic_id"), FieldValueMut::Id(id)) => (*id, is_set) = (topic.id.unwrap_or_default(), true),
+                // Without a partition some responses have no error for the topic.
+                (_, FieldValueMut::List(partitions)) => drop(partitions.push(&mut |_| true)),
+                _ => {}
+            })
+        }
         _ => {}
     }
     is_set
 }
 
 /// The error to set, and where.
-struct ResponseErrorPlacement {
+struct ErrorResponseParams {
     version: i16,
     code: ErrorCode,
     /// Whether the items get the error even if the response has an error code of its own.
     items_first: bool,
 }
 
-impl ResponseErrorPlacement {
+impl ErrorResponseParams {
     /// Sets the error in a response's struct that has its default values. Returns whether it has a field for it.
-    fn fill(&self, response: &mut dyn Fields, named: &EchoedRequestField) -> bool {
+    fn fill(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
         let (mut error, mut lists) = (None, Vec::new());
         response.each_field(self.version, &mut |field| match field {
-            Field { name: "error_code" | "partition_error_code", value: Value::Error(code), .. } => error = Some(code),
-            Field { value: Value::List(list), .. } => lists.push(list),
-            Field { nullable: false, value: Value::NullableText(text), .. } => *text = Some(Str::EMPTY),
+            MessageFieldMut {
+                name: "error_code" | "partition_error_code", value: FieldValueMut::Error(code), ..
+            } => error = Some(code),
+            MessageFieldMut { value: FieldValueMut::List(list), .. } => lists.push(list),
+            MessageFieldMut { nullable: false, value: FieldValueMut::NullableText(text), .. } => {
+                *text = Some(Str::EMPTY)
+            }
             _ => {}
         });
         let mut has_items = false;
@@ -362,17 +386,17 @@ impl ResponseErrorPlacement {
     }
 
     /// Does the same for an item, which must repeat something that `named` names.
-    fn fill_item(&self, item: &mut dyn Fields, named: &EchoedRequestField) -> bool {
+    fn fill_item(&self, item: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
         self.fill(item, named) && self.copy_names(item, named).is_none_or(|is_named| is_named)
     }
 
     /// Copies the names into the fields that repeat them. Returns whether there was one; `None` if there is no such
     /// field.
-    fn copy_names(&self, response: &mut dyn Fields, named: &EchoedRequestField) -> Option<bool> {
+    fn copy_names(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> Option<bool> {
         let mut is_named = None;
         response.each_field(self.version, &mut |mut field| {
             // The entity of a quota is a list of names.
-            if let (EchoedRequestField::Struct(fields), "entity", Value::List(list)) =
+            if let (EchoedRequestField::Struct(fields), "entity", FieldValueMut::List(list)) =
                 (named, field.name, &mut field.value)
             {
                 let entity = fields.iter().find_map(|(name, value)| match value {
@@ -381,7 +405,7 @@ impl ResponseErrorPlacement {
                 });
                 for part in entity.into_iter().flatten() {
                     list.push(&mut |item| match item {
-                        Value::Struct(item) => self.copy_names(item, part) == Some(true),
+                        FieldValueMut::Struct(item) => self.copy_names(item, part) == Some(true),
                         _ => false,
                     });
                 }
@@ -402,9 +426,9 @@ impl ResponseErrorPlacement {
             .filter_map(|(_, value)| if let EchoedRequestField::List(items) = value { Some(items) } else { None });
         let mut has_items = false;
         for item in lists.flatten() {
-            let refusal = ResponseErrorPlacement { items_first: false, ..*self };
+            let refusal = ErrorResponseParams { items_first: false, ..*self };
             let is_filled = list.push(&mut |value| match value {
-                Value::Struct(fields) => refusal.fill_item(fields, item),
+                FieldValueMut::Struct(fields) => refusal.fill_item(fields, item),
                 _ => false,
             });
             // The response may lack a level of the request, such as the log dirs of AlterReplicaLogDirs.
@@ -415,27 +439,27 @@ impl ResponseErrorPlacement {
 }
 
 /// Copies what the request names into the field of the response that has the same meaning, and type.
-fn copy(named: &EchoedRequestField, wanted: &str, to: &mut Value<'_>) -> bool {
+fn copy(named: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
     match (named, to) {
         (EchoedRequestField::Struct(fields), to) => {
             let same = fields.iter().find(|(name, _)| meaning(name) == Some(wanted));
             same.is_some_and(|(_, value)| !matches!(value, EchoedRequestField::Struct(_)) && copy(value, wanted, to))
         }
-        (EchoedRequestField::Text(text), Value::Text(to)) => {
+        (EchoedRequestField::Text(text), FieldValueMut::Text(to)) => {
             **to = text.clone();
             true
         }
-        (EchoedRequestField::Text(text), Value::NullableText(to)) => {
+        (EchoedRequestField::Text(text), FieldValueMut::NullableText(to)) => {
             **to = Some(text.clone());
             true
         }
-        (EchoedRequestField::Id(id), Value::Id(to)) => {
+        (EchoedRequestField::Id(id), FieldValueMut::Id(to)) => {
             **to = *id;
             true
         }
-        (EchoedRequestField::Int(int), Value::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
-        (EchoedRequestField::Int(int), Value::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
-        (EchoedRequestField::Int(int), Value::I64(to)) => {
+        (EchoedRequestField::Int(int), FieldValueMut::I8(to)) => i8::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedRequestField::Int(int), FieldValueMut::I32(to)) => i32::try_from(*int).map(|int| **to = int).is_ok(),
+        (EchoedRequestField::Int(int), FieldValueMut::I64(to)) => {
             **to = *int;
             true
         }

@@ -1,6 +1,6 @@
 //! The fields of a message by their names, for code that treats all messages alike.
 //!
-//! [`message!`](crate::message!) implements [`Fields`] for each struct. Reading a message this way is slower
+//! [`message!`](crate::message!) implements [`VisitMessageFields`] for each struct. Reading a message this way is slower
 //! than using its struct, so use it only where speed does not matter, such as for error responses.
 
 use std::any::Any;
@@ -8,26 +8,26 @@ use std::any::Any;
 use strandline_common::ids::Uuid;
 
 use super::error::ErrorCode;
-use super::primitives::{Str, Wire};
+use super::primitives::{Str, WireCodec};
 
 /// A struct of a message.
-pub trait Fields {
+pub trait VisitMessageFields {
     /// Calls `visit` with each field of `version`, in the order of the message table.
-    fn each_field<'a>(&'a mut self, version: i16, visit: &mut dyn FnMut(Field<'a>));
+    fn each_field<'a>(&'a mut self, version: i16, visit: &mut dyn FnMut(MessageFieldMut<'a>));
 }
 
 /// A field of a struct.
-pub struct Field<'a> {
+pub struct MessageFieldMut<'a> {
     /// Its name in the table.
     pub name: &'static str,
     /// Whether it may be null in this version.
     pub nullable: bool,
     /// Its value.
-    pub value: Value<'a>,
+    pub value: FieldValueMut<'a>,
 }
 
 /// A value in a message.
-pub enum Value<'a> {
+pub enum FieldValueMut<'a> {
     /// An error code.
     Error(&'a mut ErrorCode),
     /// A text.
@@ -45,7 +45,7 @@ pub enum Value<'a> {
     /// A 64-bit int.
     I64(&'a mut i64),
     /// A struct.
-    Struct(&'a mut dyn Fields),
+    Struct(&'a mut dyn VisitMessageFields),
     /// An array.
     List(&'a mut dyn MessageArray),
     /// A value of another type, or null.
@@ -55,13 +55,13 @@ pub enum Value<'a> {
 /// An array.
 pub trait MessageArray: Any {
     /// Calls `visit` with each item.
-    fn each_item(&mut self, visit: &mut dyn FnMut(Value<'_>));
+    fn each_item(&mut self, visit: &mut dyn FnMut(FieldValueMut<'_>));
 
     /// Returns the number of items.
     fn count(&self) -> usize;
 
     /// Returns the item at an index below [`MessageArray::count`].
-    fn item(&mut self, at: usize) -> Value<'_>;
+    fn item(&mut self, at: usize) -> FieldValueMut<'_>;
 
     /// Exchanges two items.
     fn swap(&mut self, one: usize, other: usize);
@@ -79,7 +79,7 @@ pub trait MessageArray: Any {
 // Not methods of the trait, which are compiled for each type of item.
 impl dyn MessageArray + '_ {
     /// Appends an item with the default value. Removes it again if `fill` returns `false`.
-    pub fn push(&mut self, fill: &mut dyn FnMut(Value<'_>) -> bool) -> bool {
+    pub fn push(&mut self, fill: &mut dyn FnMut(FieldValueMut<'_>) -> bool) -> bool {
         let end = self.count();
         self.push_default();
         let is_filled = fill(self.item(end));
@@ -90,7 +90,7 @@ impl dyn MessageArray + '_ {
     }
 
     /// Replaces an item by a default one, unless `fill` returns `false` for it.
-    pub fn replace(&mut self, at: usize, fill: &mut dyn FnMut(Value<'_>) -> bool) -> bool {
+    pub fn replace(&mut self, at: usize, fill: &mut dyn FnMut(FieldValueMut<'_>) -> bool) -> bool {
         let is_filled = self.push(fill);
         if is_filled {
             let last = self.count() - 1;
@@ -101,7 +101,7 @@ impl dyn MessageArray + '_ {
     }
 
     /// Removes the items for which `keep` returns `false`.
-    pub fn retain(&mut self, keep: &mut dyn FnMut(Value<'_>) -> bool) {
+    pub fn retain(&mut self, keep: &mut dyn FnMut(FieldValueMut<'_>) -> bool) {
         let mut kept = 0;
         for at in 0..self.count() {
             if keep(self.item(at)) {
@@ -113,8 +113,8 @@ impl dyn MessageArray + '_ {
     }
 }
 
-impl<T: Wire> MessageArray for Vec<T> {
-    fn each_item(&mut self, visit: &mut dyn FnMut(Value<'_>)) {
+impl<T: WireCodec> MessageArray for Vec<T> {
+    fn each_item(&mut self, visit: &mut dyn FnMut(FieldValueMut<'_>)) {
         self.iter_mut().for_each(|item| visit(item.value()));
     }
 
@@ -122,7 +122,7 @@ impl<T: Wire> MessageArray for Vec<T> {
         self.len()
     }
 
-    fn item(&mut self, at: usize) -> Value<'_> {
+    fn item(&mut self, at: usize) -> FieldValueMut<'_> {
         self[at].value()
     }
 

@@ -9,7 +9,7 @@
 //! because Kafka defines none.
 
 use super::api::ApiKey;
-use super::primitives::{DecodeError, DecodeProblem, Decoder, EncodeError, Encoder, FieldPath, Str};
+use super::primitives::{DecodeError, DecodeErrorKind, Decoder, EncodeError, Encoder, FieldPath, Str};
 
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,12 +28,12 @@ impl RequestHeader {
     /// Reads a header in the format for its API and version.
     ///
     /// # Errors
-    /// [`DecodeProblem::UnknownApi`] for an API that is not served. The format of its header is not known, so the rest
+    /// [`DecodeErrorKind::UnknownApi`] for an API that is not served. The format of its header is not known, so the rest
     /// cannot be read, and the connection must be closed.
     pub fn decode(decoder: &mut Decoder) -> Result<RequestHeader, DecodeError> {
         decoder.at(&FieldPath { message: "RequestHeader", field: "api_key" });
         let key = decoder.i16()?;
-        let api_key = ApiKey::from_i16(key).ok_or_else(|| decoder.error(DecodeProblem::UnknownApi(key)))?;
+        let api_key = ApiKey::from_i16(key).ok_or_else(|| decoder.error(DecodeErrorKind::UnknownApi(key)))?;
         decoder.at(&FieldPath { message: "RequestHeader", field: "api_version" });
         let api_version = decoder.i16()?;
         decoder.at(&FieldPath { message: "RequestHeader", field: "correlation_id" });

@@ -37,4 +37,6 @@ pub use frame::{
 };
 pub use headers::{RequestHeader, ResponseHeader};
 pub use message::{AnyMessage, Message, Request};
-pub use primitives::{DecodeError, Decoder, EncodeError, Encoder, Frame, Records, Str, Version, Versions, Wire};
+pub use primitives::{
+    ApiVersionRange, DecodeError, Decoder, EncodeError, Encoder, Frame, MessageVersion, Records, Str, WireCodec,
+};

@@ -42,32 +42,33 @@ use std::any::Any;
 use bytes::Bytes;
 
 use super::api::ApiKey;
-use super::fields::Fields;
+use super::fields::VisitMessageFields;
 use super::primitives::{
-    DecodeError, DecodeProblem, Decoder, EncodeError, EncodeProblem, Encoder, FieldPath, Version, Versions, Wire,
+    ApiVersionRange, DecodeError, DecodeErrorKind, Decoder, EncodeError, EncodeErrorKind, Encoder, FieldPath,
+    MessageVersion, WireCodec,
 };
 
 /// A message with its own versions: a request, a response, or a record's key or value.
-pub trait Message: Wire + AnyMessage + Clone + PartialEq + std::fmt::Debug {
+pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug {
     /// Kafka's name for it.
     const NAME: &'static str;
     /// All of its versions.
-    const VERSIONS: Versions;
+    const VERSIONS: ApiVersionRange;
     /// Its flexible versions.
-    const FLEXIBLE: Versions;
+    const FLEXIBLE: ApiVersionRange;
     /// The message itself, for errors before the first field.
     const PLACE: &'static FieldPath;
 
     /// Returns the format of `version`.
-    fn version(version: i16) -> Version {
-        Version { number: version, flexible: Self::FLEXIBLE.contains(version) }
+    fn version(version: i16) -> MessageVersion {
+        MessageVersion { number: version, flexible: Self::FLEXIBLE.contains(version) }
     }
 
     /// Reads the message at the decoder's position, and ignores the bytes after it.
     fn decode(decoder: &mut Decoder, version: i16) -> Result<Self, DecodeError> {
         decoder.at(Self::PLACE);
         if !Self::VERSIONS.contains(version) {
-            return Err(decoder.error(DecodeProblem::UnsupportedVersion { version, supported: Self::VERSIONS }));
+            return Err(decoder.error(DecodeErrorKind::UnsupportedVersion { version, supported: Self::VERSIONS }));
         }
         Self::read(decoder, Self::version(version))
     }
@@ -76,7 +77,7 @@ pub trait Message: Wire + AnyMessage + Clone + PartialEq + std::fmt::Debug {
     fn encode(&self, encoder: &mut Encoder, version: i16) -> Result<(), EncodeError> {
         encoder.at(Self::PLACE);
         if !Self::VERSIONS.contains(version) {
-            return Err(encoder.error(EncodeProblem::UnsupportedVersion { version, supported: Self::VERSIONS }));
+            return Err(encoder.error(EncodeErrorKind::UnsupportedVersion { version, supported: Self::VERSIONS }));
         }
         self.write(encoder, Self::version(version))
     }
@@ -122,7 +123,7 @@ pub trait Message: Wire + AnyMessage + Clone + PartialEq + std::fmt::Debug {
 ///
 /// [`message!`](crate::message!) implements it for each message. A blanket implementation would be compiled again in each
 /// crate that uses it.
-pub trait AnyMessage: Fields + Any + Send {
+pub trait AnyMessage: VisitMessageFields + Any + Send {
     /// Replaces it by the message at the decoder's position; see [`Message::decode`].
     fn decode_any(&mut self, decoder: &mut Decoder, version: i16) -> Result<(), DecodeError>;
 
@@ -195,13 +196,13 @@ macro_rules! message {
         }
 
         #[allow(unused_imports, unused_variables, unused_mut)]
-        impl $crate::primitives::Wire for $name {
+        impl $crate::primitives::WireCodec for $name {
             const MIN_LEN: usize = {
                 let sum = 0 $(
                     + if $crate::versions!($($($carried)+)?).min == 0
                         && $crate::versions!($($($carried)+)?).max == i16::MAX
                     {
-                        <$type as $crate::primitives::Wire>::MIN_LEN
+                        <$type as $crate::primitives::WireCodec>::MIN_LEN
                     } else {
                         0
                     }
@@ -211,17 +212,17 @@ macro_rules! message {
 
             fn read(
                 decoder: &mut $crate::primitives::Decoder,
-                version: $crate::primitives::Version,
+                version: $crate::primitives::MessageVersion,
             ) -> Result<Self, $crate::primitives::DecodeError> {
                 use $crate::{default_of, if_tagged, is_given, field_path, versions};
-                use $crate::primitives::Wire;
+                use $crate::primitives::WireCodec;
                 $(
                     let mut $field: $type = if !is_given!($($($tag)?)?)
                         && const { versions!($($($carried)+)?) }.contains(version.number)
                     {
                         decoder.at(field_path!($name, $field));
                         let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
-                        Wire::read_field(decoder, version, nullable)?
+                        WireCodec::read_field(decoder, version, nullable)?
                     } else {
                         default_of!($type $(, $default)?)
                     };
@@ -233,7 +234,7 @@ macro_rules! message {
                             if tag == TAG && const { versions!($($($carried)+)?) }.contains(version.number) {
                                 decoder.at(field_path!($name, $field));
                                 let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
-                                $field = Wire::read_field(decoder, version, nullable)?;
+                                $field = WireCodec::read_field(decoder, version, nullable)?;
                                 return Ok(true);
                             }
                         } })*
@@ -246,26 +247,26 @@ macro_rules! message {
             fn write(
                 &self,
                 encoder: &mut $crate::primitives::Encoder,
-                version: $crate::primitives::Version,
+                version: $crate::primitives::MessageVersion,
             ) -> Result<(), $crate::primitives::EncodeError> {
                 use $crate::{default_of, if_tagged, is_given, field_path, versions};
-                use $crate::primitives::{EncodeProblem, Tags, Wire};
+                use $crate::primitives::{EncodeErrorKind, TaggedFieldsEncoder, WireCodec};
                 $(
                     if !const { versions!($($($carried)+)?) }.contains(version.number) {
                         if !is_given!($($(ignorable $($ignorable)?)?)?)
                             && self.$field != default_of!($type $(, $default)?)
                         {
                             encoder.at(field_path!($name, $field));
-                            return Err(encoder.error(EncodeProblem::NotInVersion(version.number)));
+                            return Err(encoder.error(EncodeErrorKind::NotInVersion(version.number)));
                         }
                     } else if !is_given!($($($tag)?)?) {
                         encoder.at(field_path!($name, $field));
                         let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
-                        Wire::write_field(&self.$field, encoder, version, nullable)?;
+                        WireCodec::write_field(&self.$field, encoder, version, nullable)?;
                     }
                 )*
                 if version.flexible {
-                    let mut tags = Tags::new();
+                    let mut tags = TaggedFieldsEncoder::new();
                     $(if_tagged! { ($($($tag)?)?) {
                         if const { versions!($($($carried)+)?) }.contains(version.number)
                             && self.$field != default_of!($type $(, $default)?)
@@ -278,21 +279,21 @@ macro_rules! message {
                 Ok(())
             }
 
-            fn value(&mut self) -> $crate::fields::Value<'_> {
-                $crate::fields::Value::Struct(self)
+            fn value(&mut self) -> $crate::fields::FieldValueMut<'_> {
+                $crate::fields::FieldValueMut::Struct(self)
             }
 
-            fn sample<E: $crate::primitives::Entropy>(
+            fn sample<E: $crate::primitives::RandomSource>(
                 entropy: &mut E,
-                version: $crate::primitives::Version,
+                version: $crate::primitives::MessageVersion,
             ) -> Self {
                 use $crate::{default_of, versions};
-                use $crate::primitives::Wire;
+                use $crate::primitives::WireCodec;
                 Self {
                     $(
                         $field: if const { versions!($($($carried)+)?) }.contains(version.number) {
                             let nullable = const { versions!($($($($null)+)?)?) }.contains(version.number);
-                            Wire::sample_field(entropy, version, nullable)
+                            WireCodec::sample_field(entropy, version, nullable)
                         } else {
                             default_of!($type $(, $default)?)
                         },
@@ -301,22 +302,22 @@ macro_rules! message {
             }
         }
 
-        impl $crate::primitives::Nullable for $name {}
+        impl $crate::primitives::NullableWireCodec for $name {}
 
         #[allow(unused_imports, unused_variables)]
-        impl $crate::fields::Fields for $name {
+        impl $crate::fields::VisitMessageFields for $name {
             fn each_field<'a>(
                 &'a mut self,
                 version: i16,
-                visit: &mut dyn FnMut($crate::fields::Field<'a>),
+                visit: &mut dyn FnMut($crate::fields::MessageFieldMut<'a>),
             ) {
                 use $crate::versions;
                 $(
                     if const { versions!($($($carried)+)?) }.contains(version) {
-                        visit($crate::fields::Field {
+                        visit($crate::fields::MessageFieldMut {
                             name: stringify!($field),
                             nullable: const { versions!($($($($null)+)?)?) }.contains(version),
-                            value: $crate::primitives::Wire::value(&mut self.$field),
+                            value: $crate::primitives::WireCodec::value(&mut self.$field),
                         });
                     }
                 )*
@@ -370,9 +371,9 @@ macro_rules! message_kind {
     ($name:ident: response of $api:ident) => {
         impl $crate::message::Message for $name {
             const NAME: &'static str = stringify!($name);
-            const VERSIONS: $crate::primitives::Versions =
+            const VERSIONS: $crate::primitives::ApiVersionRange =
                 $crate::api::ApiKey::$api.spec().served;
-            const FLEXIBLE: $crate::primitives::Versions =
+            const FLEXIBLE: $crate::primitives::ApiVersionRange =
                 $crate::api::ApiKey::$api.spec().flexible;
             const PLACE: &'static $crate::primitives::FieldPath =
                 $crate::field_path!($name, start);
@@ -393,9 +394,9 @@ macro_rules! message_kind {
     ($name:ident: [$($versions:tt)+] [$($flexible:tt)+]) => {
         impl $crate::message::Message for $name {
             const NAME: &'static str = stringify!($name);
-            const VERSIONS: $crate::primitives::Versions =
+            const VERSIONS: $crate::primitives::ApiVersionRange =
                 $crate::versions!($($versions)+);
-            const FLEXIBLE: $crate::primitives::Versions =
+            const FLEXIBLE: $crate::primitives::ApiVersionRange =
                 $crate::versions!($($flexible)+);
             const PLACE: &'static $crate::primitives::FieldPath =
                 $crate::field_path!($name, start);
@@ -408,19 +409,19 @@ macro_rules! message_kind {
 #[macro_export]
 macro_rules! versions {
     () => {
-        $crate::primitives::Versions::ALL
+        $crate::primitives::ApiVersionRange::ALL
     };
     (none) => {
-        $crate::primitives::Versions::NONE
+        $crate::primitives::ApiVersionRange::NONE
     };
     ($only:literal) => {
-        $crate::primitives::Versions::new($only, $only)
+        $crate::primitives::ApiVersionRange::new($only, $only)
     };
     ($min:literal +) => {
-        $crate::primitives::Versions::new($min, i16::MAX)
+        $crate::primitives::ApiVersionRange::new($min, i16::MAX)
     };
     ($min:literal - $max:literal) => {
-        $crate::primitives::Versions::new($min, $max)
+        $crate::primitives::ApiVersionRange::new($min, $max)
     };
 }
 

@@ -91,14 +91,14 @@ impl Batch<'_> {
     pub fn replacing<E: From<BatchError>>(
         &self,
         limit: usize,
-        mut replace: impl FnMut(RecordContent) -> Result<RecordContent, E>,
+        mut replace: impl FnMut(RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, E>,
     ) -> Result<Bytes, E> {
         let body = self.body(limit)?;
         let mut replaced = Vec::with_capacity(body.as_bytes().len());
         let mut count = 0;
         for record in body.iter() {
             let record = record?;
-            let content = replace(RecordContent::of(&record))?;
+            let content = replace(RecordKeyValueHeaders::of(&record))?;
             let headers = content.encoded_headers();
             let record = RecordView {
                 key: content.key.as_deref(),
@@ -174,7 +174,7 @@ fn write_record(out: &mut Vec<u8>, record: &RecordView<'_>, base_offset: i64, ba
 
 /// What a client has put into a record.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RecordContent {
+pub struct RecordKeyValueHeaders {
     /// The key.
     pub key: Option<Vec<u8>>,
     /// The value.
@@ -183,11 +183,11 @@ pub struct RecordContent {
     pub headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-impl RecordContent {
-    fn of(record: &RecordView<'_>) -> RecordContent {
+impl RecordKeyValueHeaders {
+    fn of(record: &RecordView<'_>) -> RecordKeyValueHeaders {
         let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
         let headers = record.headers.map(|header| (header.key.to_vec(), owned(header.value))).collect();
-        RecordContent { key: owned(record.key), value: owned(record.value), headers }
+        RecordKeyValueHeaders { key: owned(record.key), value: owned(record.value), headers }
     }
 
     fn encoded_headers(&self) -> Vec<u8> {

@@ -35,5 +35,5 @@ pub use builder::{BatchBuilder, BatchOptions, BatchProducerFields};
 pub use compression::{Codec, Compression};
 pub use control::{ControlRecordType, EndTxnMarker};
 pub use error::BatchError;
-pub use filter::RecordContent;
-pub use records::{BatchBody, BatchValidationSummary, Header, Headers, RecordView};
+pub use filter::RecordKeyValueHeaders;
+pub use records::{BatchValidationSummary, DecompressedBatch, Header, Headers, RecordView};

@@ -29,7 +29,7 @@ static LARGE: Mutex<()> = Mutex::new(());
 
 /// A batch and its records, decompressed if necessary.
 #[derive(Debug, Clone)]
-pub struct BatchBody<'a> {
+pub struct DecompressedBatch<'a> {
     batch: Batch<'a>,
     bytes: Cow<'a, [u8]>,
 }
@@ -86,7 +86,7 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// [`BatchError::UnknownCodec`], or [`BatchError::Compression`] if the body cannot be decompressed or has more than
     /// `limit` bytes.
-    pub fn body(&self, limit: usize) -> Result<BatchBody<'a>, BatchError> {
+    pub fn body(&self, limit: usize) -> Result<DecompressedBatch<'a>, BatchError> {
         let bytes = if self.is_compressed() {
             let mut out = Vec::new();
             self.decompress_into(limit, &mut out)?;
@@ -94,7 +94,7 @@ impl<'a> Batch<'a> {
         } else {
             Cow::Borrowed(self.body_bytes())
         };
-        Ok(BatchBody { batch: *self, bytes })
+        Ok(DecompressedBatch { batch: *self, bytes })
     }
 
     /// Decompresses the batch's records and appends them to `out`, at most `limit` bytes.
@@ -207,7 +207,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-impl<'a> BatchBody<'a> {
+impl<'a> DecompressedBatch<'a> {
     /// The batch.
     pub fn batch(&self) -> Batch<'a> {
         self.batch

@@ -13,7 +13,7 @@ use strandline_common::ids::Timestamp;
 use super::Secret;
 use super::listener::SaslSettings;
 use super::sasl::{SaslMechanism, oauthbearer, scram};
-use super::session::{ClusterCredentials, SaslLoginProgress, SaslSession};
+use super::session::{SaslLoginProgress, SaslSession, ScramCredentialLookup};
 
 /// Returns the user of an `Authorization` header. `wall` is the time by which tokens expire.
 ///
@@ -22,7 +22,7 @@ use super::session::{ClusterCredentials, SaslLoginProgress, SaslSession};
 pub fn log_in(
     logins: &Arc<SaslSettings>,
     header: &str,
-    users: &dyn ClusterCredentials,
+    users: &dyn ScramCredentialLookup,
     wall: Timestamp,
 ) -> Result<String, String> {
     let (scheme, value) = header.split_once(' ').ok_or("the header has no scheme")?;
@@ -68,7 +68,7 @@ pub fn log_in(
 fn exchange(
     logins: &Arc<SaslSettings>,
     mechanism: SaslMechanism,
-    users: &dyn ClusterCredentials,
+    users: &dyn ScramCredentialLookup,
     wall: Timestamp,
     first: Vec<u8>,
     mut next: impl FnMut(&[u8]) -> Option<Vec<u8>>,
@@ -102,7 +102,7 @@ mod tests {
 
     struct NoUsers;
 
-    impl ClusterCredentials for NoUsers {
+    impl ScramCredentialLookup for NoUsers {
         fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }

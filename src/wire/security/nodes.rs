@@ -148,12 +148,12 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
 /// Notices a new certificate that lacks the advertised host of its listener, although an earlier one had it. A certificate that
 /// never had it is fine, because its clients cannot be checking names.
 #[derive(Debug, Clone, Default)]
-pub struct CertificateHostMonitor {
+pub struct CertificateHostnameMonitor {
     /// The listeners whose certificate has had their host, each with that host.
     known: BTreeSet<(String, String)>,
 }
 
-impl CertificateHostMonitor {
+impl CertificateHostnameMonitor {
     /// Returns a warning if the certificate of the listener `name` has lost its advertised host.
     pub fn review(&mut self, values: &ConfigValues, name: &str, presented: &ServerCertificates) -> Option<String> {
         // The start of a node checks its listeners.

@@ -34,7 +34,7 @@ const BASIC_CONSTRAINTS: &str = "2.5.29.19";
 
 /// Who presented a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CertificateOwner {
+pub enum TlsPeerRole {
     /// A server.
     Server,
     /// A client.
@@ -43,7 +43,7 @@ pub enum CertificateOwner {
 
 /// A certificate in version 3 that may not sign others.
 #[derive(Debug)]
-pub struct NormalizedCertificate {
+pub struct CertificateRewrittenAsV3 {
     certificate: CertificateDer<'static>,
     /// The signed part, as it is now,
     signed: Vec<u8>,
@@ -51,10 +51,10 @@ pub struct NormalizedCertificate {
     original: Vec<u8>,
 }
 
-impl NormalizedCertificate {
+impl CertificateRewrittenAsV3 {
     /// Rewrites a certificate; `None` if it has neither of the forms above.
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<NormalizedCertificate> {
-        let parts = CertificateParts::of(certificate)?;
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateRewrittenAsV3> {
+        let parts = X509CertificateFields::of(certificate)?;
         let mut extensions = parts.extensions.clone();
         extensions.retain(|(name, _)| name != BASIC_CONSTRAINTS);
         if parts.version == 3 && extensions.len() == parts.extensions.len() {
@@ -70,20 +70,20 @@ impl NormalizedCertificate {
     /// The errors of rustls.
     pub fn verify(
         &self,
-        owner: CertificateOwner,
+        owner: TlsPeerRole,
         roots: &RootCertStore,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         algorithms: &WebPkiSupportedAlgorithms,
     ) -> Result<(), Error> {
-        let over_original = |algorithm: &&'static dyn SignatureVerificationAlgorithm| OriginalSignatureVerifier {
+        let over_original = |algorithm: &&'static dyn SignatureVerificationAlgorithm| RewrittenCertSignatureVerifier {
             algorithm: *algorithm,
             rewritten: self,
         };
-        let algorithms: Vec<OriginalSignatureVerifier<'_>> = algorithms.all.iter().map(over_original).collect();
+        let algorithms: Vec<RewrittenCertSignatureVerifier<'_>> = algorithms.all.iter().map(over_original).collect();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|one| one as _).collect();
         let parsed = ParsedCertificate::try_from(&self.certificate)?;
-        if owner == CertificateOwner::Server {
+        if owner == TlsPeerRole::Server {
             return verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms);
         }
         // rustls offers this check for servers only.
@@ -110,18 +110,18 @@ impl NormalizedCertificate {
 
 /// Returns a certificate of version 1 in version 3, to verify a signature by its key; `None` if it is in version 3.
 pub fn in_version_3(certificate: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
-    let parts = CertificateParts::of(certificate).filter(|parts| parts.version < 3)?;
+    let parts = X509CertificateFields::of(certificate).filter(|parts| parts.version < 3)?;
     Some(parts.rewritten(&[]).certificate)
 }
 
 /// Verifies signatures, and that of a rewritten certificate over its original bytes.
 #[derive(Debug)]
-struct OriginalSignatureVerifier<'a> {
+struct RewrittenCertSignatureVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    rewritten: &'a NormalizedCertificate,
+    rewritten: &'a CertificateRewrittenAsV3,
 }
 
-impl SignatureVerificationAlgorithm for OriginalSignatureVerifier<'_> {
+impl SignatureVerificationAlgorithm for RewrittenCertSignatureVerifier<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let message = if message == self.rewritten.signed { &self.rewritten.original } else { message };
         self.algorithm.verify_signature(public_key, message, signature)
@@ -137,7 +137,7 @@ impl SignatureVerificationAlgorithm for OriginalSignatureVerifier<'_> {
 }
 
 /// The parts of a certificate that is rewritten.
-struct CertificateParts<'a> {
+struct X509CertificateFields<'a> {
     version: u8,
     /// The signed part,
     signed: &'a [u8],
@@ -149,8 +149,8 @@ struct CertificateParts<'a> {
     signature: &'a [u8],
 }
 
-impl<'a> CertificateParts<'a> {
-    fn of(certificate: &'a [u8]) -> Option<CertificateParts<'a>> {
+impl<'a> X509CertificateFields<'a> {
+    fn of(certificate: &'a [u8]) -> Option<X509CertificateFields<'a>> {
         let (content, _) = value(certificate, SEQUENCE)?;
         let (signed, signature) = whole(content)?;
         let (content, _) = value(signed, SEQUENCE)?;
@@ -179,11 +179,11 @@ impl<'a> CertificateParts<'a> {
             rest = after;
         }
         let is_valid = (1..=3).contains(&version) && (version == 3 || extensions.is_empty());
-        is_valid.then_some(CertificateParts { version, signed, fields, extensions, signature })
+        is_valid.then_some(X509CertificateFields { version, signed, fields, extensions, signature })
     }
 
     /// Returns the certificate in version 3 with these extensions.
-    fn rewritten(&self, extensions: &[(String, &[u8])]) -> NormalizedCertificate {
+    fn rewritten(&self, extensions: &[(String, &[u8])]) -> CertificateRewrittenAsV3 {
         let extensions: Vec<&[u8]> = extensions.iter().map(|(_, extension)| *extension).collect();
         let extensions = match extensions.is_empty() {
             true => Vec::new(),
@@ -192,7 +192,7 @@ impl<'a> CertificateParts<'a> {
         let version = wrap(VERSION, &[&[INTEGER, 1, 2]]);
         let signed = wrap(SEQUENCE, &[&version, self.fields, &extensions]);
         let certificate = wrap(SEQUENCE, &[&signed, self.signature]).into();
-        NormalizedCertificate { certificate, signed, original: self.signed.to_vec() }
+        CertificateRewrittenAsV3 { certificate, signed, original: self.signed.to_vec() }
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
     proptest! {
         #[test]
         fn random_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            prop_assert!(NormalizedCertificate::of(&bytes.into()).is_none());
+            prop_assert!(CertificateRewrittenAsV3::of(&bytes.into()).is_none());
         }
     }
 }

@@ -18,7 +18,7 @@ use super::kerberos::KerberosAcceptor;
 use super::listener::SaslSettings;
 use super::sasl::SaslMechanism;
 use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
-use super::sasl::server::{SaslAccounts, SaslResponse, SaslServerExchange};
+use super::sasl::server::{SaslCredentialStore, SaslResponse, SaslServerExchange};
 
 /// The time before which a client may not log in again.
 const SOONEST: Duration = Duration::from_secs(1);
@@ -161,7 +161,7 @@ impl SaslSession {
     pub fn respond(
         &self,
         message: &[u8],
-        users: &dyn ClusterCredentials,
+        users: &dyn ScramCredentialLookup,
         now: Duration,
         wall: Timestamp,
     ) -> SaslLoginProgress {
@@ -169,7 +169,7 @@ impl SaslSession {
         let Some((mechanism, exchange)) = &mut state.exchange else { return SaslLoginProgress::NoHandshake };
         let mechanism = *mechanism;
         let nonce = format!("{:032x}", rand::random::<u128>());
-        let known = CombinedSaslAccounts { logins: &self.logins, users };
+        let known = CombinedSaslCredentialStore { logins: &self.logins, users };
         let (message, user, expires, is_delegated) = match exchange.respond(message, &known, &nonce, wall) {
             SaslResponse::Continue(message) => return SaslLoginProgress::Continue(message),
             SaslResponse::Refused { sentence, cause } => {
@@ -195,7 +195,7 @@ impl SaslSession {
 }
 
 /// The users whose credentials the cluster stores.
-pub trait ClusterCredentials {
+pub trait ScramCredentialLookup {
     /// Returns a user's credential for SCRAM.
     fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential>;
 
@@ -205,12 +205,12 @@ pub trait ClusterCredentials {
 }
 
 /// The users of the listener and of the cluster.
-struct CombinedSaslAccounts<'a> {
+struct CombinedSaslCredentialStore<'a> {
     logins: &'a SaslSettings,
-    users: &'a dyn ClusterCredentials,
+    users: &'a dyn ScramCredentialLookup,
 }
 
-impl SaslAccounts for CombinedSaslAccounts<'_> {
+impl SaslCredentialStore for CombinedSaslCredentialStore<'_> {
     fn is_password(&self, user: &str, password: &str) -> bool {
         self.logins.passwords.is(user, password)
     }
@@ -247,7 +247,7 @@ mod tests {
 
     struct NoUsers;
 
-    impl ClusterCredentials for NoUsers {
+    impl ScramCredentialLookup for NoUsers {
         fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }
@@ -260,7 +260,7 @@ mod tests {
     /// Knows the delegation token `id` of `app`, which expires at 30,000 ms.
     struct Token;
 
-    impl ClusterCredentials for Token {
+    impl ScramCredentialLookup for Token {
         fn credential(&self, _: ScramHashAlgorithm, _: &str) -> Option<StoredScramCredential> {
             None
         }

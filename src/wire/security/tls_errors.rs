@@ -5,7 +5,7 @@ use std::io;
 
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError};
 
-use super::trust::WeakCertificate;
+use super::trust::WeakCertificateError;
 
 /// Returns the error of TLS in an error of a stream.
 fn of_tls(error: &io::Error) -> Option<&Error> {
@@ -142,7 +142,7 @@ fn certificate(problem: &CertificateError, host: &str) -> String {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("its certificate is not for {host}: {switch}")
         }
-        CertificateError::Other(weak) if weak.0.is::<WeakCertificate>() => {
+        CertificateError::Other(weak) if weak.0.is::<WeakCertificateError>() => {
             format!("its certificate is refused: {}", weak.0)
         }
         other => format!("its certificate {}", fault(other)),

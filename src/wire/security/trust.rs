@@ -24,7 +24,7 @@ use x509_parser::public_key::PublicKey;
 use super::SecurityConfigError;
 use super::constraints::CertificateAuthorities;
 use super::identity::bits;
-use super::rewritten::{CertificateOwner, NormalizedCertificate, in_version_3};
+use super::rewritten::{CertificateRewrittenAsV3, TlsPeerRole, in_version_3};
 use super::tls::roots;
 
 /// The algorithms of signatures that are not accepted, by their numbers.
@@ -36,7 +36,7 @@ const CURVES: [&str; 2] = ["1.2.840.10045.3.1.7", "1.3.132.0.34"];
 /// Why a certificate is not accepted: the end of a sentence about a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct WeakCertificate(String);
+pub(crate) struct WeakCertificateError(String);
 
 /// Decides about the certificates of brokers.
 #[derive(Debug)]
@@ -108,10 +108,10 @@ impl ServerCertVerifier for ServerCertificateVerifier {
         let verified = authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         let verified = match verified {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
-                match NormalizedCertificate::of(end_entity) {
+                match CertificateRewrittenAsV3::of(end_entity) {
                     Some(rewritten) => rewritten
                         .verify(
-                            CertificateOwner::Server,
+                            TlsPeerRole::Server,
                             roots,
                             intermediates,
                             now,
@@ -198,7 +198,7 @@ fn with_reason(
     let weak = presented.iter().find_map(weak_signature);
     let weak = weak.or_else(|| presented.iter().skip(1).find_map(weak_key));
     let weak = weak.or_else(|| issuers.into_iter().find_map(|issuer| weak_key(&issuer)));
-    weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificate(reason)))).into())
+    weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificateError(reason)))).into())
 }
 
 /// Returns the weak algorithm with which a certificate was signed.
@@ -288,9 +288,9 @@ impl ClientCertVerifier for ClientCertificateVerifier {
         let verified = match self.authorities.verify_client_cert(end_entity, intermediates, now) {
             Err(Error::InvalidCertificate(CertificateError::Other(cause))) => {
                 let algorithms = &self.provider.signature_verification_algorithms;
-                match NormalizedCertificate::of(end_entity) {
+                match CertificateRewrittenAsV3::of(end_entity) {
                     Some(rewritten) => rewritten
-                        .verify(CertificateOwner::Client, &self.roots, intermediates, now, algorithms)
+                        .verify(TlsPeerRole::Client, &self.roots, intermediates, now, algorithms)
                         .map(|()| ClientCertVerified::assertion()),
                     None => Err(CertificateError::Other(cause).into()),
                 }
@@ -307,7 +307,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
             }
             Ok(_) if !authorities.allow_client(end_entity) => {
                 let reason = "its key usage, that of a CA, or a CA's name constraints do not allow this client";
-                Err(CertificateError::Other(OtherError(Arc::new(WeakCertificate(reason.to_owned())))).into())
+                Err(CertificateError::Other(OtherError(Arc::new(WeakCertificateError(reason.to_owned())))).into())
             }
             verified => verified.map_err(|error| with_reason(error, end_entity, intermediates, &self.trusted)),
         }

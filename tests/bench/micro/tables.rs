@@ -10,9 +10,11 @@ use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::metadata::Partitioning;
 use strandline_iceberg::schema::{Field, Ids, Schema, Type};
 use strandline_record::{BatchBuilder, BatchOptions};
-use strandline_scan::plan::KeyOrValueSource;
+use strandline_scan::plan::KeyOrValueColumnMapping;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, LocalLogSource, Scan, ScanOptions, ScanSchema, TableSendOptions, TableSendPlan};
+use strandline_scan::{
+    ArrowProduceOptions, ArrowProducePlan, Binary, LocalLogSource, ScanOptions, ScanSchema, TopicScan,
+};
 use tempfile::TempDir;
 
 use crate::log::{NOW, open};
@@ -40,7 +42,7 @@ fn flights() -> (TempDir, Arc<LocalLogSource>) {
     (dir, Arc::new(LocalLogSource::new("flights", BTreeMap::from([(0, partition)]))))
 }
 
-fn read(scan: &Scan) -> usize {
+fn read(scan: &TopicScan) -> usize {
     let mut reader = scan.reader();
     let mut rows = 0;
     while let Some(batch) = reader.next_batch().unwrap() {
@@ -52,13 +54,13 @@ fn read(scan: &Scan) -> usize {
 #[divan::bench]
 fn scan_to_views(bencher: Bencher) {
     let (_dir, source) = flights();
-    let scan = Scan::new(source, ScanOptions::default()).unwrap();
+    let scan = TopicScan::new(source, ScanOptions::default()).unwrap();
     bencher.counter(ItemsCount::new(ROWS)).bench_local(|| assert_eq!(read(&scan), ROWS));
 }
 
 /// Returns a scan with a column for each field of the values.
-fn scan_of_fields(source: Arc<LocalLogSource>) -> Scan {
-    let scan = Scan::new(source, ScanOptions::default()).unwrap();
+fn scan_of_fields(source: Arc<LocalLogSource>) -> TopicScan {
+    let scan = TopicScan::new(source, ScanOptions::default()).unwrap();
     let json = Some(Arc::new(scan.infer_json(1000).unwrap()));
     scan.with_shape(ScanSchema { json, binary: Binary::Small, ..ScanSchema::default() }.choose(None).unwrap()).unwrap()
 }
@@ -105,8 +107,13 @@ fn table() -> RecordBatch {
 #[divan::bench(args = ["bytes", "json"])]
 fn rows_to_records(bencher: Bencher, kind: &str) {
     let batch = table();
-    let value = if kind == "json" { KeyOrValueSource::Rest } else { KeyOrValueSource::Column("carrier".to_owned()) };
-    let plan = TableSendPlan::new(&batch.schema(), &TableSendOptions { value, ..TableSendOptions::default() }).unwrap();
+    let value = if kind == "json" {
+        KeyOrValueColumnMapping::Rest
+    } else {
+        KeyOrValueColumnMapping::Column("carrier".to_owned())
+    };
+    let plan = ArrowProducePlan::new(&batch.schema(), &ArrowProduceOptions { value, ..ArrowProduceOptions::default() })
+        .unwrap();
     bencher.counter(ItemsCount::new(batch.num_rows())).bench_local(|| {
         let mut bytes = 0;
         let all =

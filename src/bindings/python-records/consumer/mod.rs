@@ -32,7 +32,7 @@ use strandline_client::consumer::Consumer as Reader;
 use strandline_client::{self as client, ClientError};
 use strandline_common::ids::TopicPartition;
 use strandline_config::ConfigScope;
-use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST, OffsetCommitIdentity, of_current_topics};
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::{Ending, Taker};
 use strandline_python_runtime::coroutine::Coroutine;
@@ -215,7 +215,7 @@ pub fn group_offsets(
     consumer: &Bound<'_, PyAny>,
     offsets: Option<&Bound<'_, PyAny>>,
 ) -> PyResult<
-    impl Future<Output = client::Result<(OffsetCommitIdentity, HashMap<TopicPartition, CommittedOffset>)>> + use<>,
+    impl Future<Output = client::Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> + use<>,
 > {
     let inner = if let Ok(consumer) = consumer.cast::<Consumer>() {
         consumer.get().0.inner()?.clone()

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use pyo3::prelude::*;
 use strandline_client::ClientError;
 use strandline_client::producer::ProducerRecord;
-use strandline_client::producer::record_queue::Payload;
+use strandline_client::producer::record_queue::SerializedKeyValue;
 use strandline_python_runtime::convert::untracked;
 use strandline_python_runtime::{errors, foreign};
 
@@ -131,7 +131,7 @@ struct BackgroundEncoder {
 }
 
 impl BackgroundEncoder {
-    fn run(self, py: Python<'_>) -> Result<Payload, ClientError> {
+    fn run(self, py: Python<'_>) -> Result<SerializedKeyValue, ClientError> {
         let finish = |part: RecordPart<'_>| {
             part.finish(py, &self.schemas, &self.inner, &self.topic).map_err(|error| {
                 let failure = ClientError::invalid(error.to_string());
@@ -139,6 +139,6 @@ impl BackgroundEncoder {
                 failure
             })
         };
-        Ok(Payload { value: finish(self.value)?, key: finish(self.key)? })
+        Ok(SerializedKeyValue { value: finish(self.value)?, key: finish(self.key)? })
     }
 }

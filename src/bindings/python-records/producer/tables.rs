@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::{arg, signals};
-use strandline_scan::TableSendOptions;
+use strandline_scan::ArrowProduceOptions;
 
 use super::{AsyncProducer, Producer};
 use crate::declared::Encoding;
@@ -136,7 +136,7 @@ impl Producer {
         pace: Option<f64>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = send_table::options(key, value, partition, timestamp, headers)?;
-        let options = TableSendOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let options = ArrowProduceOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
         let arguments = Arguments { topic, options, keep_key, key, value, pace };
@@ -264,7 +264,7 @@ impl AsyncProducer {
         pace: Option<f64>,
     ) -> PyResult<Coroutine> {
         let options = send_table::options(key, value, partition, timestamp, headers)?;
-        let options = TableSendOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let options = ArrowProduceOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
         let arguments = Arguments { topic, options, keep_key, key, value, pace };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyException, PyGeneratorExit, PySystemExit};
 use pyo3::prelude::*;
-use strandline_client::queue::{self, QueueJobId, QueueJobOutcome};
+use strandline_client::queue::{self, ShareConsumerRecordId, ShareRecordOutcome};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 
@@ -19,23 +19,23 @@ const UNWINDING: Duration = Duration::from_secs(1);
 
 /// Returns what becomes of a job whose work an exception has ended. Ctrl-C, a cancellation and an exit with success are
 /// orderly stops, and not failures of the job. The end of a generator may hide a failure of its caller.
-pub(super) fn after_error(error: &Bound<'_, PyAny>) -> QueueJobOutcome {
+pub(super) fn after_error(error: &Bound<'_, PyAny>) -> ShareRecordOutcome {
     let is_failure = match error.is_instance_of::<PySystemExit>() {
         true => error.getattr("code").and_then(|code| code.is_truthy()).unwrap_or(true),
         false => error.is_instance_of::<PyException>() || error.is_instance_of::<PyGeneratorExit>(),
     };
-    if is_failure { QueueJobOutcome::Release } else { QueueJobOutcome::HandBack }
+    if is_failure { ShareRecordOutcome::Release } else { ShareRecordOutcome::HandBack }
 }
 
 /// A job that this process has taken. If it is dropped without a decision, it is released.
 pub(super) struct Held {
     /// Keeps the queue open.
     pub(super) queue: Py<NativeQueue>,
-    id: QueueJobId,
+    id: ShareConsumerRecordId,
     deliveries: i16,
     is_suspect: bool,
     is_last: bool,
-    decided: Mutex<Option<QueueJobOutcome>>,
+    decided: Mutex<Option<ShareRecordOutcome>>,
     /// Whether it was rejected, and the broker learns that only after its dead letter is written.
     awaits_letter: AtomicBool,
     /// Whether its loop has ended without a decision; see [`Held::set_aside`].
@@ -44,7 +44,7 @@ pub(super) struct Held {
 
 impl Held {
     /// Decides about the job, unless that was done before.
-    pub(super) fn decide(&self, decision: QueueJobOutcome) -> PyResult<bool> {
+    pub(super) fn decide(&self, decision: ShareRecordOutcome) -> PyResult<bool> {
         let queue = self.queue.get().queue()?;
         let mut decided = self.decided.lock();
         match *decided {
@@ -53,7 +53,7 @@ impl Held {
                 if self.is_aside.load(Ordering::Acquire) && !self.queue.get().opened.get()?.reclaim(self.id) {
                     return Ok(false);
                 }
-                if decision == QueueJobOutcome::Reject
+                if decision == ShareRecordOutcome::Reject
                     && self.queue.get().run.get().is_some_and(|run| run.has_dead_letters)
                 {
                     self.awaits_letter.store(true, Ordering::Release);
@@ -65,9 +65,9 @@ impl Held {
             Some(before) => {
                 drop(decided);
                 let done = match before {
-                    QueueJobOutcome::Accept | QueueJobOutcome::DeadLetter => "accepted",
-                    QueueJobOutcome::Release | QueueJobOutcome::HandBack => "released",
-                    QueueJobOutcome::Reject => "rejected",
+                    ShareRecordOutcome::Accept | ShareRecordOutcome::DeadLetter => "accepted",
+                    ShareRecordOutcome::Release | ShareRecordOutcome::HandBack => "released",
+                    ShareRecordOutcome::Reject => "rejected",
                 };
                 Err(errors::invalid(format!("the job was {done} already: a job can only be acknowledged once")))
             }
@@ -88,7 +88,7 @@ impl Held {
         runtime::handle()?.spawn(async move {
             tokio::time::sleep(UNWINDING).await;
             if let Some(opened) = opened.upgrade().filter(|opened| opened.reclaim(id)) {
-                opened.queue.decide(id, QueueJobOutcome::Release);
+                opened.queue.decide(id, ShareRecordOutcome::Release);
             }
         });
         Ok(())
@@ -112,7 +112,7 @@ impl Drop for Held {
         {
             queue.decide(
                 self.id,
-                if native.run.get().is_some() { QueueJobOutcome::HandBack } else { QueueJobOutcome::Release },
+                if native.run.get().is_some() { ShareRecordOutcome::HandBack } else { ShareRecordOutcome::Release },
             );
         }
     }
@@ -141,7 +141,7 @@ pub struct Job(pub(super) Held);
 
 impl Job {
     /// Creates the object for a job that the queue has taken.
-    pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::QueueJob) -> PyResult<Py<Job>> {
+    pub(super) fn create(native: &Bound<'_, NativeQueue>, job: &queue::ShareConsumerRecord) -> PyResult<Py<Job>> {
         let batch = Arc::new(MessageBatch::read(&job.record, native.get().source.registry().cloned()));
         let held = Held {
             queue: native.clone().unbind(),
@@ -184,7 +184,7 @@ impl Job {
     /// InvalidRequestError
     ///     If the job has already been released or rejected.
     fn accept(&self) -> PyResult<bool> {
-        self.0.decide(QueueJobOutcome::Accept)
+        self.0.decide(ShareRecordOutcome::Accept)
     }
 
     /// Return the job to the queue for redelivery to any member, including this one.
@@ -195,7 +195,7 @@ impl Job {
     ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn release(&self) -> PyResult<bool> {
-        self.0.decide(QueueJobOutcome::Release)
+        self.0.decide(ShareRecordOutcome::Release)
     }
 
     /// Mark the job as permanently failed, so that it is not redelivered.
@@ -208,7 +208,7 @@ impl Job {
     ///     `False` if the lock had already expired, in which case the job is redelivered. A lock expires
     ///     when this process cannot reach the cluster for about 30 seconds.
     fn reject(&self) -> PyResult<bool> {
-        self.0.decide(QueueJobOutcome::Reject)
+        self.0.decide(ShareRecordOutcome::Reject)
     }
 
     /// Renew the lock immediately. This is rarely needed, because locks are renewed automatically.
@@ -238,8 +238,8 @@ impl Job {
     /// Report that the job is in the dead-letter topic.
     fn _dead_lettered(&self) -> PyResult<bool> {
         match self.0.awaits_letter.swap(false, Ordering::AcqRel) {
-            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, QueueJobOutcome::Reject)),
-            false => self.0.decide(QueueJobOutcome::DeadLetter),
+            true => Ok(self.0.queue.get().queue()?.decide(self.0.id, ShareRecordOutcome::Reject)),
+            false => self.0.decide(ShareRecordOutcome::DeadLetter),
         }
     }
 
@@ -255,7 +255,7 @@ impl Job {
         _traceback: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         if !self.0.is_decided() {
-            self.0.decide(error.map_or(QueueJobOutcome::Accept, after_error))?;
+            self.0.decide(error.map_or(ShareRecordOutcome::Accept, after_error))?;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use pyo3::exceptions::{PyGeneratorExit, PyKeyboardInterrupt};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use strandline_client::queue::QueueJobOutcome;
+use strandline_client::queue::ShareRecordOutcome;
 use strandline_python_names as names;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors;
@@ -120,7 +120,7 @@ impl Current {
         });
         if ended.flatten().is_none() {
             // This fails only if the job is decided.
-            let _ = job.get().0.decide(QueueJobOutcome::Release);
+            let _ = job.get().0.decide(ShareRecordOutcome::Release);
         }
     }
 
@@ -155,7 +155,7 @@ impl Current {
 /// Accepts a job for an implicit loop. The first time, it logs how to be explicit.
 fn accept(job: &Bound<'_, Job>) -> PyResult<()> {
     let held = &job.get().0;
-    held.decide(QueueJobOutcome::Accept)?;
+    held.decide(ShareRecordOutcome::Accept)?;
     let native = held.queue.get();
     if !native.has_advised.swap(true, Ordering::AcqRel) {
         names::loops::advise.call(job.py(), (native.queue()?.config().group_id.as_str(),))?;

@@ -16,7 +16,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_client as client;
 use strandline_client::queue::{
-    self, QueueJobId, QueueJobOutcome, QueueReceiveResult, ShareConsumer, ShareConsumerConfig,
+    self, ShareConsumer, ShareConsumerConfig, ShareConsumerPollStatus, ShareConsumerRecordId, ShareRecordOutcome,
 };
 use strandline_config::ConfigScope;
 use strandline_python_names as names;
@@ -97,19 +97,19 @@ struct Opened {
     /// Whether `run` may have jobs in work.
     is_running: watch::Sender<bool>,
     /// The last jobs of loops that have ended without a decision. If Ctrl-C was the reason, `close` hands them back.
-    unfinished: Mutex<Vec<QueueJobId>>,
+    unfinished: Mutex<Vec<ShareConsumerRecordId>>,
 }
 
 impl Opened {
     /// Releases the undecided last jobs of loops: the program goes on, so no interrupt has ended these loops.
     fn release_unfinished(&self) {
         for id in std::mem::take(&mut *self.unfinished.lock()) {
-            self.queue.decide(id, QueueJobOutcome::Release);
+            self.queue.decide(id, ShareRecordOutcome::Release);
         }
     }
 
     /// Removes a job from the unfinished ones. Returns `false` if it was released already.
-    fn reclaim(&self, id: QueueJobId) -> bool {
+    fn reclaim(&self, id: ShareConsumerRecordId) -> bool {
         let mut unfinished = self.unfinished.lock();
         unfinished.iter().position(|known| *known == id).map(|at| unfinished.remove(at)).is_some()
     }
@@ -177,7 +177,7 @@ impl NativeQueue {
                 return Ok(Some(job));
             }
             let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
-            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != QueueReceiveResult::Job {
+            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                 return Ok(None);
             }
         }
@@ -192,11 +192,11 @@ impl NativeQueue {
     ) -> PyResult<Coroutine> {
         let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
         let native = slf.clone().unbind();
-        let mut running: Option<Running<client::Result<QueueReceiveResult>>> = None;
+        let mut running: Option<Running<client::Result<ShareConsumerPollStatus>>> = None;
         let mut deadline = None;
         Ok(Coroutine::of(name, slf, move |py| {
             if let Some(waited) = running.take() {
-                if waited.output()?.map_err(errors::client)? != QueueReceiveResult::Job {
+                if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),
                         None => Ok(Step::Done(py.None())),
@@ -222,12 +222,12 @@ async fn arrival(
     queue: ShareConsumer,
     idle: Option<Duration>,
     deadline: Option<Instant>,
-) -> client::Result<QueueReceiveResult> {
+) -> client::Result<ShareConsumerPollStatus> {
     match deadline {
         None => queue.wait(idle).await,
         Some(deadline) => {
             let waited = tokio::time::timeout_at(deadline.into(), queue.wait(idle)).await;
-            waited.unwrap_or(Ok(QueueReceiveResult::Nothing))
+            waited.unwrap_or(Ok(ShareConsumerPollStatus::Nothing))
         }
     }
 }

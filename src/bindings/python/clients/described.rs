@@ -9,7 +9,7 @@ use strandline_admin::groups::GroupDescription;
 use strandline_admin::transactions::TransactionDescription;
 use strandline_client as client;
 use strandline_common::ids::NodeId;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_python_names as names;
 use strandline_python_runtime::types;
 
@@ -33,7 +33,7 @@ pub(crate) fn list<'py, T>(
 }
 
 /// Returns a topic's description from the metadata.
-pub(crate) fn description<'py>(py: Python<'py>, topic: &TopicView) -> PyResult<Bound<'py, PyAny>> {
+pub(crate) fn description<'py>(py: Python<'py>, topic: &CachedTopicMetadata) -> PyResult<Bound<'py, PyAny>> {
     let partitions = topic.partitions.iter().enumerate().map(|(index, partition)| {
         let epoch = types::epoch(partition.leader_epoch);
         let (replicas, isr, offline) = (&partition.replicas, &partition.isr, &partition.offline);

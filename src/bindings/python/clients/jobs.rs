@@ -6,7 +6,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use serde_json::json;
-use strandline_admin::jobs::{DeleteJobError, JobRunReport, JobStatusUpdate};
+use strandline_admin::jobs::{JobStatusUpdate, StreamingJobDeletionError, StreamingJobRunReport};
 use strandline_python_names as names;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::errors;
@@ -42,7 +42,7 @@ impl Admin {
     /// Return the lag for a report's positions, or `None` if it cannot be measured.
     fn _job_lag(&self, py: Python<'_>, report: &str, timeout: f64) -> PyResult<Py<PyAny>> {
         let admin = self.0.source()?.asker()?;
-        let report: JobRunReport = serde_json::from_str(report).map_err(invalid)?;
+        let report: StreamingJobRunReport = serde_json::from_str(report).map_err(invalid)?;
         let within = Duration::try_from_secs_f64(timeout).map_err(invalid)?;
         Call::raw(async move { admin.job_lag(report, within).await }, |py, lag| lag.into_py_any(py)).wait(py)
     }
@@ -72,12 +72,12 @@ impl Admin {
             if !check_only && let Some(deletion) = deletion {
                 admin.delete_job(deletion).await?;
             }
-            Ok::<_, DeleteJobError>(job)
+            Ok::<_, StreamingJobDeletionError>(job)
         };
         let call = Call::raw(deleting, |py, result| match result {
             Ok(job) => job.into_py_any(py),
-            Err(DeleteJobError::Client(error)) => Err(errors::client(error)),
-            Err(DeleteJobError::Rejected(message)) => {
+            Err(StreamingJobDeletionError::Client(error)) => Err(errors::client(error)),
+            Err(StreamingJobDeletionError::Rejected(message)) => {
                 Err(PyErr::from_value(names::errors::JobError.call(py, (message,))?))
             }
         });

@@ -10,7 +10,7 @@ use pyo3::types::PyDict;
 use strandline_admin::Admin;
 use strandline_config::ConfigScope;
 use strandline_mirror::{Mirror, MirrorError, Options, Run, Start, Status, failover};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, convert, errors};
 use strandline_python_source::SourceHandle;
@@ -29,7 +29,7 @@ pub(crate) struct NativeMirror {
     running: Mutex<Option<Running>>,
 }
 
-fn network(py: Python<'_>, handle: &SourceHandle) -> PyResult<Arc<Network>> {
+fn network(py: Python<'_>, handle: &SourceHandle) -> PyResult<Arc<NetworkClient>> {
     let values = handle.0.values(py, ConfigScope::Admin, None, None, &[])?;
     Ok(Admin::new(handle.0.connector()?, &values).map_err(errors::client)?.network().clone())
 }

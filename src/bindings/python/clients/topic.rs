@@ -11,7 +11,7 @@ use strandline_admin::configs::ConfigResource;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_common::numbers::{bytes, grouped};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -66,7 +66,7 @@ impl Topic {
         self.parts().map(|(source, name)| (Origin::Cluster(source), name))
     }
 
-    fn view(&self, py: Python<'_>) -> PyResult<Arc<TopicView>> {
+    fn view(&self, py: Python<'_>) -> PyResult<Arc<CachedTopicMetadata>> {
         let (source, name) = self.parts()?;
         let admin = source.admin()?;
         runtime::wait(py, async { only(admin.describe_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
@@ -85,18 +85,18 @@ impl Topic {
 
 type Client = strandline_admin::Admin;
 
-fn partitions(view: &TopicView) -> Vec<TopicPartition> {
+fn partitions(view: &CachedTopicMetadata) -> Vec<TopicPartition> {
     (0..view.partitions.len()).map(|index| TopicPartition::new(&*view.name, index as i32)).collect()
 }
 
-async fn offsets(admin: &Client, view: &TopicView, timestamp: i64) -> Result<Vec<Offset>> {
+async fn offsets(admin: &Client, view: &CachedTopicMetadata, timestamp: i64) -> Result<Vec<Offset>> {
     let names = partitions(view);
     let wanted: HashMap<_, _> = names.iter().map(|name| (name.clone(), timestamp)).collect();
     let found = admin.list_offsets(&wanted).await?;
     Ok(names.iter().map(|name| found.get(name).map_or(0, |listed| listed.offset)).collect())
 }
 
-async fn record_count(admin: &Client, view: &TopicView) -> Result<i64> {
+async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
     let (starts, ends) = (offsets(admin, view, EARLIEST).await?, offsets(admin, view, LATEST).await?);
     let ranges = partitions(view).into_iter().zip(starts.into_iter().zip(ends));
     let ranges: Vec<_> = ranges.map(|(partition, (start, end))| (partition, start, end)).collect();
@@ -104,7 +104,7 @@ async fn record_count(admin: &Client, view: &TopicView) -> Result<i64> {
 }
 
 /// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
-async fn sizes(admin: &Client, view: &TopicView) -> Result<(i64, Option<i64>)> {
+async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<(i64, Option<i64>)> {
     let (mut local, mut remote) = (0, Some(0));
     for (broker, dirs) in admin.describe_log_dirs(&[]).await? {
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {

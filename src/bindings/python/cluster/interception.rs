@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
-use strandline_broker::{KafkaRelease, LoggedRequest, LoggedTopicPartition, RequestFaultFilter, TransportFault};
+use strandline_broker::{KafkaRelease, RequestFaultFilter, RequestLogEntry, RequestLogPartitionEntry, TransportFault};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
@@ -19,8 +19,8 @@ use crate::cluster::request_fault::RequestFault;
 const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 
 /// Returns the rows of `strandline.requests.Requests`, each as two tuples: a row for each part of a request.
-fn rows<'py>(py: Python<'py>, requests: &[LoggedRequest]) -> PyResult<Bound<'py, PyList>> {
-    let (rows, whole) = (PyList::empty(py), [LoggedTopicPartition::default()]);
+fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'py, PyList>> {
+    let (rows, whole) = (PyList::empty(py), [RequestLogPartitionEntry::default()]);
     for request in requests {
         let api = ApiKey::from_i16(request.api).map(ApiKey::name);
         let (group_id, transactional_id) = (request.group_id.as_deref(), request.transactional_id.as_deref());

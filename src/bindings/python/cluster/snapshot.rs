@@ -13,7 +13,7 @@ use strandline_python_runtime::convert::header_pairs;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::{arg, errors};
 use strandline_python_source as source;
-use strandline_record::RecordContent;
+use strandline_record::RecordKeyValueHeaders;
 use strandline_snapshot::{FetchedError, Mask, fetch_snapshot};
 
 use crate::clients::client::Client;
@@ -33,12 +33,12 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
     let takes_headers = takes_headers(&given);
     let function = given.unbind();
     Ok(Mask::with(Box::new(move |topic, content| {
-        let call = |py: Python<'_>| -> PyResult<RecordContent> {
+        let call = |py: Python<'_>| -> PyResult<RecordKeyValueHeaders> {
             let bytes = |bytes: &Option<Vec<u8>>| bytes.as_ref().map(|bytes| PyBytes::new(py, bytes));
             let (key, value) = (bytes(&content.key), bytes(&content.value));
             if !takes_headers {
                 let (key, value) = function.call1(py, (topic, key, value))?.extract(py)?;
-                return Ok(RecordContent { key, value, headers: content.headers.clone() });
+                return Ok(RecordKeyValueHeaders { key, value, headers: content.headers.clone() });
             }
             let headers = content.headers.iter();
             let headers = headers.map(|(name, value)| (String::from_utf8_lossy(name).into_owned(), bytes(value)));
@@ -46,7 +46,7 @@ fn mask(given: Bound<'_, PyAny>) -> PyResult<Mask> {
             let returned = function.bind(py).call((topic, key, value), Some(&named))?;
             let (key, value, headers): (_, _, Bound<'_, PyAny>) = returned.extract()?;
             let headers = header_pairs(&headers)?.into_iter().map(|(name, value)| (name.into_bytes(), value));
-            Ok(RecordContent { key, value, headers: headers.collect() })
+            Ok(RecordKeyValueHeaders { key, value, headers: headers.collect() })
         };
         match Python::try_attach(call) {
             Some(result) => result.map_err(|error| format!("mask failed: {error}")),

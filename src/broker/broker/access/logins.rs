@@ -15,18 +15,18 @@ use strandline_security::authorization;
 use strandline_security::delegation::DelegationTokenCredential;
 use strandline_security::listener::SaslSettings;
 use strandline_security::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
-use strandline_security::session::{self, ClusterCredentials, SaslLoginProgress, SaslSession};
+use strandline_security::session::{self, SaslLoginProgress, SaslSession, ScramCredentialLookup};
 
 use crate::access::AccessControl;
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
-use crate::{Connection, Reply, ReplyFuture};
+use crate::{Connection, ResponseAction, ResponseActionFuture};
 
 /// Returns whether an API may be used before a login.
 fn is_of_login(key: i16) -> bool {
     matches!(ApiKey::from_i16(key), Some(ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate))
 }
 
-impl ClusterCredentials for AccessControl {
+impl ScramCredentialLookup for AccessControl {
     fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential> {
         self.metadata.read(|image| image.scram(hash, user).cloned())
     }
@@ -58,10 +58,12 @@ impl AccessControl {
         login: &SaslSession,
         connection: &Arc<Connection>,
         frame: &Bytes,
-    ) -> Option<ReplyFuture> {
+    ) -> Option<ResponseActionFuture> {
         match login.judge(frame, is_of_login, self.node.socket_clock.monotonic()) {
             session::SaslFrameKind::Request => None,
-            session::SaslFrameKind::Forbidden(reason) => Some(Box::pin(std::future::ready(Reply::Close(reason)))),
+            session::SaslFrameKind::Forbidden(reason) => {
+                Some(Box::pin(std::future::ready(ResponseAction::Close(reason))))
+            }
             session::SaslFrameKind::Message => {
                 let (access, connection, message) = (self.clone(), connection.clone(), frame.clone());
                 Some(Box::pin(async move {
@@ -72,13 +74,13 @@ impl AccessControl {
                     // This old form of the login has no message for an error: the connection ends without one.
                     match progress {
                         SaslLoginProgress::Continue(message) | SaslLoginProgress::LoggedIn { message, .. } => {
-                            Reply::Send(Frame::sized(message.into()))
+                            ResponseAction::Send(Frame::sized(message.into()))
                         }
                         SaslLoginProgress::Refused { cause, .. } => {
-                            Reply::Close(format!("authentication failed: {cause}"))
+                            ResponseAction::Close(format!("authentication failed: {cause}"))
                         }
                         SaslLoginProgress::NoHandshake => {
-                            Reply::Close("a login began without a SaslHandshake".to_owned())
+                            ResponseAction::Close("a login began without a SaslHandshake".to_owned())
                         }
                     }
                 }))

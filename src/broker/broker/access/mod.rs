@@ -10,7 +10,7 @@ mod quota_buckets;
 use std::sync::Arc;
 
 use crate::metadata::ClusterMetadata;
-use crate::node::Node;
+use crate::node::LocalNode;
 use authorizer::Authorizer;
 use client_quotas::{ClientQuotas, QuotaBurstWindows};
 use connection_quotas::ConnectionQuotas;
@@ -19,7 +19,7 @@ use connection_quotas::ConnectionQuotas;
 /// limits what clients use, and `connection_quotas` how fast they connect.
 #[derive(Debug)]
 pub struct AccessControl {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
     /// `None` allows everything.
     pub(super) authorizer: Option<Arc<Authorizer>>,

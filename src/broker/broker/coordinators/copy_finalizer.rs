@@ -21,7 +21,8 @@ use strandline_config::ConfigValues;
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::transactions::{TxnCoordinatorRpc, TxnCoordinatorRpcResult, TxnMarker};
 use strandline_coordinator::{
-    Coordinator, GroupCoordinatorShard, ProducerIdAndEpoch, TransactionEnd, TransactionalWrite, TxnCoordinatorShard,
+    Coordinator, CoordinatorEndTxnMarker, GroupCoordinatorShard, ProducerIdAndEpoch, TransactionalWrite,
+    TxnCoordinatorShard,
 };
 use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_log::fs::SharedFs;
@@ -162,7 +163,7 @@ impl PointInTimeRestore {
 
 /// A copy whose logs were closed cleanly.
 #[derive(Debug, Clone, Copy)]
-pub struct UnrecoveredSnapshot<'a> {
+pub struct SnapshotRecoveryInput<'a> {
     /// Its log dir.
     pub root: &'a Path,
     /// Its metadata.
@@ -196,7 +197,7 @@ pub struct SnapshotRecoveryReport {
 /// The copy is then incomplete.
 pub fn settle(
     fs: SharedFs,
-    copy: &UnrecoveredSnapshot<'_>,
+    copy: &SnapshotRecoveryInput<'_>,
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
@@ -214,7 +215,7 @@ pub fn settle(
 }
 
 /// Answers a call of a coordinator, or leaves it unanswered.
-type CoordinatorCallHandler<C> = fn(
+type CoordinatorRpcHandler<C> = fn(
     &mut ClusterSnapshotRecovery<'_>,
     <C as Coordinator>::Call,
 ) -> Result<Option<<C as Coordinator>::Answer>, SnapshotRecoveryError>;
@@ -293,7 +294,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         &mut self,
         topic: &InternalTopic,
         values: &ConfigValues,
-        answer: CoordinatorCallHandler<C>,
+        answer: CoordinatorRpcHandler<C>,
     ) -> Result<(), SnapshotRecoveryError> {
         let epochs: Vec<LeaderEpoch> = self
             .image
@@ -319,7 +320,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         partition: &TopicPartition,
         epoch: LeaderEpoch,
         mut machine: C,
-        answer: CoordinatorCallHandler<C>,
+        answer: CoordinatorRpcHandler<C>,
     ) -> Result<(), SnapshotRecoveryError> {
         let now = self.now;
         let mut steps = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
@@ -371,7 +372,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             TxnCoordinatorRpc::Rest(id) => TxnCoordinatorRpcResult::Rested(id),
             TxnCoordinatorRpc::WriteMarker(marker) => {
                 let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
-                self.mark(&partition, TransactionEnd { producer, committed, coordinator_epoch, version })?;
+                self.mark(&partition, CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version })?;
                 TxnCoordinatorRpcResult::Marked(marker)
             }
         })
@@ -404,7 +405,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 }
                 _ => false,
             };
-            ends.push(TransactionEnd {
+            ends.push(CoordinatorEndTxnMarker {
                 producer: ProducerIdAndEpoch { id, epoch: entry.epoch },
                 committed,
                 coordinator_epoch: entry.coordinator_epoch.max(0),
@@ -415,7 +416,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     }
 
     /// Writes the marker of a transaction to a partition, unless it has it.
-    fn mark(&mut self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), SnapshotRecoveryError> {
+    fn mark(&mut self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> Result<(), SnapshotRecoveryError> {
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         self.log(partition)?;
         let (now, epoch) = (self.now, self.epoch(partition));

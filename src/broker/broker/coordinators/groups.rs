@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use strandline_common::ids::Timestamp;
 use strandline_coordinator::groups::admin::{GroupMetricsSnapshot, ListedGroup};
-use strandline_coordinator::{GroupCoordinatorResult, GroupCoordinatorShard, Reply, TypedReplyToken, partition_for};
+use strandline_coordinator::{
+    GroupCoordinatorResult, GroupCoordinatorShard, Reply, TypedPendingRequestId, partition_for,
+};
 use strandline_protocol::ErrorCode;
 
-use super::initial_rebalance::CoordinatorLookups;
+use super::initial_rebalance::RecentFindCoordinatorRequests;
 use super::runtime::CoordinatorRuntime;
 use super::share::ShareStatePersister;
 use super::share_groups::ShareGroupRpcDispatcher;
@@ -26,7 +28,7 @@ pub(crate) struct GroupCoordinator {
     pub(super) runtime: Arc<CoordinatorRuntime<GroupCoordinatorShard>>,
     /// Finds offsets and the states of share groups.
     pub(crate) share_calls: Arc<ShareGroupRpcDispatcher>,
-    pub(super) lookups: CoordinatorLookups,
+    pub(super) lookups: RecentFindCoordinatorRequests,
     /// Creates the internal topics of streams applications.
     pub(crate) program_topics: Arc<StreamsTopicCreator>,
 }
@@ -48,7 +50,7 @@ impl GroupCoordinator {
             to_controller: to_controller.clone(),
             runtime: CoordinatorRuntime::over(&OFFSETS, partitions.clone(), calls.clone()),
             share_calls: calls,
-            lookups: CoordinatorLookups::default(),
+            lookups: RecentFindCoordinatorRequests::default(),
             program_topics: Arc::new(StreamsTopicCreator::new(to_controller)),
         }
     }
@@ -60,7 +62,7 @@ impl GroupCoordinator {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
-        ask: impl FnOnce(&mut GroupCoordinatorShard, TypedReplyToken<T>, Timestamp) -> GroupCoordinatorResult,
+        ask: impl FnOnce(&mut GroupCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> GroupCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
         self.runtime.ask(partition, ask).await

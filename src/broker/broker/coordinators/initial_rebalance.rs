@@ -35,27 +35,27 @@ const MOST: usize = 1_000;
 
 /// The latest lookups of groups' coordinators.
 #[derive(Debug, Default)]
-pub(super) struct CoordinatorLookups {
+pub(super) struct RecentFindCoordinatorRequests {
     hasher: RandomState,
-    latest: Mutex<VecDeque<CoordinatorLookup>>,
+    latest: Mutex<VecDeque<RecentFindCoordinatorRequest>>,
 }
 
 #[derive(Debug)]
-struct CoordinatorLookup {
+struct RecentFindCoordinatorRequest {
     at: Duration,
     /// The hash of the group id. A rare collision only delays an assignment for a moment.
     group: u64,
     connection: u64,
 }
 
-impl CoordinatorLookups {
+impl RecentFindCoordinatorRequests {
     fn note(&self, group_id: &str, connection: u64, now: Duration) {
         let mut latest = self.latest.lock();
-        let is_old = |lookup: &CoordinatorLookup| lookup.at + RECENT + EXPECTED < now;
+        let is_old = |lookup: &RecentFindCoordinatorRequest| lookup.at + RECENT + EXPECTED < now;
         while latest.len() >= MOST || latest.front().is_some_and(is_old) {
             latest.pop_front();
         }
-        latest.push_back(CoordinatorLookup { at: now, group: self.hasher.hash_one(group_id), connection });
+        latest.push_back(RecentFindCoordinatorRequest { at: now, group: self.hasher.hash_one(group_id), connection });
     }
 
     /// Returns how many clients have looked up a group's coordinator since the given time.
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn clients_are_counted_once_and_expire() {
-        let (lookups, at) = (CoordinatorLookups::default(), Duration::from_millis);
+        let (lookups, at) = (RecentFindCoordinatorRequests::default(), Duration::from_millis);
         for (group, connection, now) in [("g", 1, 1), ("g", 2, 60), ("g", 2, 61), ("h", 3, 62), ("g", 4, 63)] {
             lookups.note(group, connection, at(now));
         }
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn concurrent_lookups_beyond_the_limit_evict_the_oldest() {
-        let lookups = &CoordinatorLookups::default();
+        let lookups = &RecentFindCoordinatorRequests::default();
         lookups.note("oldest", 0, Duration::ZERO);
         std::thread::scope(|scope| {
             for thread in 0..4_usize {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_coordinator::transactions::TxnMarker;
-use strandline_coordinator::{TransactionEnd, TxnMarkerWriteResult};
+use strandline_coordinator::{CoordinatorEndTxnMarker, TxnMarkerWriteResult};
 use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use super::GroupCoordinator;
 use super::shard::marker as marker_batch;
 use super::topics::OFFSETS;
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
@@ -38,7 +38,7 @@ const REST: Duration = Duration::from_millis(20);
 /// Writes markers, here and on other brokers.
 #[derive(Debug)]
 pub(crate) struct TxnMarkerWriter {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
     groups: Arc<GroupCoordinator>,
     others: Arc<InterBrokerChannel>,
@@ -48,7 +48,7 @@ pub(crate) struct TxnMarkerWriter {
 
 #[derive(Debug)]
 struct PendingTxnMarker {
-    end: TransactionEnd,
+    end: CoordinatorEndTxnMarker,
     partition: TopicPartition,
     written: oneshot::Sender<ErrorCode>,
 }
@@ -65,7 +65,7 @@ impl TxnMarkerWriter {
     /// Writes a marker to its partition, and repeats this until it is replicated or no longer needed.
     pub(super) async fn deliver(self: &Arc<Self>, marker: &TxnMarker) {
         let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
-        let end = TransactionEnd { producer, committed, coordinator_epoch, version };
+        let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
         loop {
             let leader = self
                 .partitions
@@ -90,7 +90,7 @@ impl TxnMarkerWriter {
     }
 
     /// Appends a marker to a partition that this broker leads, and waits until all in-sync replicas have it.
-    pub(crate) async fn write(&self, partition: &TopicPartition, end: TransactionEnd) -> ErrorCode {
+    pub(crate) async fn write(&self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> ErrorCode {
         let written = match partition.topic == OFFSETS.name {
             true => self.end_offsets(partition.partition, end).await,
             false => self.append(partition, end).await,
@@ -98,7 +98,7 @@ impl TxnMarkerWriter {
         written.err().unwrap_or(ErrorCode::NONE)
     }
 
-    async fn end_offsets(&self, partition: i32, end: TransactionEnd) -> Result<(), ErrorCode> {
+    async fn end_offsets(&self, partition: i32, end: CoordinatorEndTxnMarker) -> Result<(), ErrorCode> {
         match self.groups.runtime.ask(partition, |groups, token, _| groups.end_transaction(token, end)).await {
             Ok(TxnMarkerWriteResult(ErrorCode::NONE)) => Ok(()),
             Ok(TxnMarkerWriteResult(code)) => Err(code),
@@ -107,7 +107,7 @@ impl TxnMarkerWriter {
         }
     }
 
-    async fn append(&self, partition: &TopicPartition, end: TransactionEnd) -> Result<(), ErrorCode> {
+    async fn append(&self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> Result<(), ErrorCode> {
         let found = self.partitions.find(&partition.topic, partition.partition).await?;
         let now = self.node.clock.now();
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
@@ -128,7 +128,12 @@ impl TxnMarkerWriter {
     }
 
     /// Sends a marker to the leader of its partition, together with others that are due.
-    async fn send(self: &Arc<Self>, leader: NodeId, partition: TopicPartition, end: TransactionEnd) -> ErrorCode {
+    async fn send(
+        self: &Arc<Self>,
+        leader: NodeId,
+        partition: TopicPartition,
+        end: CoordinatorEndTxnMarker,
+    ) -> ErrorCode {
         let (written, receiver) = oneshot::channel();
         let is_first = {
             let mut by_leader = self.by_leader.lock();

@@ -7,20 +7,20 @@ use strandline_common::ids::ProducerId;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// The producer ids that the controller allocated to this broker.
 #[derive(Debug)]
 pub(crate) struct ProducerIdManager {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     to_controller: Arc<ControllerChannel>,
     /// The next id, and the end of the block (exclusive).
     block: Mutex<(ProducerId, ProducerId)>,
 }
 
 impl ProducerIdManager {
-    pub(crate) fn new(node: Arc<Node>, to_controller: Arc<ControllerChannel>) -> ProducerIdManager {
+    pub(crate) fn new(node: Arc<LocalNode>, to_controller: Arc<ControllerChannel>) -> ProducerIdManager {
         ProducerIdManager { node, to_controller, block: Mutex::default() }
     }
 

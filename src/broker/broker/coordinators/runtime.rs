@@ -7,7 +7,7 @@
 //! replaced   another broker leads, this one was elected again, or the topic was deleted: the coordinator ends, all
 //!            waiting requests get NOT_COORDINATOR, and it writes nothing more
 //! ```
-//! A coordinator belongs to one [`LeaderElection`]. Even if the image is outdated, a request never reaches the coordinator of
+//! A coordinator belongs to one [`TopicIdAndLeaderEpoch`]. Even if the image is outdated, a request never reaches the coordinator of
 //! an earlier election.
 
 use std::collections::HashMap;
@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Timestamp, TopicPartition, Uuid};
-use strandline_coordinator::{Coordinator, CoordinatorResultOf, ReplyToken, TypedReplyToken};
+use strandline_coordinator::{Coordinator, CoordinatorResultOf, PendingRequestId, TypedPendingRequestId};
 use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 use tokio::sync::OnceCell;
@@ -40,7 +40,7 @@ pub(super) struct CoordinatorRuntime<C: CoordinatorRpcDispatcher> {
 
 /// The election that made this broker the leader of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct LeaderElection {
+struct TopicIdAndLeaderEpoch {
     topic_id: Uuid,
     epoch: LeaderEpoch,
 }
@@ -48,7 +48,7 @@ struct LeaderElection {
 /// A partition that this broker leads.
 #[derive(Debug)]
 struct CoordinatorShardEntry<C: Coordinator> {
-    election: LeaderElection,
+    election: TopicIdAndLeaderEpoch,
     /// Set once requests may reach the coordinator.
     loaded: OnceCell<()>,
     /// Set a moment earlier, so that the coordinator learns of every deleted topic in between.
@@ -74,10 +74,10 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     pub(super) async fn ask<T: TryFrom<C::Reply>>(
         &self,
         index: i32,
-        ask: impl FnOnce(&mut C, TypedReplyToken<T>, Timestamp) -> CoordinatorResultOf<C>,
+        ask: impl FnOnce(&mut C, TypedPendingRequestId<T>, Timestamp) -> CoordinatorResultOf<C>,
     ) -> Result<T, ErrorCode> {
         let shard = self.shard(index).await?;
-        let token = ReplyToken(self.tokens.fetch_add(1, Ordering::Relaxed));
+        let token = PendingRequestId(self.tokens.fetch_add(1, Ordering::Relaxed));
         let reply = shard.ask(token, |machine, token, now| ask(machine, token.into(), now));
         let reply = tokio::select! {
             reply = reply => reply.map_err(|_| ErrorCode::NOT_COORDINATOR)?,
@@ -216,12 +216,12 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     }
 
     /// Returns the election by which this broker currently leads a partition; `None` if it does not lead the partition.
-    fn election(&self, index: i32) -> Option<LeaderElection> {
+    fn election(&self, index: i32) -> Option<TopicIdAndLeaderEpoch> {
         self.partitions.metadata.read(|image| {
             let topic_id = image.topic(self.topic.name)?.id;
             let partition = image.partition(self.topic.name, index)?;
             (partition.leader == self.partitions.node.id)
-                .then_some(LeaderElection { topic_id, epoch: partition.leader_epoch })
+                .then_some(TopicIdAndLeaderEpoch { topic_id, epoch: partition.leader_epoch })
         })
     }
 
@@ -260,7 +260,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     }
 
     /// Opens a partition that this broker was elected for.
-    async fn open(&self, index: i32, election: LeaderElection) -> Result<Arc<Partition>, ErrorCode> {
+    async fn open(&self, index: i32, election: TopicIdAndLeaderEpoch) -> Result<Arc<Partition>, ErrorCode> {
         // If a topic of this name was just deleted, its files must be removed first.
         self.partitions.metadata.published().await;
         let partition = self.partitions.find(self.topic.name, index).await.inspect_err(|code| {

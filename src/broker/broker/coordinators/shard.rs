@@ -26,8 +26,8 @@ use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
 use strandline_coordinator::machine::CoordinatorWrite;
 use strandline_coordinator::{
-    Coordinator, CoordinatorResultOf, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TransactionEnd,
-    TransactionalWrite,
+    Coordinator, CoordinatorEndTxnMarker, CoordinatorResultOf, CoordinatorWriteId, PendingRequestId,
+    ProducerIdAndEpoch, TransactionalWrite,
 };
 use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
 use strandline_protocol::{EncodeError, ErrorCode};
@@ -36,7 +36,7 @@ use strandline_replica::{Partition, PendingProduceAck};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::CoordinatorRpcDispatcher;
-use crate::node::Node;
+use crate::node::LocalNode;
 
 /// A partition and its coordinator.
 pub struct CoordinatorShard<C: Coordinator> {
@@ -57,7 +57,7 @@ pub struct CoordinatorShard<C: Coordinator> {
 
 struct CoordinatorShardState<C: Coordinator> {
     machine: C,
-    waiting: HashMap<ReplyToken, oneshot::Sender<C::Reply>>,
+    waiting: HashMap<PendingRequestId, oneshot::Sender<C::Reply>>,
     /// How many writes wait for replicas.
     unreplicated: usize,
     /// Held from a new first deadline until the timer task waits for it.
@@ -75,7 +75,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
     /// Starts the tasks of a loaded coordinator. The request of a write fails if the write is not replicated within
     /// `timeout`.
     pub(super) fn start(
-        node: &Node,
+        node: &LocalNode,
         caller: &Arc<C::Caller>,
         machine: C,
         partition: Arc<Partition>,
@@ -118,8 +118,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// Sends a request to the coordinator. The receiver fails if the coordinator ends first.
     pub fn ask(
         &self,
-        token: ReplyToken,
-        ask: impl FnOnce(&mut C, ReplyToken, Timestamp) -> CoordinatorResultOf<C>,
+        token: PendingRequestId,
+        ask: impl FnOnce(&mut C, PendingRequestId, Timestamp) -> CoordinatorResultOf<C>,
     ) -> oneshot::Receiver<C::Reply> {
         let (sender, receiver) = oneshot::channel();
         self.run(self.clock.now(), |state, now| {
@@ -381,7 +381,7 @@ impl<C: Coordinator> fmt::Debug for CoordinatorShard<C> {
     }
 }
 
-fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: ReplyToken, reply: C::Reply) {
+fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: PendingRequestId, reply: C::Reply) {
     if let Some(sender) = state.waiting.remove(&token) {
         // The request may have been dropped.
         let _ = sender.send(reply);
@@ -415,7 +415,7 @@ fn batch_of(
 }
 
 /// Returns the batch with the marker of a transaction.
-pub fn marker(end: &TransactionEnd, now: Timestamp) -> Result<Bytes, BatchError> {
+pub fn marker(end: &CoordinatorEndTxnMarker, now: Timestamp) -> Result<Bytes, BatchError> {
     let marker = EndTxnMarker { committed: end.committed, coordinator_epoch: end.coordinator_epoch };
     marker.build(now, end.producer.id, end.producer.epoch)
 }

@@ -15,7 +15,7 @@ use strandline_coordinator::share::shard::{
     ShareStateChangeResult, ShareStateLogRequest, ShareStateLogResponse, ShareStateReadResult,
 };
 use strandline_coordinator::share::states::{DeliveryState, ShareRecordState, ShareStateBatch};
-use strandline_coordinator::share::{ShareCoordinatorShard, ShareKey};
+use strandline_coordinator::share::{ShareCoordinatorShard, SharePartitionKey};
 use strandline_protocol::messages::delete_share_group_state as delete;
 use strandline_protocol::messages::initialize_share_group_state as initialize;
 use strandline_protocol::messages::read_share_group_state as read;
@@ -120,7 +120,12 @@ impl ShareStatePersister {
     }
 
     /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
-    pub(crate) async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: Offset) -> Result<(), ErrorCode> {
+    pub(crate) async fn initialize(
+        &self,
+        key: &SharePartitionKey,
+        state_epoch: i32,
+        start: Offset,
+    ) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             ShareCoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
             ShareCoordinatorLocation::There(node) => {
@@ -138,7 +143,7 @@ impl ShareStatePersister {
 
     pub(crate) async fn initialize_here(
         &self,
-        key: ShareKey,
+        key: SharePartitionKey,
         state_epoch: i32,
         start: Offset,
     ) -> Result<(), ErrorCode> {
@@ -149,7 +154,11 @@ impl ShareStatePersister {
     }
 
     /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
-    pub(crate) async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<LoadedShareState, ErrorCode> {
+    pub(crate) async fn read(
+        &self,
+        key: &SharePartitionKey,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<LoadedShareState, ErrorCode> {
         match self.place(key).await? {
             ShareCoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
             ShareCoordinatorLocation::There(node) => {
@@ -174,7 +183,7 @@ impl ShareStatePersister {
 
     pub(crate) async fn read_here(
         &self,
-        key: ShareKey,
+        key: SharePartitionKey,
         leader_epoch: LeaderEpoch,
     ) -> Result<LoadedShareState, ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
@@ -185,7 +194,12 @@ impl ShareStatePersister {
     }
 
     /// Adds changes to a state.
-    pub(crate) async fn write(&self, key: &ShareKey, state_epoch: i32, update: &ShareUpdate) -> Result<(), ErrorCode> {
+    pub(crate) async fn write(
+        &self,
+        key: &SharePartitionKey,
+        state_epoch: i32,
+        update: &ShareUpdate,
+    ) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             ShareCoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
             ShareCoordinatorLocation::There(node) => {
@@ -215,7 +229,7 @@ impl ShareStatePersister {
 
     pub(crate) async fn write_here(
         &self,
-        key: ShareKey,
+        key: SharePartitionKey,
         state_epoch: i32,
         update: ShareUpdate,
     ) -> Result<(), ErrorCode> {
@@ -225,7 +239,7 @@ impl ShareStatePersister {
     }
 
     /// Deletes a state.
-    pub(crate) async fn delete(&self, key: &ShareKey) -> Result<(), ErrorCode> {
+    pub(crate) async fn delete(&self, key: &SharePartitionKey) -> Result<(), ErrorCode> {
         match self.place(key).await? {
             ShareCoordinatorLocation::Here => self.delete_here(key.clone()).await,
             ShareCoordinatorLocation::There(node) => {
@@ -239,7 +253,7 @@ impl ShareStatePersister {
         }
     }
 
-    pub(crate) async fn delete_here(&self, key: ShareKey) -> Result<(), ErrorCode> {
+    pub(crate) async fn delete_here(&self, key: SharePartitionKey) -> Result<(), ErrorCode> {
         let index = index_of(&self.metadata, &key)?;
         let ShareStateChangeResult(result) =
             self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
@@ -247,7 +261,7 @@ impl ShareStatePersister {
     }
 
     /// Returns how far a share partition was read.
-    pub(crate) async fn summary(&self, key: &ShareKey) -> Result<ShareStateSummary, ErrorCode> {
+    pub(crate) async fn summary(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         match self.place(key).await? {
             ShareCoordinatorLocation::Here => self.summary_here(key).await,
             ShareCoordinatorLocation::There(node) => {
@@ -268,7 +282,7 @@ impl ShareStatePersister {
         }
     }
 
-    pub(crate) async fn summary_here(&self, key: &ShareKey) -> Result<ShareStateSummary, ErrorCode> {
+    pub(crate) async fn summary_here(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         let index = index_of(&self.metadata, key)?;
         let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
         self.runtime.shard(index).await?.look(|shard| {
@@ -307,7 +321,7 @@ impl ShareStatePersister {
     }
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
-    async fn place(&self, key: &ShareKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
+    async fn place(&self, key: &SharePartitionKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
         self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
         let index = index_of(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
@@ -346,7 +360,7 @@ fn done(code: Option<ErrorCode>) -> Result<(), ErrorCode> {
 }
 
 /// Returns the partition of `__share_group_state` for a share partition.
-fn index_of(metadata: &ClusterMetadata, key: &ShareKey) -> Result<i32, ErrorCode> {
+fn index_of(metadata: &ClusterMetadata, key: &SharePartitionKey) -> Result<i32, ErrorCode> {
     let count = metadata.read(|image| image.topic(SHARE_STATE.name).map(|topic| topic.partitions.len()));
     let count = count.and_then(|count| i32::try_from(count).ok()).ok_or(ErrorCode::NOT_COORDINATOR)?;
     Ok(partition_for(&key.text(), count))

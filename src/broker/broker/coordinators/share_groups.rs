@@ -8,7 +8,7 @@ use strandline_config::share;
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::share::states::ShareStartPosition;
 use strandline_coordinator::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_metadata::plan;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{ErrorCode, Str};
@@ -42,7 +42,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
                 let created = partitions.into_iter().map(|((topic_id, partition), beginning)| {
-                    let key = ShareKey { group_id: group_id.clone(), topic_id, partition };
+                    let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let caller = &caller;
                     async move {
                         let create = || caller.create(&key, epoch, beginning);
@@ -66,7 +66,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
             ShareCoordinatorRpc::Delete { group_id, partitions } => {
                 let topics = partitions.iter().map(|(topic, _)| *topic).collect();
                 for (topic_id, partition) in partitions {
-                    let key = ShareKey { group_id: group_id.clone(), topic_id, partition };
+                    let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let delete = || caller.states.delete(&key);
                     if let Err(code) = caller.states.until_done(usize::MAX, delete).await {
                         tracing::warn!(%code, group = group_id, partition, "could not delete the state of a share group");
@@ -81,7 +81,12 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
 impl ShareGroupRpcDispatcher {
     /// Creates the state of a share partition. The offset is decided here, so that the group gets every later record, even
     /// if it reads the partition only after a while.
-    async fn create(&self, key: &ShareKey, epoch: i32, beginning: ShareStartPosition) -> Result<(), ErrorCode> {
+    async fn create(
+        &self,
+        key: &SharePartitionKey,
+        epoch: i32,
+        beginning: ShareStartPosition,
+    ) -> Result<(), ErrorCode> {
         let start = match beginning {
             ShareStartPosition::Moved(offset) => return self.states.initialize(key, epoch, offset).await,
             _ if self.states.summary(key).await?.start >= 0 => return Ok(()),
@@ -92,7 +97,7 @@ impl ShareGroupRpcDispatcher {
     }
 
     /// Returns the offset that `share.auto.offset.reset` determines.
-    pub(crate) async fn first_offset(&self, key: &ShareKey) -> Result<Offset, ErrorCode> {
+    pub(crate) async fn first_offset(&self, key: &SharePartitionKey) -> Result<Offset, ErrorCode> {
         let values = self.partitions.metadata.read(|image| {
             plan::group_values(image, &self.partitions.node.values(), &key.group_id).get(share::AUTO_OFFSET_RESET)
         });

@@ -16,8 +16,8 @@ use strandline_coordinator::groups::offsets::{
 };
 use strandline_coordinator::records::CoordinatorRecordError;
 use strandline_coordinator::{
-    CoordinatorResultOf, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorShard, ProducerIdAndEpoch, Reply,
-    ReplyToken, TypedReplyToken,
+    CoordinatorResultOf, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorShard, PendingRequestId,
+    ProducerIdAndEpoch, Reply, TypedPendingRequestId,
 };
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::{FileCache, LogConfig, LogDir};
@@ -105,7 +105,7 @@ fn shard(partition: &Arc<Partition>) -> Arc<CoordinatorShard<GroupCoordinatorSha
 #[test]
 fn what_was_committed_last_is_loaded_though_the_high_watermark_is_not_known_yet() {
     let partition = partition();
-    shard(&partition).step(NOW, |groups, now| groups.commit(ReplyToken(1).into(), commit(42), now));
+    shard(&partition).step(NOW, |groups, now| groups.commit(PendingRequestId(1).into(), commit(42), now));
     assert_eq!((partition.high_watermark(), partition.log_end_offset()), (0, 1));
     let mut next = groups();
     load(&partition, 0, &mut next).unwrap();
@@ -128,14 +128,15 @@ fn nothing_is_loaded_of_a_partition_that_is_not_led_in_that_epoch_yet() {
 fn a_shard_that_was_let_go_writes_nothing_behind_the_one_that_is_loaded_next() {
     let partition = partition();
     let shard = shard(&partition);
-    let mut waiting = shard
-        .ask(ReplyToken(1), |groups, token, now| groups.join(token.into(), join(), &MetadataImage::default(), now));
+    let mut waiting = shard.ask(PendingRequestId(1), |groups, token, now| {
+        groups.join(token.into(), join(), &MetadataImage::default(), now)
+    });
     shard.end();
     // The group had not been replicated yet.
     let Reply::Join(reply) = waiting.try_recv().unwrap() else { panic!("another reply") };
     assert_eq!(reply.error, ErrorCode::NOT_COORDINATOR);
     let end = partition.log_end_offset();
-    let mut reply = shard.ask(ReplyToken(2), |groups, token, now| groups.commit(token.into(), commit(42), now));
+    let mut reply = shard.ask(PendingRequestId(2), |groups, token, now| groups.commit(token.into(), commit(42), now));
     assert!(reply.try_recv().is_err(), "the request is sent to the next coordinator");
     assert_eq!(shard.look(committed), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(partition.log_end_offset(), end);
@@ -149,7 +150,7 @@ async fn each_commit_has_its_own_time_to_be_replicated() {
     let reporting = tokio::spawn(reporting);
     let send = |number| {
         let commit = commit(number);
-        shard.ask(ReplyToken(number as u64), |groups, token, now| groups.commit(token.into(), commit, now))
+        shard.ask(PendingRequestId(number as u64), |groups, token, now| groups.commit(token.into(), commit, now))
     };
     let error = |reply| match reply {
         Ok(Reply::Commit(reply)) => reply.topics[0].1[0].1,
@@ -178,11 +179,11 @@ async fn each_commit_has_its_own_time_to_be_replicated() {
 /// A coordinator that calls another broker before it replies. It stores nothing.
 #[derive(Debug, Default)]
 struct Asking {
-    waiting: Vec<(u32, TypedReplyToken<u32>)>,
+    waiting: Vec<(u32, TypedPendingRequestId<u32>)>,
 }
 
 impl Asking {
-    fn ask(&mut self, token: TypedReplyToken<u32>, number: u32) -> CoordinatorResultOf<Asking> {
+    fn ask(&mut self, token: TypedPendingRequestId<u32>, number: u32) -> CoordinatorResultOf<Asking> {
         self.waiting.push((number, token));
         CoordinatorResultOf::<Asking> { calls: vec![number], ..Default::default() }
     }
@@ -277,7 +278,7 @@ async fn a_coordinator_gets_the_answers_of_other_brokers() {
         }
     };
     let calling = tokio::spawn(shard.clone().make_calls(inbox.calls, send, Shutdown::new()));
-    let ask = |number| shard.ask(ReplyToken(number), |it, token, _| it.ask(token.into(), number as u32));
+    let ask = |number| shard.ask(PendingRequestId(number), |it, token, _| it.ask(token.into(), number as u32));
     let (first, last) = (ask(1), ask(2));
     answered.notified().await;
     assert_eq!(last.await, Ok(20));

@@ -10,7 +10,7 @@ use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply, Ad
 use strandline_coordinator::transactions::{
     Reply, TxnCompletedReply, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
 };
-use strandline_coordinator::{TxnCoordinatorShard, TypedReplyToken, partition_for};
+use strandline_coordinator::{TxnCoordinatorShard, TypedPendingRequestId, partition_for};
 use strandline_protocol::ErrorCode;
 
 use super::markers::TxnMarkerWriter;
@@ -92,7 +92,7 @@ impl TransactionCoordinator {
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
-        ask: impl FnOnce(&mut TxnCoordinatorShard, TypedReplyToken<T>, Timestamp) -> TxnCoordinatorResult,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, TypedPendingRequestId<T>, Timestamp) -> TxnCoordinatorResult,
     ) -> Result<T, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
         self.runtime.ask(partition, ask).await

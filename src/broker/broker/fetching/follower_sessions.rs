@@ -20,7 +20,7 @@ use ahash::RandomState;
 use parking_lot::Mutex;
 use strandline_common::ids::Uuid;
 use strandline_protocol::ErrorCode;
-use strandline_replica::{ChangedSessionPartitions, Partition, PartitionWatch};
+use strandline_replica::{ChangedSessionPartitions, FetchSessionPartitionWatch, Partition};
 
 use crate::fetching::fetch_session::{LastFetchResponseOffsets, PartitionFetchTarget};
 
@@ -39,7 +39,7 @@ pub(crate) struct FollowerSessionPartition {
     pub(crate) target: PartitionFetchTarget,
     /// The open partition, or the error that explains why it is not available.
     pub(crate) found: Result<Arc<Partition>, ErrorCode>,
-    watch: Arc<PartitionWatch>,
+    watch: Arc<FetchSessionPartitionWatch>,
     /// Whether it is in the session's list of due partitions.
     is_due: bool,
 }
@@ -80,7 +80,7 @@ pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarge
 
 /// When an entry is examined next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextPartitionCheck {
+pub(crate) enum PartitionFetchPriority {
     /// When the partition changes.
     Idle,
     /// With the next request.
@@ -159,8 +159,8 @@ fn watched(
     marks: &Arc<ChangedSessionPartitions>,
     place: usize,
     found: &Result<Arc<Partition>, ErrorCode>,
-) -> Arc<PartitionWatch> {
-    let watch = PartitionWatch::new(marks, place);
+) -> Arc<FetchSessionPartitionWatch> {
+    let watch = FetchSessionPartitionWatch::new(marks, place);
     if let Ok(partition) = found {
         partition.watch_as_replica(&watch);
     }
@@ -195,7 +195,7 @@ impl FollowerFetchContext {
     /// partition, `replies` contains the offsets that were sent (`None` for an error) and when it is due next.
     pub(crate) fn replied(
         &self,
-        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck), impl BuildHasher>,
+        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), impl BuildHasher>,
     ) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
@@ -211,13 +211,13 @@ impl FollowerFetchContext {
                     entry.target.sent = sent.or(entry.target.sent);
                     *next
                 }
-                None => NextPartitionCheck::Due,
+                None => PartitionFetchPriority::Due,
             };
-            entry.is_due = next != NextPartitionCheck::Idle;
+            entry.is_due = next != PartitionFetchPriority::Idle;
             match next {
-                NextPartitionCheck::Idle => {}
-                NextPartitionCheck::Due => session.due.push(place),
-                NextPartitionCheck::DueLast => last.push(place),
+                PartitionFetchPriority::Idle => {}
+                PartitionFetchPriority::Due => session.due.push(place),
+                PartitionFetchPriority::DueLast => last.push(place),
             }
         }
         session.due.append(&mut last);
@@ -368,7 +368,7 @@ mod tests {
 
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
-    fn look(step: &FollowerFetchContext, next: NextPartitionCheck) -> Vec<(i32, Offset)> {
+    fn look(step: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
         let (mut looked, mut replies) = (Vec::new(), HashMap::new());
         step.look(|entry| {
             entry.begin();
@@ -384,23 +384,23 @@ mod tests {
     fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
-        assert_eq!(look(&first, NextPartitionCheck::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
 
         let second = sessions.step((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextPartitionCheck::Idle), []);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
         grow(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
-        assert_eq!(look(&second, NextPartitionCheck::Due), [(1, 0)]);
+        assert_eq!(look(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
         let third = sessions.step((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
-        assert_eq!(look(&third, NextPartitionCheck::Due), [(1, 1)]);
+        assert_eq!(look(&third, PartitionFetchPriority::Due), [(1, 1)]);
         let fourth = sessions.step((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
-        assert_eq!(look(&fourth, NextPartitionCheck::Idle), []);
+        assert_eq!(look(&fourth, PartitionFetchPriority::Idle), []);
         grow(&partitions[1]);
-        assert_eq!(look(&fourth, NextPartitionCheck::Idle), [], "it is forgotten");
+        assert_eq!(look(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
     }
 
     #[test]
@@ -410,12 +410,12 @@ mod tests {
         let mut replies = HashMap::new();
         first.look(|entry| {
             // There was space for one partition.
-            let next = if entry.key.1 == 0 { NextPartitionCheck::DueLast } else { NextPartitionCheck::Due };
+            let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, (None, next));
         });
         first.replied(&replies);
         let second = sessions.step((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextPartitionCheck::Idle), [(1, 0), (0, 5)]);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(1, 0), (0, 5)]);
     }
 
     #[test]
@@ -424,8 +424,8 @@ mod tests {
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
         let second = sessions.step((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
-        assert_eq!(look(&first, NextPartitionCheck::Idle), []);
-        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(look(&first, PartitionFetchPriority::Idle), []);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
     }
 
     #[test]
@@ -433,13 +433,13 @@ mod tests {
         let sessions = FollowerFetchSessions::new(10);
         let (old, new) = (partitions(), partitions());
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
-        look(&first, NextPartitionCheck::Idle);
+        look(&first, PartitionFetchPriority::Idle);
         let second = sessions.step((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
-        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0)]);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0)]);
         grow(&new[0]);
-        assert_eq!(look(&second, NextPartitionCheck::Idle), [(0, 0)]);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0)]);
         grow(&old[0]);
-        assert_eq!(look(&second, NextPartitionCheck::Idle), []);
+        assert_eq!(look(&second, PartitionFetchPriority::Idle), []);
     }
 
     #[test]

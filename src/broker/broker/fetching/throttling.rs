@@ -13,7 +13,7 @@ use strandline_protocol::Records;
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_replica::Partition;
 
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::partitions::LocalPartitions;
 
 /// The throttling state of one pass over the partitions of a fetch.
@@ -53,7 +53,7 @@ impl FetchThrottle {
     }
 
     /// Waits until the quota allows more records. Never returns if no records were left out.
-    pub(crate) async fn free(&self, node: &Node) {
+    pub(crate) async fn free(&self, node: &LocalNode) {
         match self.free_at {
             Some(at) => node.clock.sleep_until(at).await,
             None => pending().await,

@@ -14,7 +14,7 @@ use strandline_coordinator::transactions::partitions::AddTxnPartitionsRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::topics::OFFSETS;
 use crate::coordinators::{GroupCoordinator, TransactionCoordinator};
 
@@ -22,7 +22,7 @@ pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: AddOffsetsToTxnRequest,
-) -> HandlerOutcome<AddOffsetsToTxnResponse> {
+) -> ApiHandlerOutcome<AddOffsetsToTxnResponse> {
     let code = match context.part::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
@@ -38,5 +38,5 @@ pub(super) async fn handle(
     };
     let old = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
     let error_code = if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
-    HandlerOutcome::Reply(AddOffsetsToTxnResponse { error_code, ..Default::default() })
+    ApiHandlerOutcome::Reply(AddOffsetsToTxnResponse { error_code, ..Default::default() })
 }

@@ -18,7 +18,7 @@ use strandline_protocol::messages::add_partitions_to_txn::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: AddPartitionsToTxnRequest,
-) -> HandlerOutcome<AddPartitionsToTxnResponse> {
+) -> ApiHandlerOutcome<AddPartitionsToTxnResponse> {
     if context.version < 4 {
         let transaction = AddPartitionsToTxnTransaction {
             transactional_id: request.v3_and_below_transactional_id,
@@ -39,14 +39,14 @@ pub(super) async fn handle(
             Some(results) => results,
             None => join(transactions, context, transaction).await,
         };
-        return HandlerOutcome::Reply(AddPartitionsToTxnResponse {
+        return ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse {
             results_by_topic_v3_and_below,
             ..Default::default()
         });
     }
     if !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-        return HandlerOutcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
+        return ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse { error_code, ..Default::default() });
     }
     let mut results_by_transaction = Vec::with_capacity(request.transactions.len());
     for transaction in request.transactions {
@@ -54,7 +54,7 @@ pub(super) async fn handle(
         let topic_results = join(transactions, context, transaction).await;
         results_by_transaction.push(AddPartitionsToTxnResult { transactional_id, topic_results });
     }
-    HandlerOutcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
+    ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
 }
 
 /// Returns the results if the client may not write with this transactional id, or to all of the topics.

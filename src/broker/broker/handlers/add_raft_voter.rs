@@ -14,19 +14,19 @@ use strandline_metadata::ApiError;
 use strandline_protocol::messages::add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext, check_cluster};
+use super::{ApiHandlerOutcome, RequestContext, check_cluster};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _: &RequestContext,
     request: AddRaftVoterRequest,
-) -> HandlerOutcome<AddRaftVoterResponse> {
+) -> ApiHandlerOutcome<AddRaftVoterResponse> {
     let (error_code, error_message) = match add(metadata, request).await {
         Ok(()) => (ErrorCode::NONE, None),
         Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
     };
-    HandlerOutcome::Reply(AddRaftVoterResponse { error_code, error_message, ..Default::default() })
+    ApiHandlerOutcome::Reply(AddRaftVoterResponse { error_code, error_message, ..Default::default() })
 }
 
 async fn add(metadata: &ClusterMetadata, request: AddRaftVoterRequest) -> Result<(), ApiError> {

@@ -9,15 +9,16 @@ use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: AllocateProducerIdsRequest,
-) -> HandlerOutcome<AllocateProducerIdsResponse> {
-    let refuse = |code| HandlerOutcome::Reply(AllocateProducerIdsResponse { error_code: code, ..Default::default() });
+) -> ApiHandlerOutcome<AllocateProducerIdsResponse> {
+    let refuse =
+        |code| ApiHandlerOutcome::Reply(AllocateProducerIdsResponse { error_code: code, ..Default::default() });
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -31,7 +32,7 @@ pub(super) async fn handle(
         Ok(((first, count), vec![record]))
     };
     match metadata.change(decide, false).await {
-        Ok((first, count)) => HandlerOutcome::Reply(AllocateProducerIdsResponse {
+        Ok((first, count)) => ApiHandlerOutcome::Reply(AllocateProducerIdsResponse {
             producer_id_start: first,
             producer_id_len: i32::try_from(count).unwrap_or(i32::MAX),
             ..Default::default()

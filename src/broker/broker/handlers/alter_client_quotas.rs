@@ -13,7 +13,7 @@ use strandline_protocol::messages::alter_client_quotas::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, EntryData, EntryResult,
 };
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -36,7 +36,7 @@ pub(super) async fn handle(
             entity: entry.entity,
         }
     });
-    Ok(HandlerOutcome::Reply(AlterClientQuotasResponse { entries: results.collect(), ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(AlterClientQuotasResponse { entries: results.collect(), ..Default::default() }))
 }
 
 fn change(entry: &EntryData) -> QuotaChange {

@@ -10,7 +10,7 @@ use strandline_protocol::messages::alter_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 pub(super) async fn handle(
@@ -31,7 +31,7 @@ pub(super) async fn handle(
             resource_name: resource.resource_name,
         });
     }
-    Ok(HandlerOutcome::Reply(AlterConfigsResponse { responses, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(AlterConfigsResponse { responses, ..Default::default() }))
 }
 
 async fn replace(

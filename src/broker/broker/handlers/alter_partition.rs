@@ -16,15 +16,15 @@ use strandline_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, PartitionData, PartitionResult, TopicResult,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: AlterPartitionRequest,
-) -> HandlerOutcome<AlterPartitionResponse> {
-    let refuse = |code| HandlerOutcome::Reply(AlterPartitionResponse { error_code: code, ..Default::default() });
+) -> ApiHandlerOutcome<AlterPartitionResponse> {
+    let refuse = |code| ApiHandlerOutcome::Reply(AlterPartitionResponse { error_code: code, ..Default::default() });
     if !metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -74,7 +74,7 @@ pub(super) async fn handle(
         });
         answered.collect()
     });
-    HandlerOutcome::Reply(AlterPartitionResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(AlterPartitionResponse { topics, ..Default::default() })
 }
 
 /// Refuses a request of a leader that still recovers, unless its ISR is the leader alone. Leaders of this

@@ -19,7 +19,7 @@ use strandline_protocol::messages::alter_partition_reassignments::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
@@ -66,7 +66,7 @@ pub(super) async fn handle(
         allow_replication_factor_change: may_change_factor,
         ..Default::default()
     };
-    Ok(HandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
+    Ok(ApiHandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
         Ok(responses) => AlterPartitionReassignmentsResponse { responses, ..response },
         Err(refusal) => AlterPartitionReassignmentsResponse {
             error_code: refusal.code,

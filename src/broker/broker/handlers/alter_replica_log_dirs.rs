@@ -12,14 +12,14 @@ use strandline_protocol::messages::alter_replica_log_dirs::{
     AlterReplicaLogDirsResponse,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     _context: &RequestContext,
     request: AlterReplicaLogDirsRequest,
-) -> HandlerOutcome<AlterReplicaLogDirsResponse> {
+) -> ApiHandlerOutcome<AlterReplicaLogDirsResponse> {
     let own = partitions.absolute_log_dir();
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for dir in request.dirs {
@@ -34,5 +34,5 @@ pub(super) async fn handle(
             results.push(AlterReplicaLogDirTopicResult { topic_name: topic.name, partitions: partitions.collect() });
         }
     }
-    HandlerOutcome::Reply(AlterReplicaLogDirsResponse { results, ..Default::default() })
+    ApiHandlerOutcome::Reply(AlterReplicaLogDirsResponse { results, ..Default::default() })
 }

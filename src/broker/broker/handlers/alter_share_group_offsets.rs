@@ -16,14 +16,14 @@ use strandline_protocol::messages::alter_share_group_offsets::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     _context: &RequestContext,
     request: AlterShareGroupOffsetsRequest,
-) -> HandlerOutcome<AlterShareGroupOffsetsResponse> {
+) -> ApiHandlerOutcome<AlterShareGroupOffsetsResponse> {
     let group_id = request.group_id;
     let (mut moved, mut topics) = (Vec::new(), BTreeMap::<Str, (Uuid, Vec<(i32, ErrorCode)>)>::new());
     for topic in request.topics {
@@ -47,7 +47,7 @@ pub(super) async fn handle(
         let ask = groups.ask(&group_id, |shard, token, now| shard.move_share_group(token, &group_id, moved, now));
         if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
             let error_message = Some(Str::from(error_code.message()));
-            return HandlerOutcome::Reply(AlterShareGroupOffsetsResponse {
+            return ApiHandlerOutcome::Reply(AlterShareGroupOffsetsResponse {
                 error_code,
                 error_message,
                 ..Default::default()
@@ -64,5 +64,5 @@ pub(super) async fn handle(
         AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions }
     };
     let responses = topics.into_iter().map(topic).collect();
-    HandlerOutcome::Reply(AlterShareGroupOffsetsResponse { responses, ..Default::default() })
+    ApiHandlerOutcome::Reply(AlterShareGroupOffsetsResponse { responses, ..Default::default() })
 }

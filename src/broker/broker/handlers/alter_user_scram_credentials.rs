@@ -10,7 +10,7 @@ use strandline_protocol::messages::alter_user_scram_credentials::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -45,5 +45,5 @@ pub(super) async fn handle(
         };
         AlterUserScramCredentialsResult { user: Str::from(user), error_code, error_message: message }
     });
-    Ok(HandlerOutcome::Reply(AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(AlterUserScramCredentialsResponse { results: results.collect(), ..Default::default() }))
 }

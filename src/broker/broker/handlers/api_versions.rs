@@ -19,7 +19,7 @@ use strandline_protocol::messages::api_versions::{
 };
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::Listener;
 use crate::metadata::ClusterMetadata;
 
@@ -30,8 +30,8 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: ApiVersionsRequest,
-) -> HandlerOutcome<ApiVersionsResponse> {
-    let refuse = |error_code| HandlerOutcome::Reply(ApiVersionsResponse { error_code, ..Default::default() });
+) -> ApiHandlerOutcome<ApiVersionsResponse> {
+    let refuse = |error_code| ApiHandlerOutcome::Reply(ApiVersionsResponse { error_code, ..Default::default() });
     if context.version >= 3
         && !(is_software_name(&request.client_software_name) && is_software_name(&request.client_software_version))
     {
@@ -68,7 +68,7 @@ pub(super) async fn handle(
     if metadata.read(|image| image.configured(ResourceType::ClientMetrics).next().is_none()) {
         api_keys.retain(|api| !TELEMETRY.iter().any(|key| key.spec().key == api.api_key));
     }
-    HandlerOutcome::Reply(ApiVersionsResponse {
+    ApiHandlerOutcome::Reply(ApiVersionsResponse {
         api_keys,
         supported_features: supported,
         finalized_features: finalized,

@@ -16,7 +16,7 @@ use strandline_metadata::plan::{self, BrokerHeartbeatState, ReportedReplicaLogEn
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, ReplicaLogEnd};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::clock_skew::CLOCK_ONLY_EPOCH;
 use crate::integrity;
@@ -25,8 +25,8 @@ pub(super) async fn handle(
     active_controller: &ActiveController,
     context: &RequestContext,
     request: BrokerHeartbeatRequest,
-) -> HandlerOutcome<BrokerHeartbeatResponse> {
-    let refuse = |code| HandlerOutcome::Reply(BrokerHeartbeatResponse { error_code: code, ..Default::default() });
+) -> ApiHandlerOutcome<BrokerHeartbeatResponse> {
+    let refuse = |code| ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { error_code: code, ..Default::default() });
     if !active_controller.metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -36,7 +36,7 @@ pub(super) async fn handle(
     if request.broker_epoch == CLOCK_ONLY_EPOCH {
         active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
         let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
-        return HandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
+        return ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
     }
     let beat = BrokerHeartbeatState {
         id,
@@ -94,9 +94,9 @@ fn log_end(end: &ReplicaLogEnd) -> ReportedReplicaLogEnd {
 fn respond(
     standing: plan::BrokerStatus,
     cluster_time: Option<Timestamp>,
-    repairs: Vec<plan::RepairAction>,
-) -> HandlerOutcome<BrokerHeartbeatResponse> {
-    HandlerOutcome::Reply(BrokerHeartbeatResponse {
+    repairs: Vec<plan::ReplicaRepairAction>,
+) -> ApiHandlerOutcome<BrokerHeartbeatResponse> {
+    ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
         is_caught_up: !standing.is_fenced,
         is_fenced: standing.is_fenced,
         should_shut_down: standing.may_stop,

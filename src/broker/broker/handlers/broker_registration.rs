@@ -17,15 +17,15 @@ use strandline_metadata::records::{BrokerEndpoint, BrokerFeature};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::active_controller::ActiveController;
 
 pub(super) async fn handle(
     active_controller: &ActiveController,
     context: &RequestContext,
     request: BrokerRegistrationRequest,
-) -> HandlerOutcome<BrokerRegistrationResponse> {
-    let refuse = |code| HandlerOutcome::Reply(BrokerRegistrationResponse { error_code: code, ..Default::default() });
+) -> ApiHandlerOutcome<BrokerRegistrationResponse> {
+    let refuse = |code| ApiHandlerOutcome::Reply(BrokerRegistrationResponse { error_code: code, ..Default::default() });
     if !active_controller.metadata.is_active_controller() {
         return refuse(ErrorCode::NOT_CONTROLLER);
     }
@@ -85,7 +85,7 @@ pub(super) async fn handle(
         Ok(epoch) => {
             active_controller.note_heartbeat(id, &context.connection);
             tracing::info!(broker = id, epoch, "registered a broker");
-            HandlerOutcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
+            ApiHandlerOutcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
         }
         // The broker repeats its request until the session has ended, and logs that once.
         Err(refusal) if is_alive && refusal.code == ErrorCode::DUPLICATE_BROKER_REGISTRATION => {

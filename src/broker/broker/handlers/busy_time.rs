@@ -14,45 +14,45 @@ use strandline_protocol::ApiKey;
 
 use crate::access::AccessControl;
 use crate::access::client_quotas::ClientQuotaLimit;
-use crate::{Connection, Listener, ReplyFuture};
+use crate::{Connection, Listener, ResponseActionFuture};
 
 /// Requests of brokers to each other, and those whose responses cannot make a client pause.
 const EXEMPT: [ApiKey; 3] = [ApiKey::WriteTxnMarkers, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
 /// Measures one request.
 #[derive(Debug)]
-pub(super) struct RequestBusyTimer {
+pub(super) struct RequestQuotaTimer {
     clock: SharedClock,
     /// `None` if the request turns out to be exempt.
     limit: Mutex<Option<ClientQuotaLimit>>,
-    times: Mutex<RequestBusyTimerState>,
+    times: Mutex<RequestQuotaTimerState>,
 }
 
 #[derive(Debug, Default)]
-struct RequestBusyTimerState {
+struct RequestQuotaTimerState {
     /// The length of all earlier polls.
     before: Duration,
     /// When the current poll began.
     resumed: Duration,
 }
 
-impl RequestBusyTimer {
+impl RequestQuotaTimer {
     /// Returns the measurement of a request that begins now; `None` if its client has no such quota.
     pub(super) fn new(
         access: &AccessControl,
         connection: &Connection,
         api: ApiKey,
         client_id: Option<&str>,
-    ) -> Option<Arc<RequestBusyTimer>> {
+    ) -> Option<Arc<RequestQuotaTimer>> {
         if connection.listener == Listener::Controller || EXEMPT.contains(&api) {
             return None;
         }
         let limit = access.client_limit(REQUEST_PERCENTAGE, connection, client_id.unwrap_or_default())?;
-        Some(Arc::new(RequestBusyTimer::of(access.node.socket_clock.clone(), Some(limit))))
+        Some(Arc::new(RequestQuotaTimer::of(access.node.socket_clock.clone(), Some(limit))))
     }
 
-    fn of(clock: SharedClock, limit: Option<ClientQuotaLimit>) -> RequestBusyTimer {
-        RequestBusyTimer { clock, limit: Mutex::new(limit), times: Mutex::default() }
+    fn of(clock: SharedClock, limit: Option<ClientQuotaLimit>) -> RequestQuotaTimer {
+        RequestQuotaTimer { clock, limit: Mutex::new(limit), times: Mutex::default() }
     }
 
     /// Excludes the request, because a follower sent it.
@@ -61,7 +61,7 @@ impl RequestBusyTimer {
     }
 
     /// Measures the polls of `reply`.
-    pub(super) fn measure(self: Arc<RequestBusyTimer>, mut reply: ReplyFuture) -> ReplyFuture {
+    pub(super) fn measure(self: Arc<RequestQuotaTimer>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(poll_fn(move |context| {
             self.times.lock().resumed = self.clock.monotonic();
             let polled = reply.as_mut().poll(context);
@@ -91,21 +91,21 @@ mod tests {
     use strandline_common::clock::ManualClock;
 
     use super::*;
-    use crate::Reply;
+    use crate::ResponseAction;
 
     #[test]
     fn only_polls_count() {
         let clock = ManualClock::new(0);
-        let busy = Arc::new(RequestBusyTimer::of(clock.clone(), None));
+        let busy = Arc::new(RequestQuotaTimer::of(clock.clone(), None));
         let (own, working) = (busy.clone(), clock.clone());
         let mut is_first = true;
-        let reply: ReplyFuture = Box::pin(poll_fn(move |_| {
+        let reply: ResponseActionFuture = Box::pin(poll_fn(move |_| {
             working.advance(Duration::from_millis(3));
             match std::mem::take(&mut is_first) {
                 true => std::task::Poll::Pending,
                 false => {
                     assert_eq!(own.elapsed(), Duration::from_millis(6));
-                    std::task::Poll::Ready(Reply::Nothing)
+                    std::task::Poll::Ready(ResponseAction::Nothing)
                 }
             }
         }));

@@ -22,7 +22,7 @@ use strandline_protocol::messages::consumer_group_describe::{
     Assignment, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup, Member, TopicPartitions,
 };
 
-use super::{HandlerOutcome, RequestContext, found_groups};
+use super::{ApiHandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -35,7 +35,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: ConsumerGroupDescribeRequest,
-) -> HandlerOutcome<ConsumerGroupDescribeResponse> {
+) -> ApiHandlerOutcome<ConsumerGroupDescribeResponse> {
     let values = groups.metadata.node.values();
     let assignors: Vec<ServerSideAssignor> =
         values.get(key::GROUP_CONSUMER_ASSIGNORS).iter().filter_map(|name| ServerSideAssignor::named(name)).collect();
@@ -52,7 +52,7 @@ pub(super) async fn handle(
             ..groups.metadata.read(|image| describe(&group, image, &assignors))
         },
     });
-    HandlerOutcome::Reply(ConsumerGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    ApiHandlerOutcome::Reply(ConsumerGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
 fn may_describe_topics(context: &RequestContext, group: &ConsumerGroup) -> bool {

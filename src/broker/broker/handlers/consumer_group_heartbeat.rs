@@ -20,7 +20,7 @@ use strandline_protocol::messages::consumer_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -28,7 +28,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
-) -> HandlerOutcome<ConsumerGroupHeartbeatResponse> {
+) -> ApiHandlerOutcome<ConsumerGroupHeartbeatResponse> {
     if !groups
         .metadata
         .node
@@ -38,12 +38,12 @@ pub(super) async fn handle(
         .any(|name| name == "consumer")
     {
         let reason = "group.coordinator.rebalance.protocols lacks consumer: set group.protocol=classic";
-        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
     let client = (context.client_id(), context.client_host());
     let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
@@ -54,7 +54,7 @@ pub(super) async fn handle(
             shard.consumer_heartbeat(token, &heartbeat, TopicResolver { image, may_describe: &may_describe }, now)
         })
     });
-    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
+    ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
 }
 
 /// Returns the heartbeat for the coordinator. `client` is the client's id and address, `fresh_id` a random id.

@@ -9,8 +9,8 @@ use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::{ErrorCode, RequestHeader, Str};
 
-use super::busy_time::RequestBusyTimer;
-use super::{ErasedHandlerOutcome, HandlerOutcome};
+use super::busy_time::RequestQuotaTimer;
+use super::{ApiHandlerOutcome, DynApiHandlerOutcome};
 use crate::access::AccessControl;
 use crate::access::authorizer::{Authorizer, AuthorizerResource};
 use crate::access::client_quotas::{ClientQuotaLimit, ControllerMutationQuota};
@@ -19,22 +19,22 @@ use crate::coordinators::{GroupCoordinator, ShareStatePersister, TransactionCoor
 use crate::fetching::fetch_session::FetchSessions;
 use crate::fetching::follower_sessions::FollowerFetchSessions;
 use crate::metadata::ClusterMetadata;
-use crate::metrics::RequestMeter;
+use crate::metrics::RequestMetricsRecorder;
 use crate::partitions::LocalPartitions;
 use crate::peers::controller_channel::ControllerChannel;
 use crate::schemas::SchemaRegistry;
 use crate::shares::SharePartitionManager;
 use crate::telemetry::ClientMetricsManager;
-use crate::{Broker, Connection, Node};
+use crate::{Broker, Connection, LocalNode};
 
 /// A part of the broker. A handler gets the part that its signature names.
-pub(super) trait BrokerComponent {
+pub(super) trait RequestHandlerDependency {
     fn of(broker: &Arc<Broker>) -> &Self;
 }
 
 macro_rules! parts {
     ($broker:ident: $($part:ty => $field:expr,)+) => {
-        $(impl BrokerComponent for $part {
+        $(impl RequestHandlerDependency for $part {
             fn of($broker: &Arc<Broker>) -> &$part {
                 $field
             }
@@ -52,7 +52,7 @@ parts! { broker:
     FetchSessions => &broker.fetch_sessions,
     FollowerFetchSessions => &broker.follower_sessions,
     GroupCoordinator => &broker.coordinators.groups,
-    Node => &broker.node,
+    LocalNode => &broker.node,
     LocalPartitions => &broker.partitions,
     ClientMetricsManager => &broker.telemetry,
     Arc<SharePartitionManager> => &broker.shares,
@@ -74,9 +74,9 @@ pub(super) struct RequestContext {
     /// For how many milliseconds the connection is muted after the response.
     mute_ms: AtomicU32,
     /// Measures the request, if the broker has metrics.
-    pub(super) meter: Option<Arc<RequestMeter>>,
+    pub(super) meter: Option<Arc<RequestMetricsRecorder>>,
     /// Measures how long it keeps threads busy, if the client has a quota for that.
-    busy: Option<Arc<RequestBusyTimer>>,
+    busy: Option<Arc<RequestQuotaTimer>>,
 }
 
 impl RequestContext {
@@ -84,8 +84,8 @@ impl RequestContext {
         broker: &Arc<Broker>,
         connection: &Arc<Connection>,
         header: &RequestHeader,
-        meter: Option<Arc<RequestMeter>>,
-        busy: Option<Arc<RequestBusyTimer>>,
+        meter: Option<Arc<RequestMetricsRecorder>>,
+        busy: Option<Arc<RequestQuotaTimer>>,
     ) -> RequestContext {
         RequestContext {
             broker: broker.clone(),
@@ -99,7 +99,7 @@ impl RequestContext {
     }
 
     /// Returns the part of the broker that the caller names.
-    pub(super) fn part<P: BrokerComponent>(&self) -> &P {
+    pub(super) fn part<P: RequestHandlerDependency>(&self) -> &P {
         P::of(&self.broker)
     }
 
@@ -152,12 +152,12 @@ impl RequestContext {
 
     /// Counts the errors of the response, and the time for which the request kept a thread busy. Call it in the
     /// request's own future.
-    pub(super) fn count(&self, outcome: &mut ErasedHandlerOutcome) {
+    pub(super) fn count(&self, outcome: &mut DynApiHandlerOutcome) {
         if let (Some(meter), Some(response)) = (&self.meter, outcome.response()) {
             meter.count_errors(response);
         }
         // A request without a response (acks=0) is exempt.
-        if let (Some(busy), false) = (&self.busy, matches!(outcome, HandlerOutcome::Nothing)) {
+        if let (Some(busy), false) = (&self.busy, matches!(outcome, ApiHandlerOutcome::Nothing)) {
             self.mute(busy.count(&self.broker.access));
         }
     }

@@ -17,7 +17,7 @@ use strandline_protocol::messages::create_acls::{
 use strandline_protocol::{ErrorCode, Str};
 
 use super::describe_acls::check_enabled;
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
@@ -42,7 +42,7 @@ pub(super) async fn handle(
         Ok(()) => AclCreationResult::default(),
         Err(refusal) => AclCreationResult { error_code: refusal.code, error_message: Some(Str::from(refusal.message)) },
     });
-    Ok(HandlerOutcome::Reply(CreateAclsResponse { results: results.collect(), ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(CreateAclsResponse { results: results.collect(), ..Default::default() }))
 }
 
 fn read(creation: &AclCreation) -> Result<Acl, ApiError> {

@@ -17,7 +17,7 @@ use strandline_protocol::messages::create_delegation_token::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -68,7 +68,7 @@ pub(super) async fn handle(
             (response.issue_timestamp_ms, response.expiry_timestamp_ms, response.max_timestamp_ms) = (-1, -1, -1);
         }
     }
-    Ok(HandlerOutcome::Reply(response))
+    Ok(ApiHandlerOutcome::Reply(response))
 }
 
 /// Checks whether the client may create a token for this owner.

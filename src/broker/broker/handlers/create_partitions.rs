@@ -15,7 +15,7 @@ use strandline_protocol::messages::create_partitions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -50,5 +50,5 @@ pub(super) async fn handle(
         });
     }
     context.mute(quota.pause());
-    Ok(HandlerOutcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(CreatePartitionsResponse { results, ..Default::default() }))
 }

@@ -22,7 +22,7 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext, describe_configs};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, describe_configs};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -85,7 +85,7 @@ pub(super) async fn handle(
             },
         });
     }
-    Ok(HandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
 }
 
 fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {

@@ -15,7 +15,7 @@ use strandline_protocol::messages::delete_acls::{
 };
 
 use super::describe_acls::{check_enabled, filter};
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
@@ -54,7 +54,7 @@ pub(super) async fn handle(
             },
         }
     });
-    Ok(HandlerOutcome::Reply(DeleteAclsResponse { filter_results: results.collect(), ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(DeleteAclsResponse { filter_results: results.collect(), ..Default::default() }))
 }
 
 fn describe(acl: &Acl) -> DeleteAclsMatchingAcl {

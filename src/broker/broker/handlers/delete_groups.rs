@@ -8,14 +8,14 @@
 use strandline_protocol::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     _context: &RequestContext,
     request: DeleteGroupsRequest,
-) -> HandlerOutcome<DeleteGroupsResponse> {
+) -> ApiHandlerOutcome<DeleteGroupsResponse> {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
         let ids = [group_id.to_string()];
@@ -30,5 +30,5 @@ pub(super) async fn handle(
         let error_message = (error_code != ErrorCode::NONE).then(|| Str::from(error_code.message()));
         results.push(DeletableGroupResult { group_id, error_code, error_message });
     }
-    HandlerOutcome::Reply(DeleteGroupsResponse { results, ..Default::default() })
+    ApiHandlerOutcome::Reply(DeleteGroupsResponse { results, ..Default::default() })
 }

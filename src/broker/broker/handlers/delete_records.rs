@@ -22,7 +22,7 @@ use strandline_protocol::messages::delete_records::{
 };
 use strandline_replica::{Partition, PartitionWaiter};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::partitions::LocalPartitions;
 
 /// The result for a partition, or what it waits for.
@@ -35,7 +35,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     _context: &RequestContext,
     request: DeleteRecordsRequest,
-) -> HandlerOutcome<DeleteRecordsResponse> {
+) -> ApiHandlerOutcome<DeleteRecordsResponse> {
     // All deletions start first. Then the handler waits for all of them.
     let mut begun = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
@@ -87,5 +87,5 @@ pub(super) async fn handle(
         }
         topics.push(DeleteRecordsTopicResult { name, partitions: results });
     }
-    HandlerOutcome::Reply(DeleteRecordsResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(DeleteRecordsResponse { topics, ..Default::default() })
 }

@@ -14,14 +14,14 @@ use strandline_protocol::messages::delete_share_group_offsets::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     _context: &RequestContext,
     request: DeleteShareGroupOffsetsRequest,
-) -> HandlerOutcome<DeleteShareGroupOffsetsResponse> {
+) -> ApiHandlerOutcome<DeleteShareGroupOffsetsResponse> {
     let group_id = request.group_id;
     let id_of = |name: &str| groups.metadata.read(|image| image.topic(name).map(|topic| topic.id));
     let topics: Vec<_> = request.topics.into_iter().map(|topic| (id_of(&topic.topic_name), topic.topic_name)).collect();
@@ -29,7 +29,7 @@ pub(super) async fn handle(
     let ask = groups.ask(&group_id, |shard, token, now| shard.forget_share_topics(token, &group_id, known, now));
     if let Err(error_code) = ask.await.and_then(|ShareOffsetsChangeResult(result)| result) {
         let error_message = Some(Str::from(error_code.message()));
-        return HandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {
+        return ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse {
             error_code,
             error_message,
             ..Default::default()
@@ -41,5 +41,5 @@ pub(super) async fn handle(
         DeleteShareGroupOffsetsResponseTopic { topic_name, topic_id: id.unwrap_or_default(), error_code, error_message }
     };
     let responses = topics.into_iter().map(topic).collect();
-    HandlerOutcome::Reply(DeleteShareGroupOffsetsResponse { responses, ..Default::default() })
+    ApiHandlerOutcome::Reply(DeleteShareGroupOffsetsResponse { responses, ..Default::default() })
 }

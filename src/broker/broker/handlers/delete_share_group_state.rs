@@ -10,16 +10,16 @@ use strandline_protocol::messages::delete_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
     states: &ShareStatePersister,
     _context: &RequestContext,
     request: DeleteShareGroupStateRequest,
-) -> HandlerOutcome<DeleteShareGroupStateResponse> {
+) -> ApiHandlerOutcome<DeleteShareGroupStateResponse> {
     let results = each_partition!(request, DeleteStateResult, |key, data| {
         states.delete_here(key).await.map(|()| PartitionResult::default())
     });
-    HandlerOutcome::Reply(DeleteShareGroupStateResponse { results })
+    ApiHandlerOutcome::Reply(DeleteShareGroupStateResponse { results })
 }

@@ -16,7 +16,7 @@ use strandline_protocol::messages::delete_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -47,7 +47,7 @@ pub(super) async fn handle(
         let _ = bucket.stored().await;
     }
     context.mute(quota.pause());
-    Ok(HandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }
 
 /// Looks up a topic, and returns the result that it gets unless the deletion itself fails.

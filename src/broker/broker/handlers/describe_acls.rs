@@ -17,20 +17,20 @@ use strandline_protocol::messages::describe_acls::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
     access: &AccessControl,
     _context: &RequestContext,
     request: DescribeAclsRequest,
-) -> HandlerOutcome<DescribeAclsResponse> {
+) -> ApiHandlerOutcome<DescribeAclsResponse> {
     let codes = (request.resource_type_filter, request.pattern_type_filter, request.operation, request.permission_type);
     let texts = [request.resource_name_filter, request.principal_filter, request.host_filter];
     let filter = match check_enabled(access).and_then(|()| filter(codes, texts)) {
         Ok(filter) => filter,
         Err(refusal) => {
-            return HandlerOutcome::Reply(DescribeAclsResponse {
+            return ApiHandlerOutcome::Reply(DescribeAclsResponse {
                 error_code: refusal.code,
                 error_message: Some(Str::from(refusal.message)),
                 ..Default::default()
@@ -50,7 +50,7 @@ pub(super) async fn handle(
         pattern_type,
         acls,
     });
-    HandlerOutcome::Reply(DescribeAclsResponse { resources: resources.collect(), ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeAclsResponse { resources: resources.collect(), ..Default::default() })
 }
 
 fn describe(acl: &Acl) -> AclDescription {

@@ -17,16 +17,16 @@ use strandline_protocol::messages::describe_client_quotas::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: DescribeClientQuotasRequest,
-) -> HandlerOutcome<DescribeClientQuotasResponse> {
+) -> ApiHandlerOutcome<DescribeClientQuotasResponse> {
     if let Err(refusal) = check(&request.components) {
-        return HandlerOutcome::Reply(DescribeClientQuotasResponse {
+        return ApiHandlerOutcome::Reply(DescribeClientQuotasResponse {
             error_code: refusal.code,
             error_message: Some(Str::from(refusal.message)),
             ..Default::default()
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         });
         selected.collect()
     });
-    HandlerOutcome::Reply(DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeClientQuotasResponse { entries: Some(entries), ..Default::default() })
 }
 
 fn check(components: &[ComponentData]) -> Result<(), ApiError> {

@@ -21,7 +21,7 @@ use strandline_protocol::messages::describe_cluster::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::partitions::LocalPartitions;
 use crate::{Broker, Listener, health};
@@ -34,7 +34,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: DescribeClusterRequest,
-) -> HandlerOutcome<DescribeClusterResponse> {
+) -> ApiHandlerOutcome<DescribeClusterResponse> {
     let node = &partitions.node;
     let served = match context.connection.listener {
         Listener::Client => BROKERS,
@@ -45,7 +45,7 @@ pub(super) async fn handle(
             BROKERS | CONTROLLERS => ErrorCode::MISMATCHED_ENDPOINT_TYPE,
             _ => ErrorCode::UNSUPPORTED_ENDPOINT_TYPE,
         };
-        return HandlerOutcome::Reply(DescribeClusterResponse {
+        return ApiHandlerOutcome::Reply(DescribeClusterResponse {
             error_code: code,
             error_message: Some(Str::from(code.message())),
             endpoint_type: request.endpoint_type,
@@ -59,7 +59,7 @@ pub(super) async fn handle(
     {
         // Listing the voters would wait for a hung disk.
         let health = vec![broker.health()];
-        return HandlerOutcome::Reply(DescribeClusterResponse {
+        return ApiHandlerOutcome::Reply(DescribeClusterResponse {
             endpoint_type: CONTROLLERS,
             health,
             ..Default::default()
@@ -67,10 +67,10 @@ pub(super) async fn handle(
     }
     if served == CONTROLLERS && !context.authorize(Operation::Alter, AuthorizerResource::CLUSTER) {
         let error_code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
-        return HandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
+        return ApiHandlerOutcome::Reply(DescribeClusterResponse { error_code, ..Default::default() });
     }
     if served == CONTROLLERS {
-        return HandlerOutcome::Reply(controllers(partitions));
+        return ApiHandlerOutcome::Reply(controllers(partitions));
     }
     let with_fenced = context.version >= 2 && request.include_fenced_brokers;
     let (brokers, controller_id) = partitions.metadata.read(|image| {
@@ -96,7 +96,7 @@ pub(super) async fn handle(
             reports.extend(health::of_controllers(context.part(), &request).await);
         }
     }
-    HandlerOutcome::Reply(DescribeClusterResponse {
+    ApiHandlerOutcome::Reply(DescribeClusterResponse {
         health: reports,
         cluster_id: node.cluster_id.clone(),
         controller_id,

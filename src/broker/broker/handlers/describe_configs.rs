@@ -25,7 +25,7 @@ use strandline_protocol::messages::describe_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::unknown_type;
 
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: DescribeConfigsRequest,
-) -> HandlerOutcome<DescribeConfigsResponse> {
+) -> ApiHandlerOutcome<DescribeConfigsResponse> {
     let with = (request.include_synonyms, request.include_documentation);
     let mut seen = HashSet::with_capacity(request.resources.len());
     let fresh = request.resources.iter().filter(|resource| {
@@ -64,7 +64,7 @@ pub(super) async fn handle(
         }
         result
     });
-    HandlerOutcome::Reply(DescribeConfigsResponse { results: results.collect(), ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeConfigsResponse { results: results.collect(), ..Default::default() })
 }
 
 fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Result<Vec<DescribedConfig>, ApiError> {

@@ -21,7 +21,7 @@ use strandline_protocol::messages::describe_delegation_token::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::delegation::DelegationTokenSecretKey;
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -29,12 +29,12 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: DescribeDelegationTokenRequest,
-) -> HandlerOutcome<DescribeDelegationTokenResponse> {
+) -> ApiHandlerOutcome<DescribeDelegationTokenResponse> {
     let rules = match context.may_use_tokens().and_then(|()| metadata.token_rules()) {
         Ok(rules) => rules,
         Err(refusal) => {
             let error_code = context.token_refused(&refusal);
-            return HandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code, ..Default::default() });
+            return ApiHandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code, ..Default::default() });
         }
     };
     let owners = request.owners.map(|owners| {
@@ -49,7 +49,11 @@ pub(super) async fn handle(
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));
         tokens.map(|token| describe(token, &rules.key)).collect()
     });
-    HandlerOutcome::Reply(DescribeDelegationTokenResponse { error_code: ErrorCode::NONE, tokens, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeDelegationTokenResponse {
+        error_code: ErrorCode::NONE,
+        tokens,
+        ..Default::default()
+    })
 }
 
 fn may_describe(context: &RequestContext, image: &MetadataImage, token: &DelegationToken) -> bool {

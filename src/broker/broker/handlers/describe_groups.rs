@@ -15,7 +15,7 @@ use strandline_protocol::messages::describe_groups::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -23,7 +23,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: DescribeGroupsRequest,
-) -> HandlerOutcome<DescribeGroupsResponse> {
+) -> ApiHandlerOutcome<DescribeGroupsResponse> {
     let mut results = Vec::with_capacity(request.groups.len());
     let mut seen = HashSet::with_capacity(request.groups.len());
     for group_id in request.groups {
@@ -40,7 +40,7 @@ pub(super) async fn handle(
             },
         });
     }
-    HandlerOutcome::Reply(DescribeGroupsResponse { groups: results, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeGroupsResponse { groups: results, ..Default::default() })
 }
 
 fn describe(group: Group, version: i16) -> DescribedGroup {

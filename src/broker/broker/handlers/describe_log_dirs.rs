@@ -15,14 +15,14 @@ use strandline_protocol::messages::describe_log_dirs::{
     DescribeLogDirsTopic,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::Broker;
 
 pub(super) async fn handle(
     broker: &Arc<Broker>,
     _context: &RequestContext,
     request: DescribeLogDirsRequest,
-) -> HandlerOutcome<DescribeLogDirsResponse> {
+) -> ApiHandlerOutcome<DescribeLogDirsResponse> {
     let partitions = &broker.partitions;
     let deadline =
         partitions.remote_segments.as_ref().map(|old| partitions.node.socket_clock.monotonic() + old.fetch_wait());
@@ -73,5 +73,5 @@ pub(super) async fn handle(
         is_cordoned: partitions.metadata.read(|image| image.is_cordoned(partitions.node.id)),
         ..Default::default()
     };
-    HandlerOutcome::Reply(DescribeLogDirsResponse { results: vec![result], ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeLogDirsResponse { results: vec![result], ..Default::default() })
 }

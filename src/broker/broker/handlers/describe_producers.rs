@@ -7,14 +7,14 @@ use strandline_protocol::messages::describe_producers::{
     DescribeProducersRequest, DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     _context: &RequestContext,
     request: DescribeProducersRequest,
-) -> HandlerOutcome<DescribeProducersResponse> {
+) -> ApiHandlerOutcome<DescribeProducersResponse> {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partition_indexes.len());
@@ -39,5 +39,5 @@ pub(super) async fn handle(
         }
         topics.push(TopicResponse { name: topic.name, partitions: results });
     }
-    HandlerOutcome::Reply(DescribeProducersResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeProducersResponse { topics, ..Default::default() })
 }

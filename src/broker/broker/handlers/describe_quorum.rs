@@ -10,14 +10,14 @@
 //!   only the leader knows the offsets of the others: other nodes answer NOT_LEADER_OR_FOLLOWER
 
 use strandline_controller::Controller;
-use strandline_controller::{QuorumReplicaView, QuorumView};
+use strandline_controller::{QuorumReplicaStatus, QuorumStatus};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, Listener, Node, PartitionQuorum, ReplicaState, TopicQuorum,
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 
 /// The name of the controllers' listener if the configs give no other.
 const LISTENER: &str = "CONTROLLER";
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     controller: &Controller,
     _: &RequestContext,
     request: DescribeQuorumRequest,
-) -> HandlerOutcome<DescribeQuorumResponse> {
+) -> ApiHandlerOutcome<DescribeQuorumResponse> {
     let leads = controller.leader().borrow().is_us;
     let view = controller.quorum();
     let topics = request.topics.into_iter().map(|topic| {
@@ -46,15 +46,15 @@ pub(super) async fn handle(
             port: replica.voter.port,
         }],
     });
-    HandlerOutcome::Reply(DescribeQuorumResponse {
+    ApiHandlerOutcome::Reply(DescribeQuorumResponse {
         topics: topics.collect(),
         nodes: nodes.collect(),
         ..Default::default()
     })
 }
 
-fn describe(view: &QuorumView) -> PartitionQuorum {
-    let replica = |replica: &QuorumReplicaView| ReplicaState {
+fn describe(view: &QuorumStatus) -> PartitionQuorum {
+    let replica = |replica: &QuorumReplicaStatus| ReplicaState {
         replica_id: replica.voter.id,
         replica_directory_id: replica.voter.directory_id,
         log_end_offset: replica.log_end_offset,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use strandline_common::ids::Uuid;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
@@ -25,7 +25,7 @@ use strandline_protocol::messages::describe_share_group_offsets::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::{GroupCoordinator, ShareStatePersister};
 use crate::shares::SharePartitionManager;
@@ -39,9 +39,12 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: DescribeShareGroupOffsetsRequest,
-) -> HandlerOutcome<DescribeShareGroupOffsetsResponse> {
+) -> ApiHandlerOutcome<DescribeShareGroupOffsetsResponse> {
     let results = request.groups.into_iter().map(|group| describe(groups, context, group));
-    HandlerOutcome::Reply(DescribeShareGroupOffsetsResponse { groups: join_all(results).await, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeShareGroupOffsetsResponse {
+        groups: join_all(results).await,
+        ..Default::default()
+    })
 }
 
 async fn describe(
@@ -102,7 +105,7 @@ async fn describe(
                     None => failed(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
                     Some(_) if !has_state => none,
                     Some(topic_id) => {
-                        let key = ShareKey { group_id: group_id.to_string(), topic_id, partition };
+                        let key = SharePartitionKey { group_id: group_id.to_string(), topic_id, partition };
                         match progress(groups, context.part(), &key).await {
                             Ok((start_offset, leader_epoch, lag)) => {
                                 DescribeShareGroupOffsetsResponsePartition { start_offset, leader_epoch, lag, ..none }
@@ -134,7 +137,8 @@ fn count(
         let leader = |index: i32| metadata.read(|image| Some(image.partition(&topic.topic_name, index)?.leader));
         let led = topic.partitions.iter().copied().filter(|index| leader(*index) == Some(shares.node.id));
         let partitions = led.map(|partition| {
-            let (locked, given_up) = shares.counts(&ShareKey { group_id: group_id.to_string(), topic_id, partition });
+            let (locked, given_up) =
+                shares.counts(&SharePartitionKey { group_id: group_id.to_string(), topic_id, partition });
             DescribeShareGroupOffsetsResponsePartition {
                 partition_index: partition,
                 start_offset: -1,
@@ -154,7 +158,7 @@ fn count(
 async fn progress(
     groups: &GroupCoordinator,
     states: &ShareStatePersister,
-    key: &ShareKey,
+    key: &SharePartitionKey,
 ) -> Result<(i64, i32, i64), ErrorCode> {
     let summary = states.until_done(5, || states.summary(key)).await?;
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;

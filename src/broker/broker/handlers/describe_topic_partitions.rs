@@ -20,7 +20,7 @@ use strandline_protocol::messages::describe_topic_partitions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -28,7 +28,7 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: DescribeTopicPartitionsRequest,
-) -> HandlerOutcome<DescribeTopicPartitionsResponse> {
+) -> ApiHandlerOutcome<DescribeTopicPartitionsResponse> {
     let is_for_all = request.topics.is_empty();
     let mut names: Vec<Str> = match is_for_all {
         true => metadata.read(|image| image.topics().map(|topic| Str::from(topic.name.as_str())).collect()),
@@ -82,7 +82,7 @@ pub(super) async fn handle(
         }
         left -= count;
     }
-    HandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
 }
 
 /// Returns at most `limit` partitions of a topic, beginning with `from`, and whether there are more.

@@ -14,7 +14,7 @@ use strandline_protocol::messages::describe_transactions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
@@ -22,7 +22,7 @@ pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: DescribeTransactionsRequest,
-) -> HandlerOutcome<DescribeTransactionsResponse> {
+) -> ApiHandlerOutcome<DescribeTransactionsResponse> {
     let mut states = Vec::with_capacity(request.transactional_ids.len());
     for transactional_id in request.transactional_ids {
         let described = match () {
@@ -50,7 +50,7 @@ pub(super) async fn handle(
             }
         });
     }
-    HandlerOutcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeTransactionsResponse { transaction_states: states, ..Default::default() })
 }
 
 fn topics(partitions: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicData> {

@@ -15,14 +15,14 @@ use strandline_protocol::messages::describe_user_scram_credentials::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: DescribeUserScramCredentialsRequest,
-) -> HandlerOutcome<DescribeUserScramCredentialsResponse> {
+) -> ApiHandlerOutcome<DescribeUserScramCredentialsResponse> {
     let mut known: BTreeMap<String, Vec<CredentialInfo>> = BTreeMap::new();
     metadata.read(|image| {
         for (user, mechanism, credential) in image.scram_users() {
@@ -53,5 +53,5 @@ pub(super) async fn handle(
         let (user, error_message) = (Str::from(user), message.map(Str::from));
         results.push(DescribeUserScramCredentialsResult { user, error_code, error_message, credential_infos });
     }
-    HandlerOutcome::Reply(DescribeUserScramCredentialsResponse { results, ..Default::default() })
+    ApiHandlerOutcome::Reply(DescribeUserScramCredentialsResponse { results, ..Default::default() })
 }

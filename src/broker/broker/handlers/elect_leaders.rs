@@ -15,7 +15,7 @@ use strandline_protocol::messages::elect_leaders::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
@@ -28,7 +28,7 @@ pub(super) async fn handle(
         0 => ElectionType::Preferred,
         1 => ElectionType::Unclean,
         _ => {
-            return Ok(HandlerOutcome::Reply(ElectLeadersResponse {
+            return Ok(ApiHandlerOutcome::Reply(ElectLeadersResponse {
                 error_code: ErrorCode::INVALID_REQUEST,
                 ..Default::default()
             }));
@@ -65,7 +65,7 @@ pub(super) async fn handle(
         }
         Ok((results, records))
     };
-    Ok(HandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
+    Ok(ApiHandlerOutcome::Reply(match for_client(metadata.change(decide, false).await)? {
         Ok(replica_election_results) => ElectLeadersResponse { replica_election_results, ..Default::default() },
         Err(refusal) => ElectLeadersResponse { error_code: refusal.code, ..Default::default() },
     }))

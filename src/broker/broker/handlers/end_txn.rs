@@ -11,14 +11,14 @@ use strandline_coordinator::transactions::end::EndTransactionRequest;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: EndTxnRequest,
-) -> HandlerOutcome<EndTxnResponse> {
+) -> ApiHandlerOutcome<EndTxnResponse> {
     let end = EndTransactionRequest {
         transactional_id: request.transactional_id.to_string(),
         producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
@@ -41,5 +41,5 @@ pub(super) async fn handle(
             EndTxnResponse { error_code, ..Default::default() }
         }
     };
-    HandlerOutcome::Reply(response)
+    ApiHandlerOutcome::Reply(response)
 }

@@ -14,8 +14,8 @@ use strandline_common::principal::Principal;
 use strandline_protocol::messages::envelope::{EnvelopeRequest, EnvelopeResponse, PrincipalData};
 use strandline_protocol::{ErrorCode, Message, Str};
 
-use super::{HandlerOutcome, RequestContext, forwarding};
-use crate::{Broker, Reply};
+use super::{ApiHandlerOutcome, RequestContext, forwarding};
+use crate::{Broker, ResponseAction};
 
 /// The length of the size field before a frame, in bytes.
 const SIZE: usize = 4;
@@ -24,8 +24,8 @@ pub(super) async fn handle(
     broker: &Arc<Broker>,
     _context: &RequestContext,
     request: EnvelopeRequest,
-) -> HandlerOutcome<EnvelopeResponse> {
-    let refuse = |code| HandlerOutcome::Reply(EnvelopeResponse { response_data: None, error_code: code });
+) -> ApiHandlerOutcome<EnvelopeResponse> {
+    let refuse = |code| ApiHandlerOutcome::Reply(EnvelopeResponse { response_data: None, error_code: code });
     if !super::is_forwarded_frame(&request.request_data) {
         return refuse(ErrorCode::INVALID_REQUEST);
     }
@@ -50,12 +50,15 @@ pub(super) async fn handle(
         return refuse(ErrorCode::NOT_CONTROLLER);
     };
     match reply {
-        Reply::Send(frame) | Reply::Mute(Some(frame), _) => {
+        ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
             let response_data = Some(frame.into_bytes().slice(SIZE..));
-            HandlerOutcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
+            ApiHandlerOutcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
         }
-        Reply::NotController => refuse(ErrorCode::NOT_CONTROLLER),
+        ResponseAction::NotController => refuse(ErrorCode::NOT_CONTROLLER),
         // For these, the client's own broker would close the connection.
-        Reply::Nothing | Reply::Mute(None, _) | Reply::Close(_) | Reply::Last(..) => refuse(ErrorCode::INVALID_REQUEST),
+        ResponseAction::Nothing
+        | ResponseAction::Mute(None, _)
+        | ResponseAction::Close(_)
+        | ResponseAction::Last(..) => refuse(ErrorCode::INVALID_REQUEST),
     }
 }

@@ -12,7 +12,7 @@ use strandline_protocol::messages::expire_delegation_token::{
     ExpireDelegationTokenRequest, ExpireDelegationTokenResponse,
 };
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -29,5 +29,9 @@ pub(super) async fn handle(
         Ok(expires) => (ErrorCode::NONE, expires),
         Err(refusal) => (context.token_refused(&refusal), -1),
     };
-    Ok(HandlerOutcome::Reply(ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(ExpireDelegationTokenResponse {
+        error_code,
+        expiry_timestamp_ms,
+        ..Default::default()
+    }))
 }

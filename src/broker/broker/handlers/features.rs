@@ -5,7 +5,7 @@
 use strandline_metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
-use super::{ErasedHandlerOutcome, RequestContext, permissions};
+use super::{DynApiHandlerOutcome, RequestContext, permissions};
 use crate::metadata::ClusterMetadata;
 
 /// Returns the feature that must be enabled for an API.
@@ -32,7 +32,7 @@ pub(super) fn check(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<(), ErasedHandlerOutcome> {
+) -> Result<(), DynApiHandlerOutcome> {
     let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
     match feature_of(api).is_some_and(is_disabled) {
         true => Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION)),

@@ -50,10 +50,10 @@ use strandline_protocol::messages::fetch::{
 };
 use strandline_protocol::{ErrorCode, Records};
 use strandline_replica::{
-    FetchError, FetchResult, FetchingFollower, LeaderHint, Partition, PartitionReadParams, PartitionWaiter,
+    FetchError, FetchRequestReplicaState, FetchResult, LeaderHint, Partition, PartitionReadParams, PartitionWaiter,
 };
 
-use super::{HandlerOutcome, RequestContext, fetch_replica, stale_leader};
+use super::{ApiHandlerOutcome, RequestContext, fetch_replica, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::access::client_quotas::ClientQuotaLimit;
 use crate::fetching::fetch_session::{
@@ -78,7 +78,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: FetchRequest,
-) -> HandlerOutcome<FetchResponse> {
+) -> ApiHandlerOutcome<FetchResponse> {
     let (clock, metadata) = (&partitions.node.clock, &partitions.metadata);
     // It takes its place in the line at once, and waits for its turn after its session has woken the fetch before it.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
@@ -130,7 +130,7 @@ pub(super) async fn handle(
     let session = (request.session_id, request.session_epoch);
     let step = match sessions.step(session, targets, &forgotten, clock.monotonic()) {
         Ok(step) => step,
-        Err(code) => return HandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
+        Err(code) => return ApiHandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };
 
     let mut found = find_all(partitions, &step.targets).await;
@@ -184,13 +184,13 @@ pub(super) async fn handle(
     {
         context.mute(pause);
         let session_id = sessions.withhold(&step);
-        return HandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
+        return ApiHandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
     }
     fetch.read.throttling.sent(partitions);
     if context.meter.is_some() {
         count(&fetch);
     }
-    HandlerOutcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
+    ApiHandlerOutcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
 }
 
 /// Finds the partition of each target. Consecutive targets in the same topic share one topic lookup.
@@ -420,7 +420,8 @@ impl FetchReadParams<'_> {
             FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(from),
             FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, from),
             FetchRequester::Replica { node, broker_epoch, .. } => {
-                let replica = FetchingFollower { node, broker_epoch, log_start_offset: target.log_start_offset };
+                let replica =
+                    FetchRequestReplicaState { node, broker_epoch, log_start_offset: target.log_start_offset };
                 partition.fetch_as_replica(replica, from, self.now)
             }
         };

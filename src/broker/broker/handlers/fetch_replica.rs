@@ -15,15 +15,15 @@ use strandline_common::ids::NodeId;
 use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
-use strandline_replica::{FetchingFollower, PartitionReadParams};
+use strandline_replica::{FetchRequestReplicaState, PartitionReadParams};
 
 use super::fetch::{name_leader, partition_data, refuse, sent};
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::fetching::config::FetchConfig;
 use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
-    FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition, NextPartitionCheck,
-    PartitionKey,
+    FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
+    PartitionFetchPriority, PartitionKey,
 };
 use crate::fetching::long_poll::{self, DelayedFetch};
 use crate::fetching::throttling::FetchThrottle;
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     config: FetchConfig,
     (node, broker_epoch): (NodeId, i64),
     turn: impl Future<Output = ()>,
-) -> Option<HandlerOutcome<FetchResponse>> {
+) -> Option<ApiHandlerOutcome<FetchResponse>> {
     let sessions: &FollowerFetchSessions = context.part();
     let (session_id, epoch) = (request.session_id, request.session_epoch);
     let known = session_id != 0 && sessions.has(session_id);
@@ -59,7 +59,9 @@ pub(super) async fn handle(
             forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
         match sessions.step((session_id, epoch), named, &forgotten, now) {
             Ok(step) => step,
-            Err(error_code) => return Some(HandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() })),
+            Err(error_code) => {
+                return Some(ApiHandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() }));
+            }
         }
     };
     turn.await;
@@ -76,7 +78,7 @@ pub(super) async fn handle(
     pass.look();
     long_poll::wait(partitions, &mut pass, request.min_bytes, request.max_wait_ms).await;
     let found = pass.found;
-    Some(HandlerOutcome::Reply(respond(partitions, context, &step, found)))
+    Some(ApiHandlerOutcome::Reply(respond(partitions, context, &step, found)))
 }
 
 /// Returns the partitions that a request lists, each with the result of finding it.
@@ -107,7 +109,7 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerF
 struct FollowerReadResults {
     /// The partitions of the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, NextPartitionCheck), RandomState>,
+    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), RandomState>,
     bytes: usize,
     /// Whether the response must be sent now, however few records there are.
     is_due: bool,
@@ -153,7 +155,7 @@ impl FollowerReadParams<'_> {
     fn look(&mut self) {
         let mut found = FollowerReadResults::default();
         let noted = &mut self.noted;
-        let fetch = FetchingFollower { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
+        let fetch = FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let times = (self.now, self.partitions.node.clock.monotonic());
         self.step.look(|entry| look_at(entry, fetch, times, self.limit, noted, &mut found));
         self.found = found;
@@ -191,7 +193,7 @@ impl DelayedFetch for FollowerReadParams<'_> {
 
 fn look_at(
     entry: &FollowerSessionPartition,
-    replica: FetchingFollower,
+    replica: FetchRequestReplicaState,
     (requested_at, now): (Duration, Duration),
     limit: usize,
     noted: &mut HashSet<PartitionKey, RandomState>,
@@ -203,7 +205,7 @@ fn look_at(
         Ok(partition) => partition,
         Err(code) => {
             found.is_due = true;
-            found.examined.insert(entry.key, (None, NextPartitionCheck::Due));
+            found.examined.insert(entry.key, (None, PartitionFetchPriority::Due));
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
             return found.replies.push((target.clone(), data));
         }
@@ -220,7 +222,7 @@ fn look_at(
     let fetched = match noted.insert(entry.key) {
         false => partition.fetch_again_as_replica(replica.node, from),
         true => {
-            let replica = FetchingFollower { log_start_offset: target.log_start_offset, ..replica };
+            let replica = FetchRequestReplicaState { log_start_offset: target.log_start_offset, ..replica };
             partition.fetch_as_replica(replica, from, requested_at)
         }
     };
@@ -239,9 +241,9 @@ fn look_at(
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
-        0 if failed || has_more || left == 0 || !is_in_sync || withheld => NextPartitionCheck::Due,
-        0 => NextPartitionCheck::Idle,
-        _ => NextPartitionCheck::DueLast,
+        0 if failed || has_more || left == 0 || !is_in_sync || withheld => PartitionFetchPriority::Due,
+        0 => PartitionFetchPriority::Idle,
+        _ => PartitionFetchPriority::DueLast,
     };
     found.examined.insert(entry.key, ((!failed).then_some(sent_now), next));
     if failed || bytes > 0 || target.sent != Some(sent_now) {

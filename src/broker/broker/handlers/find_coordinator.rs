@@ -11,12 +11,12 @@
 //!   permission  Describe on the group or the transactional id; ClusterAction for other key types. A client that is
 //!               denied all keys does not create the topic
 
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::find_coordinator::{Coordinator, FindCoordinatorRequest, FindCoordinatorResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext, stale_leader};
+use super::{ApiHandlerOutcome, RequestContext, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, SHARE_STATE};
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     to_controller: &ControllerChannel,
     context: &RequestContext,
     request: FindCoordinatorRequest,
-) -> HandlerOutcome<FindCoordinatorResponse> {
+) -> ApiHandlerOutcome<FindCoordinatorResponse> {
     let keys = if context.version >= 4 { request.coordinator_keys } else { vec![request.key] };
     let keys: Vec<_> = keys.into_iter().map(|key| (authorize(context, request.key_type, &key).err(), key)).collect();
     let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
@@ -42,7 +42,7 @@ pub(super) async fn handle(
         if let Some((error_code, sentence)) = refusal {
             return Coordinator { key, error_code, error_message: Some(sentence), ..Default::default() };
         }
-        if request.key_type == SHARE_STATE.key_type && ShareKey::parse(&key).is_none() {
+        if request.key_type == SHARE_STATE.key_type && SharePartitionKey::parse(&key).is_none() {
             let sentence = Str::from_static("The key of a share partition must be GROUP:TOPIC_ID:PARTITION.");
             let error_code = ErrorCode::INVALID_REQUEST;
             return Coordinator {
@@ -77,7 +77,7 @@ pub(super) async fn handle(
         let error_message = error_message.filter(|_| context.version >= 1);
         FindCoordinatorResponse { error_code, error_message, node_id, host, port, ..Default::default() }
     };
-    HandlerOutcome::Reply(response)
+    ApiHandlerOutcome::Reply(response)
 }
 
 /// Checks that the client may ask for the coordinator of `key`.

@@ -12,26 +12,26 @@ use strandline_protocol::messages::envelope::{EnvelopeRequest, PrincipalData};
 use strandline_protocol::{ErrorCode, Frame, Message, Str};
 
 use super::{answer_here, throttled};
-use crate::{Broker, Connection, Reply};
+use crate::{Broker, Connection, ResponseAction};
 
 /// Handles a client's request as the active controller; `None` if this node is not the leader after all.
 pub(super) async fn answer_as_controller(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: Bytes,
-) -> Option<Reply> {
+) -> Option<ResponseAction> {
     if !broker.metadata.is_active_controller() {
         return None;
     }
     match answer_here(broker, connection, frame).await {
-        Reply::NotController => None,
+        ResponseAction::NotController => None,
         reply => Some(reply),
     }
 }
 
 /// Forwards a client's request to the active controller, and returns the response unchanged. If it says that the
 /// client must pause, the connection is muted.
-pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Reply {
+pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
     let within = broker.node.request_timeout();
     let address = match connection.peer.ip() {
         std::net::IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
@@ -62,12 +62,12 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
                             false => Duration::ZERO,
                         };
                         return match pause {
-                            Duration::ZERO => Reply::Send(Frame::sized(reply)),
-                            pause => Reply::Mute(Some(Frame::sized(reply)), pause),
+                            Duration::ZERO => ResponseAction::Send(Frame::sized(reply)),
+                            pause => ResponseAction::Mute(Some(Frame::sized(reply)), pause),
                         };
                     }
                     (ErrorCode::NOT_CONTROLLER, _) => {}
-                    (code, _) => return Reply::Close(format!("the controller rejected a request: {code}")),
+                    (code, _) => return ResponseAction::Close(format!("the controller rejected a request: {code}")),
                 },
                 Err(reason) => tracing::debug!(%reason, "the controller did not respond to a forwarded request"),
             }
@@ -76,7 +76,7 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
     };
     tokio::select! {
         reply = forwarding => reply,
-        () = broker.node.socket_clock.sleep(within) => Reply::Close("no controller responded within request.timeout.ms".into()),
-        () = broker.node.shutdown.begun() => Reply::Close("the broker is stopping".to_owned()),
+        () = broker.node.socket_clock.sleep(within) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
+        () = broker.node.shutdown.begun() => ResponseAction::Close("the broker is stopping".to_owned()),
     }
 }

@@ -15,7 +15,7 @@ use strandline_protocol::messages::get_telemetry_subscriptions::{
 };
 use strandline_record::Codec;
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::telemetry::{ClientMetricsManager, TelemetryClientAttributes};
 
 /// The codecs in the order of preference.
@@ -25,13 +25,13 @@ pub(super) async fn handle(
     telemetry: &ClientMetricsManager,
     context: &RequestContext,
     request: GetTelemetrySubscriptionsRequest,
-) -> HandlerOutcome<GetTelemetrySubscriptionsResponse> {
+) -> ApiHandlerOutcome<GetTelemetrySubscriptionsResponse> {
     let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
     let client_instance_id = match request.client_instance_id {
         Uuid::ZERO => Uuid::random(),
         known => known,
     };
-    HandlerOutcome::Reply(match telemetry.requested(client_instance_id, &sender) {
+    ApiHandlerOutcome::Reply(match telemetry.requested(client_instance_id, &sender) {
         Err(error_code) => GetTelemetrySubscriptionsResponse { error_code, ..Default::default() },
         Ok(requested) => GetTelemetrySubscriptionsResponse {
             client_instance_id,

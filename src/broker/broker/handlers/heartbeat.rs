@@ -9,14 +9,14 @@ use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     _context: &RequestContext,
     request: HeartbeatRequest,
-) -> HandlerOutcome<HeartbeatResponse> {
+) -> ApiHandlerOutcome<HeartbeatResponse> {
     let beat = Beat {
         group_id: request.group_id.to_string(),
         generation_id: request.generation_id,
@@ -26,5 +26,5 @@ pub(super) async fn handle(
     let answer: Result<ErrorCode, ErrorCode> =
         groups.ask(&request.group_id, |shard, token, now| shard.heartbeat(token, &beat, now)).await;
     let (Ok(error_code) | Err(error_code)) = answer;
-    HandlerOutcome::Reply(HeartbeatResponse { error_code, ..Default::default() })
+    ApiHandlerOutcome::Reply(HeartbeatResponse { error_code, ..Default::default() })
 }

@@ -18,7 +18,7 @@ use strandline_protocol::messages::incremental_alter_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 /// The type of a node's loggers.
@@ -53,7 +53,7 @@ pub(super) async fn handle(
             resource_name: resource.resource_name.clone(),
         });
     }
-    Ok(HandlerOutcome::Reply(IncrementalAlterConfigsResponse { responses, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(IncrementalAlterConfigsResponse { responses, ..Default::default() }))
 }
 
 async fn alter(

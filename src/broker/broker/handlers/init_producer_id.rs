@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::{Operation, ResourceKind};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
@@ -25,9 +25,9 @@ pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: InitProducerIdRequest,
-) -> HandlerOutcome<InitProducerIdResponse> {
+) -> ApiHandlerOutcome<InitProducerIdResponse> {
     let refuse = |code: ErrorCode| {
-        HandlerOutcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
+        ApiHandlerOutcome::Reply(InitProducerIdResponse { error_code: code, producer_epoch: -1, ..Default::default() })
     };
     match &request.transactional_id {
         Some(id) if !context.authorize(Operation::Write, AuthorizerResource::transactional_id(id)) => {
@@ -64,5 +64,5 @@ pub(super) async fn handle(
             return refuse(if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code });
         }
     };
-    HandlerOutcome::Reply(response)
+    ApiHandlerOutcome::Reply(response)
 }

@@ -10,16 +10,16 @@ use strandline_protocol::messages::initialize_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
     states: &ShareStatePersister,
     _context: &RequestContext,
     request: InitializeShareGroupStateRequest,
-) -> HandlerOutcome<InitializeShareGroupStateResponse> {
+) -> ApiHandlerOutcome<InitializeShareGroupStateResponse> {
     let results = each_partition!(request, InitializeStateResult, |key, data| {
         states.initialize_here(key, data.state_epoch, data.start_offset).await.map(|()| PartitionResult::default())
     });
-    HandlerOutcome::Reply(InitializeShareGroupStateResponse { results })
+    ApiHandlerOutcome::Reply(InitializeShareGroupStateResponse { results })
 }

@@ -18,12 +18,18 @@ use strandline_protocol::{
 
 use super::parts::without_size;
 use super::{api_versions, decode_any, execute, sent};
-use crate::request_log::LoggedRequestId;
-use crate::{Broker, Connection, KafkaRelease, Listener, LoggedRequest, Reply, ReplyFuture, TransportFault};
+use crate::request_log::RequestLogEntryId;
+use crate::{
+    Broker, Connection, KafkaRelease, Listener, RequestLogEntry, ResponseAction, ResponseActionFuture, TransportFault,
+};
 
 /// Returns the response to a client's request if a test records or changes requests.
 #[inline]
-pub(super) fn intercepted(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ReplyFuture> {
+pub(super) fn intercepted(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: &Bytes,
+) -> Option<ResponseActionFuture> {
     let is_used = broker.request_faults().is_any()
         || broker.request_log().is_on()
         || broker.advertised_release().get().is_some()
@@ -31,7 +37,7 @@ pub(super) fn intercepted(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
     if is_used && connection.listener == Listener::Client { intercept(broker, connection, frame) } else { None }
 }
 
-fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ReplyFuture> {
+fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ResponseActionFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let (api, version) = (header.api_key, header.api_version);
     let client_id = header.client_id.as_deref().unwrap_or_default();
@@ -40,7 +46,7 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
     }
     let named = content(broker, &mut *decode_any(&header, body).ok()?, version);
     let fault = broker.request_faults().interrupt(api, client_id, &named.parts);
-    let entry = broker.request_log().add(LoggedRequest {
+    let entry = broker.request_log().add(RequestLogEntry {
         time: broker.node.socket_clock.now(),
         connection: connection.id,
         client_id: client_id.to_owned(),
@@ -63,9 +69,9 @@ fn is_of_a_broker(client_id: &str) -> bool {
     ids.is_some_and(|ids| ids.split("-fetcher-").all(|id| id.parse::<i32>().is_ok()))
 }
 
-fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> LoggedRequest {
+fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> RequestLogEntry {
     let names = |id| broker.controller().read(|image| image.topic_by_id(id).map(|topic| topic.name.clone()));
-    LoggedRequest::of(message, version, &names)
+    RequestLogEntry::of(message, version, &names)
 }
 
 /// A request on its way to the handlers.
@@ -73,15 +79,15 @@ struct InterceptedRequest {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
     header: RequestHeader,
-    entry: Option<LoggedRequestId>,
+    entry: Option<RequestLogEntryId>,
     /// Its fault, until the request is executed.
     fault: Option<(u64, TransportFault)>,
 }
 
 impl InterceptedRequest {
-    async fn answer(mut self, frame: Bytes) -> Reply {
+    async fn answer(mut self, frame: Bytes) -> ResponseAction {
         let (broker, connection) = (self.broker.clone(), self.connection.clone());
-        let stopping = || Reply::Close("the broker stops while a fault holds a request".to_owned());
+        let stopping = || ResponseAction::Close("the broker stops while a fault holds a request".to_owned());
         let turn = match connection.was_held.load(Ordering::Relaxed) {
             true => Some(connection.held.lock().await),
             false => None,
@@ -100,7 +106,7 @@ impl InterceptedRequest {
         self.record(&reply);
         match self.executed() {
             Some((_, TransportFault::LoseResponse)) => {
-                Reply::Close(format!("an injected fault loses the response to {}", self.header.api_key))
+                ResponseAction::Close(format!("an injected fault loses the response to {}", self.header.api_key))
             }
             Some((id, TransportFault::HoldResponse)) => {
                 let ended = broker.node.shutdown.unless_begun(broker.request_faults().until_ended(id)).await;
@@ -124,7 +130,7 @@ impl InterceptedRequest {
     }
 
     /// Begins to execute the request, as the advertised release would.
-    fn begin(&self, frame: Bytes) -> ReplyFuture {
+    fn begin(&self, frame: Bytes) -> ResponseActionFuture {
         let RequestHeader { api_key: api, api_version: version, correlation_id, .. } = self.header;
         let Some(release) = self.broker.advertised_release().get() else {
             return execute(&self.broker, &self.connection, frame);
@@ -141,17 +147,17 @@ impl InterceptedRequest {
                 release.limit(&mut response);
                 sent(encode_response::<ApiVersionsRequest>(&response, 0, correlation_id))
             }
-            (_, false) => Reply::Close(format!("{api} version {version} is not supported by Kafka {release}")),
+            (_, false) => ResponseAction::Close(format!("{api} version {version} is not supported by Kafka {release}")),
         };
         Box::pin(std::future::ready(reply))
     }
 
     /// Completes the request's entry in the list.
-    fn record(&self, reply: &Reply) {
+    fn record(&self, reply: &ResponseAction) {
         let Some(entry) = self.entry else { return };
         let (api, version) = (self.header.api_key, self.header.api_version);
         let response = match reply {
-            Reply::Send(frame) | Reply::Mute(Some(frame), _) | Reply::Last(frame, _) => {
+            ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) | ResponseAction::Last(frame, _) => {
                 decode_any_response(api, without_size(frame.clone()), version).ok()
             }
             _ => None,
@@ -177,13 +183,13 @@ impl Drop for InterceptedRequest {
 }
 
 /// Returns the response to ApiVersions without what a release lacks.
-fn limited(reply: Reply, version: i16, release: KafkaRelease) -> Reply {
-    let Reply::Send(frame) = reply else { return reply };
+fn limited(reply: ResponseAction, version: i16, release: KafkaRelease) -> ResponseAction {
+    let ResponseAction::Send(frame) = reply else { return reply };
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
         Ok((correlation_id, mut response)) => {
             release.limit(&mut response);
             sent(encode_response::<ApiVersionsRequest>(&response, version, correlation_id))
         }
-        Err(error) => Reply::Close(format!("could not decode the response: {error}")),
+        Err(error) => ResponseAction::Close(format!("could not decode the response: {error}")),
     }
 }

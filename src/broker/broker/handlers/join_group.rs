@@ -13,20 +13,20 @@ use strandline_coordinator::groups::classic::member::ClassicMemberProtocol;
 use strandline_protocol::Str;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: JoinGroupRequest,
-) -> HandlerOutcome<JoinGroupResponse> {
+) -> ApiHandlerOutcome<JoinGroupResponse> {
     let (group_id, member_id) = (request.group_id.to_string(), request.member_id.to_string());
     let join = to_coordinator(request, context.version, (context.client_id(), context.client_host()), Uuid::random());
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
     let reply = ask.await;
-    HandlerOutcome::Reply(to_client(
+    ApiHandlerOutcome::Reply(to_client(
         reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)),
         context.version,
     ))

@@ -11,19 +11,19 @@ use strandline_protocol::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberIdentity, MemberResponse,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: LeaveGroupRequest,
-) -> HandlerOutcome<LeaveGroupResponse> {
+) -> ApiHandlerOutcome<LeaveGroupResponse> {
     let leave = to_coordinator(request, context.version);
     let group_id = leave.group_id.clone();
     let reply = groups.ask(&group_id, |shard, token, now| shard.leave(token, leave, now)).await;
     let reply = reply.unwrap_or_else(|error| LeaveGroupReply { error, members: Vec::new() });
-    HandlerOutcome::Reply(to_client(reply, context.version))
+    ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }
 
 /// Returns the request for the coordinator.

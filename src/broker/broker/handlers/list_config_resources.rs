@@ -12,7 +12,7 @@ use strandline_protocol::messages::list_config_resources::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 const TOPIC: i8 = 2;
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     metadata: &ClusterMetadata,
     context: &RequestContext,
     request: ListConfigResourcesRequest,
-) -> HandlerOutcome<ListConfigResourcesResponse> {
+) -> ApiHandlerOutcome<ListConfigResourcesResponse> {
     let requested = match (context.version, request.resource_types.is_empty()) {
         (0, _) => vec![CLIENT_METRICS],
         (_, true) => KNOWN.to_vec(),
@@ -34,7 +34,7 @@ pub(super) async fn handle(
     };
     if requested.iter().any(|kind| !KNOWN.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
-        return HandlerOutcome::Reply(ListConfigResourcesResponse { error_code, ..Default::default() });
+        return ApiHandlerOutcome::Reply(ListConfigResourcesResponse { error_code, ..Default::default() });
     }
     let mut config_resources = Vec::new();
     let mut list = |kind: i8, names: Vec<Str>| {
@@ -57,5 +57,5 @@ pub(super) async fn handle(
             list(kind, metadata.read(ids));
         }
     }
-    HandlerOutcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })
+    ApiHandlerOutcome::Reply(ListConfigResourcesResponse { config_resources, ..Default::default() })
 }

@@ -11,7 +11,7 @@ use strandline_protocol::Str;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -19,12 +19,12 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: ListGroupsRequest,
-) -> HandlerOutcome<ListGroupsResponse> {
+) -> ApiHandlerOutcome<ListGroupsResponse> {
     let words = |words: Vec<Str>| words.into_iter().map(String::from).collect::<Vec<_>>();
     let (states, types) = (words(request.states_filter), words(request.types_filter));
     let listed = match groups.list(&states, &types).await {
         Ok(listed) => listed,
-        Err(error_code) => return HandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
+        Err(error_code) => return ApiHandlerOutcome::Reply(ListGroupsResponse { error_code, ..Default::default() }),
     };
     let sees_all = context.may(Operation::Describe, AuthorizerResource::CLUSTER);
     let listed = listed
@@ -37,5 +37,5 @@ pub(super) async fn handle(
         group_type: Str::from(group.group_type),
     };
     let groups = listed.map(group).collect();
-    HandlerOutcome::Reply(ListGroupsResponse { groups, ..Default::default() })
+    ApiHandlerOutcome::Reply(ListGroupsResponse { groups, ..Default::default() })
 }

@@ -33,7 +33,7 @@ use strandline_protocol::messages::list_offsets::{
 };
 use strandline_replica::Partition;
 
-use super::{HandlerOutcome, RequestContext, read_error_code, stale_leader};
+use super::{ApiHandlerOutcome, RequestContext, read_error_code, stale_leader};
 use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteSegments;
 
@@ -53,7 +53,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: ListOffsetsRequest,
-) -> HandlerOutcome<ListOffsetsResponse> {
+) -> ApiHandlerOutcome<ListOffsetsResponse> {
     let reader = match request.replica_id {
         0.. => ListOffsetsIsolation::Replica,
         DEBUGGING => ListOffsetsIsolation::Anyone,
@@ -91,7 +91,7 @@ pub(super) async fn handle(
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions: results });
     }
-    HandlerOutcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
 }
 
 /// The limit up to which a client sees offsets.

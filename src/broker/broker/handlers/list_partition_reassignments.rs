@@ -13,14 +13,14 @@ use strandline_protocol::messages::list_partition_reassignments::{
     OngoingTopicReassignment,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _context: &RequestContext,
     request: ListPartitionReassignmentsRequest,
-) -> HandlerOutcome<ListPartitionReassignmentsResponse> {
+) -> ApiHandlerOutcome<ListPartitionReassignmentsResponse> {
     let topics = metadata.read(|image| match &request.topics {
         None => image.topics().filter_map(|topic| ongoing(topic, |_| true)).collect(),
         Some(requested) => {
@@ -30,7 +30,7 @@ pub(super) async fn handle(
             known.filter_map(|(topic, indexes)| ongoing(topic, |index| indexes.contains(&index))).collect()
         }
     });
-    HandlerOutcome::Reply(ListPartitionReassignmentsResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(ListPartitionReassignmentsResponse { topics, ..Default::default() })
 }
 
 /// Returns the ongoing reassignments of a topic among the requested partitions; `None` if there are none.

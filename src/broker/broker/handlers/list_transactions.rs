@@ -16,7 +16,7 @@ use strandline_protocol::messages::list_transactions::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::TransactionCoordinator;
 
@@ -24,8 +24,8 @@ pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     context: &RequestContext,
     request: ListTransactionsRequest,
-) -> HandlerOutcome<ListTransactionsResponse> {
-    let refuse = |error_code| HandlerOutcome::Reply(ListTransactionsResponse { error_code, ..Default::default() });
+) -> ApiHandlerOutcome<ListTransactionsResponse> {
+    let refuse = |error_code| ApiHandlerOutcome::Reply(ListTransactionsResponse { error_code, ..Default::default() });
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     let pattern = match pattern.map(|pattern| Regex::new(&format!("^(?:{pattern})$"))).transpose() {
         Ok(pattern) => pattern,
@@ -48,7 +48,7 @@ pub(super) async fn handle(
         producer_id: listed.producer_id,
         transaction_state: Str::from_static(listed.state.name()),
     });
-    HandlerOutcome::Reply(ListTransactionsResponse {
+    ApiHandlerOutcome::Reply(ListTransactionsResponse {
         unknown_state_filters: filter.unknown_states().into_iter().map(Str::from).collect(),
         transaction_states: states.collect(),
         ..Default::default()

@@ -49,8 +49,8 @@ use strandline_protocol::messages::metadata::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext, stale_leader};
-use crate::Node;
+use super::{ApiHandlerOutcome, RequestContext, stale_leader};
+use crate::LocalNode;
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::topics::InternalTopic;
 use crate::metadata::ClusterMetadata;
@@ -71,11 +71,11 @@ pub(super) async fn handle(
     to_controller: &ControllerChannel,
     context: &RequestContext,
     request: MetadataRequest,
-) -> HandlerOutcome<MetadataResponse> {
+) -> ApiHandlerOutcome<MetadataResponse> {
     let partitions: &LocalPartitions = context.part();
     let disk_hangs = *partitions.node.disk_hangs.borrow();
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
-        return HandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
+        return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
     hold(partitions, context).await;
     let mut topics = match request.topics {
@@ -107,7 +107,7 @@ pub(super) async fn handle(
         (brokers, partitions.controller_for_clients(image))
     });
     if brokers.is_empty() {
-        return HandlerOutcome::Close(format!(
+        return ApiHandlerOutcome::Close(format!(
             "no broker with the listener {} has joined the cluster",
             context.listener()
         ));
@@ -116,7 +116,7 @@ pub(super) async fn handle(
         let resource = AuthorizerResource::topic(topic.name.as_deref().unwrap_or_default());
         topic.topic_authorized_operations = context.operations(resource, request.include_topic_authorized_operations);
     }
-    HandlerOutcome::Reply(MetadataResponse {
+    ApiHandlerOutcome::Reply(MetadataResponse {
         cluster_authorized_operations: context
             .operations(AuthorizerResource::CLUSTER, request.include_cluster_authorized_operations),
         brokers,
@@ -253,7 +253,7 @@ fn find(metadata: &ClusterMetadata, name: &str, context: &RequestContext) -> Opt
 }
 
 fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext) -> MetadataResponseTopic {
-    let node: &Node = context.part();
+    let node: &LocalNode = context.part();
     let omitted = node.disk_hangs.borrow().then_some(node.id);
     let live = |id: NodeId| image.broker(id).filter(|broker| !broker.fenced && Some(id) != omitted);
     let is_live = |id: NodeId| live(id).is_some();

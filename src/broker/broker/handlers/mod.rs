@@ -2,7 +2,7 @@
 //!
 //! The API table ([`api`](strandline_protocol::api)) declares the modules and the dispatch of requests to their `handle`
 //! functions. Each handler gets the part of the broker that its signature names ([`context`]) with its own decoded
-//! request, and returns an [`HandlerOutcome`]. No handler uses frames, sockets or other handlers.
+//! request, and returns an [`ApiHandlerOutcome`]. No handler uses frames, sockets or other handlers.
 
 mod busy_time;
 mod context;
@@ -27,7 +27,7 @@ use bytes::Bytes;
 use strandline_log::ReadError;
 use strandline_metadata::ApiError;
 use strandline_protocol::each_api;
-use strandline_protocol::fields::Fields;
+use strandline_protocol::fields::VisitMessageFields;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::{
     AnyMessage, ApiKey, Decoder, EncodeError, ErrorCode, Frame, Message, Request, RequestHeader, Str,
@@ -35,10 +35,10 @@ use strandline_protocol::{
 };
 
 use super::metadata::NotController;
-use super::metrics::RequestMeter;
-use super::node::Node;
-use super::{Broker, Connection, Listener, Reply, ReplyFuture};
-use busy_time::RequestBusyTimer;
+use super::metrics::RequestMetricsRecorder;
+use super::node::LocalNode;
+use super::{Broker, Connection, Listener, ResponseAction, ResponseActionFuture};
+use busy_time::RequestQuotaTimer;
 use context::RequestContext;
 
 pub use refusals::{can_be_refused, can_be_refused_for_a_topic};
@@ -47,7 +47,7 @@ macro_rules! handlers {
     ($($key:literal $api:ident $file:ident $spec:tt;)+) => {
         $(pub mod $file;)+
 
-        fn dispatch(context: RequestContext, header: RequestHeader, body: Decoder) -> ReplyFuture {
+        fn dispatch(context: RequestContext, header: RequestHeader, body: Decoder) -> ResponseActionFuture {
             match header.api_key {
                 $(ApiKey::$api => Box::pin(async move {
                     let mut request = match decode::<messages::$file::ApiRequest>(&header, body) {
@@ -72,7 +72,7 @@ fn admit(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, ErasedHandlerOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, DynApiHandlerOutcome> {
     features::check(context, api, request)?;
     stale_leader::check_coordinator(context, api, request)?;
     permissions::check(context, api, request)
@@ -80,7 +80,7 @@ fn admit(
 
 /// What a handler returns.
 #[derive(Debug)]
-enum HandlerOutcome<R> {
+enum ApiHandlerOutcome<R> {
     /// Sends this response.
     Reply(R),
     /// Sends no response (a produce request with acks=0).
@@ -94,40 +94,40 @@ enum HandlerOutcome<R> {
 }
 
 /// An outcome for code that treats all APIs alike.
-type ErasedHandlerOutcome = HandlerOutcome<Box<dyn AnyMessage>>;
+type DynApiHandlerOutcome = ApiHandlerOutcome<Box<dyn AnyMessage>>;
 
 /// What a handler returns that changes the metadata for a client.
-type ControllerHandlerResult<R> = Result<HandlerOutcome<R>, NotController>;
+type ControllerHandlerResult<R> = Result<ApiHandlerOutcome<R>, NotController>;
 
-impl<R> From<ControllerHandlerResult<R>> for HandlerOutcome<R> {
-    fn from(led: ControllerHandlerResult<R>) -> HandlerOutcome<R> {
-        led.unwrap_or(HandlerOutcome::NotController)
+impl<R> From<ControllerHandlerResult<R>> for ApiHandlerOutcome<R> {
+    fn from(led: ControllerHandlerResult<R>) -> ApiHandlerOutcome<R> {
+        led.unwrap_or(ApiHandlerOutcome::NotController)
     }
 }
 
-impl ErasedHandlerOutcome {
+impl DynApiHandlerOutcome {
     /// Returns the response, if there is one.
-    fn response(&mut self) -> Option<&mut dyn Fields> {
+    fn response(&mut self) -> Option<&mut dyn VisitMessageFields> {
         match self {
-            HandlerOutcome::Reply(response) | HandlerOutcome::Last(response, _) => Some(&mut **response),
-            HandlerOutcome::Nothing | HandlerOutcome::Close(_) | HandlerOutcome::NotController => None,
+            ApiHandlerOutcome::Reply(response) | ApiHandlerOutcome::Last(response, _) => Some(&mut **response),
+            ApiHandlerOutcome::Nothing | ApiHandlerOutcome::Close(_) | ApiHandlerOutcome::NotController => None,
         }
     }
 }
 
 /// Returns the outcome of a handler for code that treats all APIs alike.
-fn any_outcome<M: Message>(outcome: impl Into<HandlerOutcome<M>>) -> ErasedHandlerOutcome {
+fn any_outcome<M: Message>(outcome: impl Into<ApiHandlerOutcome<M>>) -> DynApiHandlerOutcome {
     match outcome.into() {
-        HandlerOutcome::Reply(response) => HandlerOutcome::Reply(Box::new(response)),
-        HandlerOutcome::Last(response, reason) => HandlerOutcome::Last(Box::new(response), reason),
-        HandlerOutcome::Nothing => HandlerOutcome::Nothing,
-        HandlerOutcome::Close(reason) => HandlerOutcome::Close(reason),
-        HandlerOutcome::NotController => HandlerOutcome::NotController,
+        ApiHandlerOutcome::Reply(response) => ApiHandlerOutcome::Reply(Box::new(response)),
+        ApiHandlerOutcome::Last(response, reason) => ApiHandlerOutcome::Last(Box::new(response), reason),
+        ApiHandlerOutcome::Nothing => ApiHandlerOutcome::Nothing,
+        ApiHandlerOutcome::Close(reason) => ApiHandlerOutcome::Close(reason),
+        ApiHandlerOutcome::NotController => ApiHandlerOutcome::NotController,
     }
 }
 
 /// Handles the request in `frame`, with what a test has injected.
-pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     match interception::intercepted(broker, connection, &frame) {
         Some(intercepted) => intercepted,
         None => execute(broker, connection, frame),
@@ -136,7 +136,7 @@ pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: 
 
 /// Handles the request in `frame`, here or on the active controller. If an error was injected for it, it gets that
 /// instead.
-fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     match refusals::refused(broker, connection, &frame) {
         Some(refused) => refused,
         None => route(broker, connection, frame),
@@ -144,7 +144,7 @@ fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> 
 }
 
 /// Sends the request in `frame` to the node that answers it: this one or the active controller.
-fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     if is_forwarded_frame(&frame) {
         let (broker, connection) = (broker.clone(), connection.clone());
         return Box::pin(async move { own_configs::answer_own_first(&broker, &connection, frame).await });
@@ -153,7 +153,7 @@ fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Re
 }
 
 /// Answers a request that only the active controller can answer, here or there.
-async fn answer_on_controller(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Reply {
+async fn answer_on_controller(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
     match forwarding::answer_as_controller(broker, connection, frame.clone()).await {
         Some(reply) => reply,
         None => forwarding::forward(broker, connection, frame).await,
@@ -167,7 +167,7 @@ fn is_forwarded_frame(frame: &Bytes) -> bool {
 }
 
 /// Handles the request in `frame` on this node.
-pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ReplyFuture {
+pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     let (header, body) = match decode_request_header(frame) {
         Ok(parts) => parts,
         Err(error) => return close(error.to_string()),
@@ -189,8 +189,8 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
     if connection.listener == Listener::Controller && !is_for_controllers(key) {
         return close(format!("{key} must be sent to a broker: this is a controller's listener"));
     }
-    let meter = RequestMeter::new(&broker.node, connection, key, version);
-    let busy = RequestBusyTimer::new(&broker.access, connection, key, header.client_id.as_deref());
+    let meter = RequestMetricsRecorder::new(&broker.node, connection, key, version);
+    let busy = RequestQuotaTimer::new(&broker.access, connection, key, header.client_id.as_deref());
     let context = RequestContext::new(broker, connection, &header, meter.clone(), busy.clone());
     let answer = dispatch(context, header, body);
     let answer = match busy {
@@ -218,29 +218,29 @@ fn is_for_controllers(key: ApiKey) -> bool {
     key.spec().internal || key.spec().on_controller || also
 }
 
-fn close(reason: String) -> ReplyFuture {
-    Box::pin(std::future::ready(Reply::Close(reason)))
+fn close(reason: String) -> ResponseActionFuture {
+    Box::pin(std::future::ready(ResponseAction::Close(reason)))
 }
 
 /// Returns the decoded request.
-fn decode<R: Request>(header: &RequestHeader, mut body: Decoder) -> Result<R, Reply> {
-    R::decode(&mut body, header.api_version).map_err(|error| Reply::Close(error.to_string()))
+fn decode<R: Request>(header: &RequestHeader, mut body: Decoder) -> Result<R, ResponseAction> {
+    R::decode(&mut body, header.api_version).map_err(|error| ResponseAction::Close(error.to_string()))
 }
 
 /// Does the same for code that treats all APIs alike.
-fn decode_any(header: &RequestHeader, mut body: Decoder) -> Result<Box<dyn AnyMessage>, Reply> {
+fn decode_any(header: &RequestHeader, mut body: Decoder) -> Result<Box<dyn AnyMessage>, ResponseAction> {
     let mut request = messages::new_request(header.api_key);
     let decoded = request.decode_any(&mut body, header.api_version);
-    decoded.map(|()| request).map_err(|error| Reply::Close(error.to_string()))
+    decoded.map(|()| request).map_err(|error| ResponseAction::Close(error.to_string()))
 }
 
 /// Returns the reply to a request, after the response to its denied part was added.
 fn reply(
     context: &RequestContext,
     header: &RequestHeader,
-    mut outcome: ErasedHandlerOutcome,
+    mut outcome: DynApiHandlerOutcome,
     denied: Option<Box<dyn AnyMessage>>,
-) -> Reply {
+) -> ResponseAction {
     if let Some(denied) = denied {
         outcome = permissions::add(outcome, header.api_version, denied);
     }
@@ -251,41 +251,41 @@ fn reply(
     }
 }
 
-fn encode(header: &RequestHeader, outcome: ErasedHandlerOutcome) -> Reply {
+fn encode(header: &RequestHeader, outcome: DynApiHandlerOutcome) -> ResponseAction {
     match outcome {
-        HandlerOutcome::Reply(response) => encode_reply(header, &*response),
-        HandlerOutcome::Nothing => Reply::Nothing,
-        HandlerOutcome::Close(reason) => Reply::Close(reason),
-        HandlerOutcome::NotController => Reply::NotController,
-        HandlerOutcome::Last(response, reason) => match encode_reply(header, &*response) {
-            Reply::Send(frame) => Reply::Last(frame, reason),
+        ApiHandlerOutcome::Reply(response) => encode_reply(header, &*response),
+        ApiHandlerOutcome::Nothing => ResponseAction::Nothing,
+        ApiHandlerOutcome::Close(reason) => ResponseAction::Close(reason),
+        ApiHandlerOutcome::NotController => ResponseAction::NotController,
+        ApiHandlerOutcome::Last(response, reason) => match encode_reply(header, &*response) {
+            ResponseAction::Send(frame) => ResponseAction::Last(frame, reason),
             other => other,
         },
     }
 }
 
 /// Does the same for a client over its quota: the response says for how long the connection is muted.
-fn encode_muted(header: &RequestHeader, mut outcome: ErasedHandlerOutcome, mute_ms: u32) -> Reply {
-    if let HandlerOutcome::Reply(response) = &mut outcome {
+fn encode_muted(header: &RequestHeader, mut outcome: DynApiHandlerOutcome, mute_ms: u32) -> ResponseAction {
+    if let ApiHandlerOutcome::Reply(response) = &mut outcome {
         throttled::set(&mut **response, header.api_version, mute_ms);
     }
     let mute = Duration::from_millis(mute_ms.into());
     match encode(header, outcome) {
-        Reply::Send(frame) => Reply::Mute(Some(frame), mute),
-        Reply::Nothing => Reply::Mute(None, mute),
+        ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), mute),
+        ResponseAction::Nothing => ResponseAction::Mute(None, mute),
         other => other,
     }
 }
 
 /// Returns the reply with the response to the request of this header.
-fn encode_reply(header: &RequestHeader, response: &dyn AnyMessage) -> Reply {
+fn encode_reply(header: &RequestHeader, response: &dyn AnyMessage) -> ResponseAction {
     sent(encode_any_response(header.api_key, response, header.api_version, header.correlation_id))
 }
 
-fn sent(reply: Result<Frame, EncodeError>) -> Reply {
+fn sent(reply: Result<Frame, EncodeError>) -> ResponseAction {
     match reply {
-        Ok(frame) => Reply::Send(frame),
-        Err(error) => Reply::Close(format!("could not encode the response: {error}")),
+        Ok(frame) => ResponseAction::Send(frame),
+        Err(error) => ResponseAction::Close(format!("could not encode the response: {error}")),
     }
 }
 
@@ -296,7 +296,7 @@ fn read_error_code(error: ReadError) -> ErrorCode {
 }
 
 /// Refuses a request that is meant for another cluster.
-fn check_cluster(node: &Node, cluster_id: Option<&Str>) -> Result<(), ApiError> {
+fn check_cluster(node: &LocalNode, cluster_id: Option<&Str>) -> Result<(), ApiError> {
     let ours = &node.cluster_id;
     match cluster_id.filter(|cluster_id| *cluster_id != ours) {
         Some(other) => {

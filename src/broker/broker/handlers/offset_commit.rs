@@ -18,14 +18,14 @@ use strandline_protocol::messages::offset_commit::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: OffsetCommitRequest,
-) -> HandlerOutcome<OffsetCommitResponse> {
+) -> ApiHandlerOutcome<OffsetCommitResponse> {
     let turn = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
     // The topics of the response in the order of the request. The results of the coordinator are filled in later.
@@ -98,7 +98,7 @@ pub(super) async fn handle(
             }
         }
     }
-    HandlerOutcome::Reply(OffsetCommitResponse { topics: answers, ..Default::default() })
+    ApiHandlerOutcome::Reply(OffsetCommitResponse { topics: answers, ..Default::default() })
 }
 
 /// Returns the name and id of a topic, and the error if there is no such topic.

@@ -9,14 +9,14 @@ use strandline_protocol::messages::offset_delete::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     _context: &RequestContext,
     request: OffsetDeleteRequest,
-) -> HandlerOutcome<OffsetDeleteResponse> {
+) -> ApiHandlerOutcome<OffsetDeleteResponse> {
     let mut known = Vec::new();
     let mut topics = Vec::new();
     for topic in request.topics {
@@ -49,5 +49,5 @@ pub(super) async fn handle(
         partitions: partitions.into_iter().map(partition).collect(),
     };
     let topics = topics.into_iter().map(topic).collect();
-    HandlerOutcome::Reply(OffsetDeleteResponse { error_code, topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(OffsetDeleteResponse { error_code, topics, ..Default::default() })
 }

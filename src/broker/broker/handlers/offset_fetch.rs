@@ -23,7 +23,7 @@ use strandline_protocol::messages::offset_fetch::{
 };
 use strandline_protocol::{ErrorCode, Str, error_response};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -31,15 +31,15 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: OffsetFetchRequest,
-) -> HandlerOutcome<OffsetFetchResponse> {
+) -> ApiHandlerOutcome<OffsetFetchResponse> {
     if context.version < 8 {
-        return HandlerOutcome::Reply(one_group(groups, context, request).await);
+        return ApiHandlerOutcome::Reply(one_group(groups, context, request).await);
     }
     let mut results = Vec::with_capacity(request.groups.len());
     for group in request.groups {
         results.push(fetch_group(groups, context, group, request.require_stable).await);
     }
-    HandlerOutcome::Reply(OffsetFetchResponse { groups: results, ..Default::default() })
+    ApiHandlerOutcome::Reply(OffsetFetchResponse { groups: results, ..Default::default() })
 }
 
 /// Handles versions 0-7, with one group and topics by name.

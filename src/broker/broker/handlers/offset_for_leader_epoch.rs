@@ -12,14 +12,14 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
 
-use super::{HandlerOutcome, RequestContext, stale_leader};
+use super::{ApiHandlerOutcome, RequestContext, stale_leader};
 use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     _context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
-) -> HandlerOutcome<OffsetForLeaderEpochResponse> {
+) -> ApiHandlerOutcome<OffsetForLeaderEpochResponse> {
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
@@ -40,5 +40,5 @@ pub(super) async fn handle(
         }
         topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions: results });
     }
-    HandlerOutcome::Reply(OffsetForLeaderEpochResponse { topics, ..Default::default() })
+    ApiHandlerOutcome::Reply(OffsetForLeaderEpochResponse { topics, ..Default::default() })
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::NodeId;
-use strandline_protocol::error_response::{self, RequestListItem};
+use strandline_protocol::error_response::{self, RequestedResourceId};
 use strandline_protocol::{ApiKey, RequestHeader, decode_request_header};
 
 use super::parts::{frame_of, merged};
 use super::{answer_here, answer_on_controller, decode_any, forwarding};
-use crate::{Broker, Connection, Reply};
+use crate::{Broker, Connection, ResponseAction};
 
 /// The types of a broker and of its loggers.
 const BROKER: i64 = 4;
@@ -30,14 +30,18 @@ struct SplitAlterConfigsRequest {
 }
 
 /// Answers a request for the active controller, after this node has looked at what is its own.
-pub(super) async fn answer_own_first(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Reply {
+pub(super) async fn answer_own_first(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: Bytes,
+) -> ResponseAction {
     let Some(SplitAlterConfigsRequest { header, own, rest }) = split(broker.node.id, &frame) else {
         return answer_on_controller(broker, connection, frame).await;
     };
     let mut replies = Vec::with_capacity(own.len() + 1);
     for part in own {
         replies.push(match answer_here(broker, connection, part.clone()).await {
-            Reply::NotController => forwarding::forward(broker, connection, part).await,
+            ResponseAction::NotController => forwarding::forward(broker, connection, part).await,
             reply => reply,
         });
     }
@@ -45,7 +49,7 @@ pub(super) async fn answer_own_first(broker: &Arc<Broker>, connection: &Arc<Conn
         replies.push(answer_on_controller(broker, connection, rest).await);
     }
     // There is at least one part.
-    replies.into_iter().reduce(|one, other| merged(&header, one, other)).unwrap_or(Reply::Nothing)
+    replies.into_iter().reduce(|one, other| merged(&header, one, other)).unwrap_or(ResponseAction::Nothing)
 }
 
 /// Returns the parts of a request; `None` if nothing in it is this node's own.
@@ -60,10 +64,10 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     }
     let mut request = decode_any(&header, body).ok()?;
     let node = node.to_string();
-    let is_logger = |item: &RequestListItem| item.kind == Some(LOGGERS);
-    let is_this = |item: &RequestListItem| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
+    let is_logger = |item: &RequestedResourceId| item.kind == Some(LOGGERS);
+    let is_this = |item: &RequestedResourceId| item.kind == Some(BROKER) && item.name.as_deref() == Some(node.as_str());
     let mut own = Vec::new();
-    for is_own in [&is_logger as &dyn Fn(&RequestListItem) -> bool, &is_this] {
+    for is_own in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this] {
         let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_own(item));
         let Some((part, is_all)) = part else { continue };
         own.push(frame_of(&*part, &header)?);

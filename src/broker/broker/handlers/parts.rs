@@ -4,7 +4,7 @@ use bytes::Bytes;
 use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, error_response};
 
 use super::encode_reply;
-use crate::Reply;
+use crate::ResponseAction;
 
 /// Returns the frame of a part of a request; `None` if it cannot be encoded.
 pub(super) fn frame_of(part: &dyn AnyMessage, header: &RequestHeader) -> Option<Bytes> {
@@ -17,34 +17,35 @@ pub(super) fn without_size(frame: Frame) -> Bytes {
 }
 
 /// Returns the reply to a request whose two parts were answered.
-pub(super) fn merged(header: &RequestHeader, part: Reply, rest: Reply) -> Reply {
+pub(super) fn merged(header: &RequestHeader, part: ResponseAction, rest: ResponseAction) -> ResponseAction {
     match (part, rest) {
-        (Reply::Send(part), Reply::Send(rest)) => merge(header, part, rest),
-        (Reply::Send(part), Reply::Mute(Some(rest), time)) | (Reply::Mute(Some(part), time), Reply::Send(rest)) => {
+        (ResponseAction::Send(part), ResponseAction::Send(rest)) => merge(header, part, rest),
+        (ResponseAction::Send(part), ResponseAction::Mute(Some(rest), time))
+        | (ResponseAction::Mute(Some(part), time), ResponseAction::Send(rest)) => match merge(header, part, rest) {
+            ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), time),
+            other => other,
+        },
+        (ResponseAction::Mute(Some(part), one), ResponseAction::Mute(Some(rest), other)) => {
             match merge(header, part, rest) {
-                Reply::Send(frame) => Reply::Mute(Some(frame), time),
+                ResponseAction::Send(frame) => ResponseAction::Mute(Some(frame), one.max(other)),
                 other => other,
             }
         }
-        (Reply::Mute(Some(part), one), Reply::Mute(Some(rest), other)) => match merge(header, part, rest) {
-            Reply::Send(frame) => Reply::Mute(Some(frame), one.max(other)),
-            other => other,
-        },
-        (Reply::Close(reason), _) | (_, Reply::Close(reason)) => Reply::Close(reason),
-        (last @ Reply::Last(..), _) | (_, last @ Reply::Last(..)) => last,
-        (part, Reply::Nothing) => part,
+        (ResponseAction::Close(reason), _) | (_, ResponseAction::Close(reason)) => ResponseAction::Close(reason),
+        (last @ ResponseAction::Last(..), _) | (_, last @ ResponseAction::Last(..)) => last,
+        (part, ResponseAction::Nothing) => part,
         (_, rest) => rest,
     }
 }
 
 /// Merges the responses to the two parts of a request.
-fn merge(header: &RequestHeader, part: Frame, rest: Frame) -> Reply {
+fn merge(header: &RequestHeader, part: Frame, rest: Frame) -> ResponseAction {
     let decode = |frame| decode_any_response(header.api_key, without_size(frame), header.api_version);
     match (decode(part), decode(rest)) {
         (Ok((_, mut part)), Ok((_, mut rest))) => {
             error_response::merge(&mut *rest, header.api_version, &mut *part);
             encode_reply(header, &*rest)
         }
-        (Err(error), _) | (_, Err(error)) => Reply::Close(format!("could not decode the response: {error}")),
+        (Err(error), _) | (_, Err(error)) => ResponseAction::Close(format!("could not decode the response: {error}")),
     }
 }

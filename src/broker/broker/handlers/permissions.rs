@@ -12,12 +12,12 @@
 //! checked, and the request is not looked at.
 
 use strandline_protocol::acl::ResourceKind;
-use strandline_protocol::api::{PermissionTarget, RequiredPermission};
-use strandline_protocol::error_response::{self, RequestListItem};
+use strandline_protocol::api::{RequiredAclResource, RequiredPermission};
+use strandline_protocol::error_response::{self, RequestedResourceId};
 use strandline_protocol::messages::new_response;
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
 
-use super::{ErasedHandlerOutcome, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, DynApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -32,7 +32,7 @@ pub(super) fn check(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<Option<Box<dyn AnyMessage>>, ErasedHandlerOutcome> {
+) -> Result<Option<Box<dyn AnyMessage>>, DynApiHandlerOutcome> {
     let mut denied: Option<Box<dyn AnyMessage>> = None;
     if context.allows_all() {
         return Ok(None);
@@ -42,13 +42,13 @@ pub(super) fn check(
             continue;
         }
         let part = match need.on {
-            PermissionTarget::Cluster if context.authorize(need.operation, AuthorizerResource::CLUSTER) => continue,
-            PermissionTarget::Cluster => {
+            RequiredAclResource::Cluster if context.authorize(need.operation, AuthorizerResource::CLUSTER) => continue,
+            RequiredAclResource::Cluster => {
                 return Err(refuse(context, api, request, ErrorCode::CLUSTER_AUTHORIZATION_FAILED));
             }
-            PermissionTarget::Group | PermissionTarget::TransactionalId => {
+            RequiredAclResource::Group | RequiredAclResource::TransactionalId => {
                 let (field, list, kind) = match need.on {
-                    PermissionTarget::Group => ("group_id", "group", ResourceKind::Group),
+                    RequiredAclResource::Group => ("group_id", "group", ResourceKind::Group),
                     _ => ("transactional_id", "transactional_id", ResourceKind::TransactionalId),
                 };
                 let code = refusal_code(kind);
@@ -63,7 +63,7 @@ pub(super) fn check(
                         .is_none_or(|name| context.authorize(need.operation, AuthorizerResource { kind, name }))
                 })
             }
-            PermissionTarget::Topic => {
+            RequiredAclResource::Topic => {
                 deny(context, api, request, "topic", ErrorCode::TOPIC_AUTHORIZATION_FAILED, &mut |item| {
                     let by_id = || {
                         context
@@ -75,7 +75,7 @@ pub(super) fn check(
                     name.is_none_or(|name| context.authorize(need.operation, AuthorizerResource::topic(&name)))
                 })
             }
-            PermissionTarget::Config => deny_configs(context, api, request, *need),
+            RequiredAclResource::Config => deny_configs(context, api, request, *need),
         };
         let Some(AccessDeniedResponse { mut response, is_all }) = part else { continue };
         match &mut denied {
@@ -84,8 +84,8 @@ pub(super) fn check(
         }
         if is_all {
             return Err(match denied {
-                Some(response) if !has_no_response(api, request, context.version) => HandlerOutcome::Reply(response),
-                _ => HandlerOutcome::Close(UNAUTHORIZED.to_owned()),
+                Some(response) if !has_no_response(api, request, context.version) => ApiHandlerOutcome::Reply(response),
+                _ => ApiHandlerOutcome::Close(UNAUTHORIZED.to_owned()),
             });
         }
     }
@@ -94,17 +94,17 @@ pub(super) fn check(
 
 /// Adds the response to the removed part to that of the rest.
 pub(super) fn add(
-    outcome: ErasedHandlerOutcome,
+    outcome: DynApiHandlerOutcome,
     version: i16,
     mut denied: Box<dyn AnyMessage>,
-) -> ErasedHandlerOutcome {
+) -> DynApiHandlerOutcome {
     match outcome {
-        HandlerOutcome::Reply(mut response) => {
+        ApiHandlerOutcome::Reply(mut response) => {
             error_response::merge(&mut *response, version, &mut *denied);
-            HandlerOutcome::Reply(response)
+            ApiHandlerOutcome::Reply(response)
         }
         // The rest was written. The client learns of the removed part only by the end of its connection.
-        HandlerOutcome::Nothing => HandlerOutcome::Close(UNAUTHORIZED.to_owned()),
+        ApiHandlerOutcome::Nothing => ApiHandlerOutcome::Close(UNAUTHORIZED.to_owned()),
         outcome => outcome,
     }
 }
@@ -123,7 +123,7 @@ fn deny(
     request: &mut dyn AnyMessage,
     list: &str,
     code: ErrorCode,
-    allows: &mut dyn FnMut(&RequestListItem) -> bool,
+    allows: &mut dyn FnMut(&RequestedResourceId) -> bool,
 ) -> Option<AccessDeniedResponse> {
     let (mut removed, is_all) = error_response::remove(request, context.version, list, allows)?;
     let response = error_response::refuse_items(api, &mut *removed, context.version, code);
@@ -169,13 +169,13 @@ pub(super) fn refuse(
     api: ApiKey,
     request: &mut dyn AnyMessage,
     code: ErrorCode,
-) -> ErasedHandlerOutcome {
+) -> DynApiHandlerOutcome {
     if has_no_response(api, request, context.version) {
-        return HandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
+        return ApiHandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }
     // Without a field for the error the response is merely empty (DescribeLogDirs before version 3).
     let refused = error_response::refuse_any(api, request, context.version, code);
-    HandlerOutcome::Reply(refused.unwrap_or_else(|| new_response(api)))
+    ApiHandlerOutcome::Reply(refused.unwrap_or_else(|| new_response(api)))
 }
 
 /// Returns whether a request has no response: a produce request with acks=0.

@@ -42,8 +42,8 @@ use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
 use strandline_replica::{LeaderHint, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck};
 
-use super::{HandlerOutcome, RequestContext, stale_leader};
-use crate::coalescing::{AppendOutcome, CoalescedAppendAction, CoalescibleBatches, ProduceCoalescer};
+use super::{ApiHandlerOutcome, RequestContext, stale_leader};
+use crate::coalescing::{AppendOutcome, CoalescedAppendAction, CoalescibleProduceRequest, ProduceCoalescer};
 use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerificationResult};
 use crate::metadata::{ClusterMetadata, TopicRef};
@@ -88,7 +88,7 @@ pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: ProduceRequest,
-) -> HandlerOutcome<ProduceResponse> {
+) -> ApiHandlerOutcome<ProduceResponse> {
     let acks = request.acks;
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
@@ -239,23 +239,23 @@ fn build_outcome(
     context: &RequestContext,
     acks: i16,
     mut responses: Vec<TopicProduceResponse>,
-) -> HandlerOutcome<ProduceResponse> {
+) -> ApiHandlerOutcome<ProduceResponse> {
     let codes = responses.iter().flat_map(|topic| &topic.partition_responses).map(|partition| partition.error_code);
     let last_error = codes.filter(|code| !code.is_none()).last();
 
     match (acks, last_error) {
-        (0, None) => HandlerOutcome::Nothing,
-        (0, Some(code)) => HandlerOutcome::Close(format!("a Produce request with acks=0 failed: {code}")),
-        (_, None) => HandlerOutcome::Reply(ProduceResponse { responses, ..Default::default() }),
+        (0, None) => ApiHandlerOutcome::Nothing,
+        (0, Some(code)) => ApiHandlerOutcome::Close(format!("a Produce request with acks=0 failed: {code}")),
+        (_, None) => ApiHandlerOutcome::Reply(ProduceResponse { responses, ..Default::default() }),
         (_, Some(_)) => {
             let node_endpoints = add_leader_hints(metadata, context, &mut responses);
-            HandlerOutcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
+            ApiHandlerOutcome::Reply(ProduceResponse { responses, node_endpoints, ..Default::default() })
         }
     }
 }
 
 /// Returns a request's batches if all of them can be coalesced with those of other requests.
-fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Option<CoalescibleBatches> {
+fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Option<CoalescibleProduceRequest> {
     if request.transactional_id.is_some() || !(-1..=1).contains(&request.acks) {
         return None;
     }
@@ -268,7 +268,7 @@ fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Op
         }
     }
 
-    Some(CoalescibleBatches { version_and_acks: (context.version, request.acks), batches })
+    Some(CoalescibleProduceRequest { version_and_acks: (context.version, request.acks), batches })
 }
 
 /// Verifies the batches of a transaction, or adds their partitions to it. Returns the guards to append them with.

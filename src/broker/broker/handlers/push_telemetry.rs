@@ -5,15 +5,15 @@
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::telemetry::{ClientMetricsManager, TelemetryClientAttributes};
 
 pub(super) async fn handle(
     telemetry: &ClientMetricsManager,
     context: &RequestContext,
     request: PushTelemetryRequest,
-) -> HandlerOutcome<PushTelemetryResponse> {
+) -> ApiHandlerOutcome<PushTelemetryResponse> {
     let sender = TelemetryClientAttributes::of(&context.connection, context.client_id());
     let error_code = telemetry.take(&sender, &request).err().unwrap_or(ErrorCode::NONE);
-    HandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
+    ApiHandlerOutcome::Reply(PushTelemetryResponse { error_code, ..Default::default() })
 }

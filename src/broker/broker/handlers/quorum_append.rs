@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
     _: &RequestContext,
     request: QuorumAppendRequest,
-) -> HandlerOutcome<QuorumAppendResponse> {
-    HandlerOutcome::Reply(controller.handle_append(request).await)
+) -> ApiHandlerOutcome<QuorumAppendResponse> {
+    ApiHandlerOutcome::Reply(controller.handle_append(request).await)
 }

@@ -9,12 +9,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
     _: &RequestContext,
     request: QuorumHelloRequest,
-) -> HandlerOutcome<QuorumHelloResponse> {
-    HandlerOutcome::Reply(controller.handle_hello(request).await)
+) -> ApiHandlerOutcome<QuorumHelloResponse> {
+    ApiHandlerOutcome::Reply(controller.handle_hello(request).await)
 }

@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
     _: &RequestContext,
     request: QuorumSnapshotRequest,
-) -> HandlerOutcome<QuorumSnapshotResponse> {
-    HandlerOutcome::Reply(controller.handle_snapshot(request).await)
+) -> ApiHandlerOutcome<QuorumSnapshotResponse> {
+    ApiHandlerOutcome::Reply(controller.handle_snapshot(request).await)
 }

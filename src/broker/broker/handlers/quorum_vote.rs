@@ -8,12 +8,12 @@
 use strandline_controller::Controller;
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 
 pub(super) async fn handle(
     controller: &Controller,
     _: &RequestContext,
     request: QuorumVoteRequest,
-) -> HandlerOutcome<QuorumVoteResponse> {
-    HandlerOutcome::Reply(controller.handle_vote(request).await)
+) -> ApiHandlerOutcome<QuorumVoteResponse> {
+    ApiHandlerOutcome::Reply(controller.handle_vote(request).await)
 }

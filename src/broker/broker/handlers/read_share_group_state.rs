@@ -10,14 +10,14 @@ use strandline_protocol::messages::read_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
     states: &ShareStatePersister,
     _context: &RequestContext,
     request: ReadShareGroupStateRequest,
-) -> HandlerOutcome<ReadShareGroupStateResponse> {
+) -> ApiHandlerOutcome<ReadShareGroupStateResponse> {
     let results = each_partition!(request, ReadStateResult, |key, data| {
         let state = states.read_here(key, data.leader_epoch).await?;
         let batch = |batch: &strandline_coordinator::share::states::ShareStateBatch| StateBatch {
@@ -34,5 +34,5 @@ pub(super) async fn handle(
             ..Default::default()
         })
     });
-    HandlerOutcome::Reply(ReadShareGroupStateResponse { results })
+    ApiHandlerOutcome::Reply(ReadShareGroupStateResponse { results })
 }

@@ -10,14 +10,14 @@ use strandline_protocol::messages::read_share_group_state_summary::{
 };
 
 use super::share_states::each_partition;
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
     states: &ShareStatePersister,
     _context: &RequestContext,
     request: ReadShareGroupStateSummaryRequest,
-) -> HandlerOutcome<ReadShareGroupStateSummaryResponse> {
+) -> ApiHandlerOutcome<ReadShareGroupStateSummaryResponse> {
     let results = each_partition!(request, ReadStateSummaryResult, |key, data| {
         let state = states.summary_here(&key).await?;
         Ok(PartitionResult {
@@ -28,5 +28,5 @@ pub(super) async fn handle(
             ..Default::default()
         })
     });
-    HandlerOutcome::Reply(ReadShareGroupStateSummaryResponse { results })
+    ApiHandlerOutcome::Reply(ReadShareGroupStateSummaryResponse { results })
 }

@@ -9,7 +9,7 @@ mod one_topic;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use strandline_protocol::fields::Fields;
+use strandline_protocol::fields::VisitMessageFields;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{
     AnyMessage, ApiKey, Decoder, ErrorCode, RequestHeader, decode_request_header, decode_response, encode_response,
@@ -18,12 +18,16 @@ use strandline_protocol::{
 
 use super::parts::without_size;
 use super::{decode_any, encode_reply, permissions, route, sent};
-use crate::{Broker, Connection, Listener, Reply, ReplyFuture};
+use crate::{Broker, Connection, Listener, ResponseAction, ResponseActionFuture};
 
 pub use one_topic::can_be_refused_for_a_topic;
 
 /// Returns the error response to a client's request if a fault applies to it.
-pub(super) fn refused(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) -> Option<ReplyFuture> {
+pub(super) fn refused(
+    broker: &Arc<Broker>,
+    connection: &Arc<Connection>,
+    frame: &Bytes,
+) -> Option<ResponseActionFuture> {
     if !broker.request_faults().is_any() || connection.listener != Listener::Client {
         return None;
     }
@@ -53,26 +57,26 @@ pub fn can_be_refused(api: ApiKey) -> bool {
 }
 
 /// Returns the error response to a request; `None` if there is no field for an error, or a replica sent the request.
-fn refuse(header: &RequestHeader, body: Decoder, code: ErrorCode) -> Option<Reply> {
+fn refuse(header: &RequestHeader, body: Decoder, code: ErrorCode) -> Option<ResponseAction> {
     match decode_any(header, body) {
         Ok(mut request) => refuse_decoded(header, &mut *request, code),
         Err(reply) => Some(reply),
     }
 }
 
-fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: ErrorCode) -> Option<Reply> {
+fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: ErrorCode) -> Option<ResponseAction> {
     if is_of_a_replica(request, header.api_version) {
         return None;
     }
     if permissions::has_no_response(header.api_key, request, header.api_version) {
-        return Some(Reply::Close(format!("a Produce request with acks=0 was rejected: {code}")));
+        return Some(ResponseAction::Close(format!("a Produce request with acks=0 was rejected: {code}")));
     }
     let response = error_response::refuse_any(header.api_key, request, header.api_version, code)?;
     Some(encode_reply(header, &*response))
 }
 
 /// Returns whether a replica sent this request, and not a client.
-fn is_of_a_replica(request: &mut dyn Fields, version: i16) -> bool {
+fn is_of_a_replica(request: &mut dyn VisitMessageFields, version: i16) -> bool {
     error_response::int(request, version, "replica_id").is_some_and(|id| id >= 0)
 }
 
@@ -84,9 +88,9 @@ async fn metadata(
     version: i16,
     frame: Bytes,
     code: ErrorCode,
-) -> Reply {
+) -> ResponseAction {
     let reply = route(&broker, &connection, frame).await;
-    let Reply::Send(answer) = &reply else { return reply };
+    let ResponseAction::Send(answer) = &reply else { return reply };
     let Ok((correlation_id, mut response)) = decode_response::<MetadataRequest>(without_size(answer.clone()), version)
     else {
         return reply;
@@ -119,7 +123,7 @@ mod tests {
                 let frame = without_size(encode_request(&request, self.0, 7, None).unwrap());
                 let (header, body) = decode_request_header(frame).unwrap();
                 let reply = refuse(&header, body, ErrorCode::REQUEST_TIMED_OUT);
-                if let Some(Reply::Send(frame)) = reply {
+                if let Some(ResponseAction::Send(frame)) = reply {
                     let (correlation_id, _) = decode_response::<R>(without_size(frame), self.0).unwrap();
                     assert_eq!(correlation_id, 7, "{} {}", R::KEY, self.0);
                     is_refused = true;

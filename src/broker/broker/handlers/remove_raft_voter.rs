@@ -10,19 +10,19 @@ use strandline_metadata::ApiError;
 use strandline_protocol::messages::remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext, check_cluster};
+use super::{ApiHandlerOutcome, RequestContext, check_cluster};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
     _: &RequestContext,
     request: RemoveRaftVoterRequest,
-) -> HandlerOutcome<RemoveRaftVoterResponse> {
+) -> ApiHandlerOutcome<RemoveRaftVoterResponse> {
     let (error_code, error_message) = match remove(metadata, request).await {
         Ok(()) => (ErrorCode::NONE, None),
         Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
     };
-    HandlerOutcome::Reply(RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
+    ApiHandlerOutcome::Reply(RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
 }
 
 async fn remove(metadata: &ClusterMetadata, request: RemoveRaftVoterRequest) -> Result<(), ApiError> {

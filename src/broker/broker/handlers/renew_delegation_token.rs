@@ -12,7 +12,7 @@ use strandline_protocol::messages::renew_delegation_token::{
     RenewDelegationTokenRequest, RenewDelegationTokenResponse,
 };
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -29,5 +29,5 @@ pub(super) async fn handle(
         Ok(expires) => (ErrorCode::NONE, expires),
         Err(refusal) => (context.token_refused(&refusal), -1),
     };
-    Ok(HandlerOutcome::Reply(RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
+    Ok(ApiHandlerOutcome::Reply(RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() }))
 }

@@ -12,27 +12,27 @@ use strandline_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, 
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::session::SaslLoginProgress;
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::AccessControl;
 
 pub(super) async fn handle(
     access: &AccessControl,
     context: &RequestContext,
     request: SaslAuthenticateRequest,
-) -> HandlerOutcome<SaslAuthenticateResponse> {
+) -> ApiHandlerOutcome<SaslAuthenticateResponse> {
     let progress = match &context.connection.login {
         Some(login) => access.log_in(login, &context.connection, &request.auth_bytes).await,
         None => SaslLoginProgress::NoHandshake,
     };
     let refused = |error_code, sentence: String, reason: String| {
         let error_message = Some(Str::from(sentence));
-        HandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
+        ApiHandlerOutcome::Last(SaslAuthenticateResponse { error_code, error_message, ..Default::default() }, reason)
     };
     match progress {
         SaslLoginProgress::Continue(message) => {
-            HandlerOutcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })
+            ApiHandlerOutcome::Reply(SaslAuthenticateResponse { auth_bytes: message.into(), ..Default::default() })
         }
-        SaslLoginProgress::LoggedIn { message, lifetime, .. } => HandlerOutcome::Reply(SaslAuthenticateResponse {
+        SaslLoginProgress::LoggedIn { message, lifetime, .. } => ApiHandlerOutcome::Reply(SaslAuthenticateResponse {
             auth_bytes: message.into(),
             session_lifetime_ms: i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX),
             ..Default::default()

@@ -12,16 +12,16 @@ use strandline_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHa
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::session::SaslHandshakeError;
 
-use super::{HandlerOutcome, RequestContext};
-use crate::Node;
+use super::{ApiHandlerOutcome, RequestContext};
+use crate::LocalNode;
 
 pub(super) async fn handle(
-    node: &Node,
+    node: &LocalNode,
     context: &RequestContext,
     request: SaslHandshakeRequest,
-) -> HandlerOutcome<SaslHandshakeResponse> {
+) -> ApiHandlerOutcome<SaslHandshakeResponse> {
     let Some(login) = &context.connection.login else {
-        return HandlerOutcome::Reply(SaslHandshakeResponse {
+        return ApiHandlerOutcome::Reply(SaslHandshakeResponse {
             error_code: ErrorCode::ILLEGAL_SASL_STATE,
             ..Default::default()
         });
@@ -30,12 +30,12 @@ pub(super) async fn handle(
     let mechanisms = offered.iter().map(|mechanism| Str::from_static(mechanism.name())).collect();
     let chosen = login.handshake(&request.mechanism, context.version, node.socket_clock.monotonic());
     let error_code = match chosen {
-        Ok(()) => return HandlerOutcome::Reply(SaslHandshakeResponse { error_code: ErrorCode::NONE, mechanisms }),
+        Ok(()) => return ApiHandlerOutcome::Reply(SaslHandshakeResponse { error_code: ErrorCode::NONE, mechanisms }),
         Err(SaslHandshakeError::Unsupported) => ErrorCode::UNSUPPORTED_SASL_MECHANISM,
         Err(SaslHandshakeError::AlreadyLoggedIn) => ErrorCode::ILLEGAL_SASL_STATE,
         Err(SaslHandshakeError::Changed) => ErrorCode::SASL_AUTHENTICATION_FAILED,
     };
     node.socket_clock.sleep(login.logins().delay).await;
     let reason = format!("authentication with {} was rejected: {error_code}", request.mechanism);
-    HandlerOutcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)
+    ApiHandlerOutcome::Last(SaslHandshakeResponse { error_code, mechanisms }, reason)
 }

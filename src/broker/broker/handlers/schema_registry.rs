@@ -8,21 +8,25 @@
 
 use strandline_protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
 
-use super::{HandlerOutcome, RequestContext};
-use crate::schemas::{RegistryRequest, SchemaRegistry};
+use super::{ApiHandlerOutcome, RequestContext};
+use crate::schemas::{SchemaRegistry, SchemaRegistryHttpRequest};
 
 pub(super) async fn handle(
     registry: &SchemaRegistry,
     _context: &RequestContext,
     request: SchemaRegistryRequest,
-) -> HandlerOutcome<SchemaRegistryResponse> {
+) -> ApiHandlerOutcome<SchemaRegistryResponse> {
     let SchemaRegistryRequest { method, path, query, body, .. } = request;
-    let request =
-        RegistryRequest { method: method.to_string(), path: path.to_string(), query: query.to_string(), body };
+    let request = SchemaRegistryHttpRequest {
+        method: method.to_string(),
+        path: path.to_string(),
+        query: query.to_string(),
+        body,
+    };
     let response = registry.answer_here(&request).await;
     let response = response.map(|response| SchemaRegistryResponse {
         status: i16::try_from(response.status).unwrap_or(500),
         body: response.body,
     });
-    HandlerOutcome::Reply(response.unwrap_or_default())
+    ApiHandlerOutcome::Reply(response.unwrap_or_default())
 }

@@ -24,14 +24,14 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
 use super::share_requests::{ShareAcknowledgeResult, acknowledge, check, leader};
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::shares::SharePartitionManager;
 
 pub(super) async fn handle(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     request: ShareAcknowledgeRequest,
-) -> HandlerOutcome<ShareAcknowledgeResponse> {
+) -> ApiHandlerOutcome<ShareAcknowledgeResponse> {
     let (group_id, member_id) = match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
@@ -69,7 +69,7 @@ pub(super) async fn handle(
         topics.entry(partition.0).or_default().push(data);
     }
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions };
-    HandlerOutcome::Reply(ShareAcknowledgeResponse {
+    ApiHandlerOutcome::Reply(ShareAcknowledgeResponse {
         acquisition_lock_timeout_ms: i32::try_from(shares.lock_ms(&group_id)).unwrap_or(i32::MAX),
         responses: topics.into_iter().map(topic).collect(),
         node_endpoints: endpoints,
@@ -87,8 +87,8 @@ fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<AcknowledgeType>> {
     batch.acknowledge_types.iter().map(decision).collect()
 }
 
-fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> HandlerOutcome<ShareAcknowledgeResponse> {
-    HandlerOutcome::Reply(ShareAcknowledgeResponse {
+fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> ApiHandlerOutcome<ShareAcknowledgeResponse> {
+    ApiHandlerOutcome::Reply(ShareAcknowledgeResponse {
         error_code,
         error_message: Some(Str::from(reason.into())),
         ..Default::default()

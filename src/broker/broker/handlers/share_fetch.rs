@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
 use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, ShareAcquireLimit};
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
@@ -30,7 +30,7 @@ use strandline_protocol::messages::share_fetch::{
 use strandline_protocol::{ErrorCode, Records, Str};
 
 use super::share_requests::{self as shared, ShareAcknowledgeResult};
-use super::{HandlerOutcome, RequestContext, stale_leader};
+use super::{ApiHandlerOutcome, RequestContext, stale_leader};
 use crate::metadata::TopicRef;
 use crate::shares::sessions::ShareSessionChanges;
 use crate::shares::{ShareFetch, ShareFetchPartitionResult, SharePartitionManager};
@@ -42,7 +42,7 @@ pub(super) async fn handle(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
     request: ShareFetchRequest,
-) -> HandlerOutcome<ShareFetchResponse> {
+) -> ApiHandlerOutcome<ShareFetchResponse> {
     let (group_id, member_id) = match shared::check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
         Ok(ids) => ids,
         Err((code, reason)) => return refuse(code, reason),
@@ -135,11 +135,11 @@ pub(super) async fn handle(
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
     let opened = if epoch == 0 { accepted.partitions.as_slice() } else { &[] };
-    HandlerOutcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
+    ApiHandlerOutcome::Reply(respond(shares, context, (&group_id, opened), deliveries, acknowledged))
 }
 
-fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> HandlerOutcome<ShareFetchResponse> {
-    HandlerOutcome::Reply(ShareFetchResponse {
+fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> ApiHandlerOutcome<ShareFetchResponse> {
+    ApiHandlerOutcome::Reply(ShareFetchResponse {
         error_code,
         error_message: Some(Str::from(reason.into())),
         ..Default::default()
@@ -174,7 +174,8 @@ fn respond(
         data.partition_index = partition.1;
         match found {
             Ok(haul) => {
-                let key = ShareKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+                let key =
+                    SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
                 if let Some(led) = shares.loaded(&key) {
                     lock_ms = Some(led.lock_ms());
                     if let Some(traffic) = led.partition.traffic().filter(|_| context.meter.is_some()) {

@@ -18,7 +18,7 @@ use strandline_protocol::messages::share_group_describe::{
     Assignment, DescribedGroup, Member, ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicPartitions,
 };
 
-use super::{HandlerOutcome, RequestContext, found_groups};
+use super::{ApiHandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: ShareGroupDescribeRequest,
-) -> HandlerOutcome<ShareGroupDescribeResponse> {
+) -> ApiHandlerOutcome<ShareGroupDescribeResponse> {
     let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.share_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "share", look, may_describe_topics).await;
@@ -40,7 +40,7 @@ pub(super) async fn handle(
             ..groups.metadata.read(|image| describe(&group, image))
         },
     });
-    HandlerOutcome::Reply(ShareGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    ApiHandlerOutcome::Reply(ShareGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
 fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {

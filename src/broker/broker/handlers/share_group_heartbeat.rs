@@ -17,7 +17,7 @@ use strandline_protocol::messages::share_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -25,11 +25,11 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: ShareGroupHeartbeatRequest,
-) -> HandlerOutcome<ShareGroupHeartbeatResponse> {
+) -> ApiHandlerOutcome<ShareGroupHeartbeatResponse> {
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
     }
     let heartbeat = ShareHeartbeat {
         group_id: request.group_id.to_string(),
@@ -46,13 +46,13 @@ pub(super) async fn handle(
     let ShareHeartbeatResult(result) = ask.await.unwrap_or_else(|code| ShareHeartbeatResult(Err(not_written(code))));
     let reply = match result {
         Ok(reply) => reply,
-        Err(reason) => return HandlerOutcome::Reply(refused(reason)),
+        Err(reason) => return ApiHandlerOutcome::Reply(refused(reason)),
     };
     let topic = |(topic_id, partitions): (Uuid, BTreeSet<i32>)| TopicPartitions {
         topic_id,
         partitions: partitions.into_iter().collect(),
     };
-    HandlerOutcome::Reply(ShareGroupHeartbeatResponse {
+    ApiHandlerOutcome::Reply(ShareGroupHeartbeatResponse {
         member_id: Some(request.member_id),
         member_epoch: reply.epoch,
         heartbeat_interval_ms: i32::try_from(reply.interval_ms).unwrap_or(i32::MAX),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use strandline_common::ids::{Offset, Uuid};
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::{ErrorCode, Str};
@@ -66,7 +66,8 @@ pub(super) async fn acknowledge(
 ) -> Vec<ShareAcknowledgeResult> {
     let results = partitions.into_iter().map(|(partition, batches)| async move {
         let result = async {
-            let key = ShareKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+            let key =
+                SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
             if !may_read(shares, context, partition.0) {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }

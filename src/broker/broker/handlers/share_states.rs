@@ -9,8 +9,11 @@ macro_rules! each_partition {
             let topic_id = topic.topic_id;
             let partitions = topic.partitions.into_iter().map(|$data| async move {
                 let partition = $data.partition;
-                let $key =
-                    strandline_coordinator::share::ShareKey { group_id: group_id.to_string(), topic_id, partition };
+                let $key = strandline_coordinator::share::SharePartitionKey {
+                    group_id: group_id.to_string(),
+                    topic_id,
+                    partition,
+                };
                 let answer: Result<PartitionResult, strandline_protocol::ErrorCode> = async { $answer }.await;
                 let mut result = answer.unwrap_or_else(|error_code| {
                     let mut failed = PartitionResult::default();

@@ -14,14 +14,14 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_coordinator::partition_for;
 use strandline_metadata::image::PartitionImage;
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode, Str};
 use strandline_replica::Partition;
 
-use super::{ErasedHandlerOutcome, RequestContext, permissions};
-use crate::Node;
+use super::{DynApiHandlerOutcome, RequestContext, permissions};
+use crate::LocalNode;
 use crate::coordinators::topics::{InternalTopic, OFFSETS, TRANSACTIONS};
-use crate::leadership::{LeadershipDoubt, ReferredClient};
+use crate::leadership::{LeaderLeaseLossReason, RedirectedClientKey};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 
@@ -29,7 +29,11 @@ use crate::partitions::LocalPartitions;
 const END_OF_PARTITION_GRACE: Duration = Duration::from_millis(1500);
 
 /// Returns the topic id of a partition whose leadership is in doubt, and the reason.
-pub(super) fn doubt(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<(Uuid, LeadershipDoubt)> {
+pub(super) fn doubt(
+    metadata: &ClusterMetadata,
+    topic: TopicRef<'_>,
+    index: i32,
+) -> Option<(Uuid, LeaderLeaseLossReason)> {
     let node = &metadata.node;
     if node.has_lease() {
         return None;
@@ -51,14 +55,14 @@ pub(super) async fn find_unless_fenced(
     topic: &str,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if let Some((_, LeadershipDoubt::Fenced)) = doubt(&partitions.metadata, TopicRef::Name(topic), index) {
+    if let Some((_, LeaderLeaseLossReason::Fenced)) = doubt(&partitions.metadata, TopicRef::Name(topic), index) {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
     partitions.find(topic, index).await
 }
 
 /// Records a follower's fetch, which shows that it knows of no other leader.
-pub(super) fn note_follower(node: &Node, follower: NodeId, max_wait_ms: i32, grace: Duration) {
+pub(super) fn note_follower(node: &LocalNode, follower: NodeId, max_wait_ms: i32, grace: Duration) {
     let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
     node.lease.note_follower(follower, max_wait + grace, node.socket_clock.monotonic());
 }
@@ -83,7 +87,7 @@ pub(super) fn rejects_fetch(
     let Some((topic_id, reason)) = doubt(context.part(), TopicRef::Id(partition.topic_id()), index) else {
         return false;
     };
-    if reason == LeadershipDoubt::Fenced {
+    if reason == LeaderLeaseLossReason::Fenced {
         return true;
     }
 
@@ -101,7 +105,7 @@ pub(super) fn check_coordinator(
     context: &RequestContext,
     api: ApiKey,
     request: &mut dyn AnyMessage,
-) -> Result<(), ErasedHandlerOutcome> {
+) -> Result<(), DynApiHandlerOutcome> {
     let (topic, field) = match api {
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => {
             (&OFFSETS, "group_id")
@@ -110,7 +114,7 @@ pub(super) fn check_coordinator(
         ApiKey::AddPartitionsToTxn => (&TRANSACTIONS, "v3_and_below_transactional_id"),
         _ => return Ok(()),
     };
-    if context.part::<Node>().has_lease() {
+    if context.part::<LocalNode>().has_lease() {
         return Ok(());
     }
 
@@ -124,7 +128,7 @@ pub(super) fn check_coordinator(
 
 /// Returns the replica that this client must be sent to instead of this broker.
 pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
-    let node: &Node = context.part();
+    let node: &LocalNode = context.part();
     if partition.leader != node.id {
         return None;
     }
@@ -135,7 +139,7 @@ pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partiti
     let referrals = node.referrals.lock();
     let clients = [by_connection(context), by_name(context)];
     let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
-    target.or_else(|| successors.first().copied().filter(|_| reason == LeadershipDoubt::Fenced))
+    target.or_else(|| successors.first().copied().filter(|_| reason == LeaderLeaseLossReason::Fenced))
 }
 
 /// Like [`referred_leader`], for the coordinator of `key`. Also returns its host and port.
@@ -154,7 +158,7 @@ pub(super) fn referred_coordinator(
     Some((successor, host, port))
 }
 
-fn refer(node: &Node, client: ReferredClient, partition: (Uuid, i32), delay: Duration) -> bool {
+fn refer(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), delay: Duration) -> bool {
     let mut referrals = node.referrals.lock();
     if referrals.is_empty() {
         tracing::warn!(
@@ -166,12 +170,15 @@ fn refer(node: &Node, client: ReferredClient, partition: (Uuid, i32), delay: Dur
     referrals.refer(client, partition, delay, node.socket_clock.monotonic())
 }
 
-fn by_connection(context: &RequestContext) -> ReferredClient {
-    ReferredClient::Connection(context.connection.id)
+fn by_connection(context: &RequestContext) -> RedirectedClientKey {
+    RedirectedClientKey::Connection(context.connection.id)
 }
 
-fn by_name(context: &RequestContext) -> ReferredClient {
-    ReferredClient::Named(context.connection.peer.ip(), context.client_id.as_deref().unwrap_or_default().to_owned())
+fn by_name(context: &RequestContext) -> RedirectedClientKey {
+    RedirectedClientKey::Named(
+        context.connection.peer.ip(),
+        context.client_id.as_deref().unwrap_or_default().to_owned(),
+    )
 }
 
 fn coordinator_partition(metadata: &ClusterMetadata, topic: &InternalTopic, key: &str) -> Option<i32> {
@@ -179,11 +186,11 @@ fn coordinator_partition(metadata: &ClusterMetadata, topic: &InternalTopic, key:
     Some(partition_for(key, count))
 }
 
-fn text_field(request: &mut dyn Fields, version: i16, name: &str) -> Option<Str> {
+fn text_field(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| match field.value {
-        Value::Text(text) if field.name == name => found = Some(text.clone()),
-        Value::NullableText(text) if field.name == name => found.clone_from(text),
+        FieldValueMut::Text(text) if field.name == name => found = Some(text.clone()),
+        FieldValueMut::NullableText(text) if field.name == name => found.clone_from(text),
         _ => {}
     });
     found

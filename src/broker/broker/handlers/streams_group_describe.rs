@@ -22,7 +22,7 @@ use strandline_protocol::messages::streams_group_describe::{
 };
 use strandline_protocol::messages::streams_group_heartbeat::{Subtopology, TaskOffset, TopicInfo};
 
-use super::{HandlerOutcome, RequestContext, found_groups};
+use super::{ApiHandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -35,7 +35,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: StreamsGroupDescribeRequest,
-) -> HandlerOutcome<StreamsGroupDescribeResponse> {
+) -> ApiHandlerOutcome<StreamsGroupDescribeResponse> {
     let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.streams_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
     let found = found_groups::find(groups, request.group_ids, "streams", look, may_describe_topics).await;
@@ -50,7 +50,7 @@ pub(super) async fn handle(
             ..describe(&group)
         },
     });
-    HandlerOutcome::Reply(StreamsGroupDescribeResponse { groups: described.collect(), ..Default::default() })
+    ApiHandlerOutcome::Reply(StreamsGroupDescribeResponse { groups: described.collect(), ..Default::default() })
 }
 
 fn may_describe_topics(context: &RequestContext, group: &StreamsGroup) -> bool {

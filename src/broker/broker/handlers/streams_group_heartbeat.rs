@@ -29,7 +29,7 @@ use strandline_protocol::messages::streams_group_heartbeat::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
@@ -37,19 +37,19 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: StreamsGroupHeartbeatRequest,
-) -> HandlerOutcome<StreamsGroupHeartbeatResponse> {
+) -> ApiHandlerOutcome<StreamsGroupHeartbeatResponse> {
     let protocols = groups.metadata.node.values().get(key::GROUP_COORDINATOR_REBALANCE_PROTOCOLS);
     if !protocols.iter().any(|name| name == "streams") {
         let reason = "group.coordinator.rebalance.protocols does not name streams: set group.protocol=classic";
-        return HandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     if let Some(refusal) = request.topology.as_ref().and_then(|topology| check_names(topology, context)) {
-        return HandlerOutcome::Reply(refused(refusal));
+        return ApiHandlerOutcome::Reply(refused(refusal));
     }
     let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
     let heartbeat = match read(request, context) {
         Ok(heartbeat) => heartbeat,
-        Err(refusal) => return HandlerOutcome::Reply(refused(refusal)),
+        Err(refusal) => return ApiHandlerOutcome::Reply(refused(refusal)),
     };
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.streams_heartbeat(token, &heartbeat, image, now))
@@ -58,7 +58,7 @@ pub(super) async fn handle(
         ask.await.unwrap_or_else(|code| StreamsHeartbeatResult(Err(not_written(code))));
     let mut reply = match result {
         Ok(reply) => reply,
-        Err(refusal) => return HandlerOutcome::Reply(refused(refusal)),
+        Err(refusal) => return ApiHandlerOutcome::Reply(refused(refusal)),
     };
     create_missing(groups, context, &mut reply);
     let number = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
@@ -70,7 +70,7 @@ pub(super) async fn handle(
         status_code: condition.code,
         status_detail: Str::from(condition.text),
     };
-    HandlerOutcome::Reply(StreamsGroupHeartbeatResponse {
+    ApiHandlerOutcome::Reply(StreamsGroupHeartbeatResponse {
         member_id,
         member_epoch: reply.epoch,
         heartbeat_interval_ms: number(reply.interval_ms),

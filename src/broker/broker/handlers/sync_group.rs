@@ -11,25 +11,25 @@ use strandline_coordinator::groups::classic::sync::{ClassicSyncRequest, SyncGrou
 use strandline_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     request: SyncGroupRequest,
-) -> HandlerOutcome<SyncGroupResponse> {
+) -> ApiHandlerOutcome<SyncGroupResponse> {
     let group_id = request.group_id.to_string();
     let sync = match to_coordinator(request, context.version) {
         Ok(sync) => sync,
-        Err(code) => return HandlerOutcome::Reply(to_client(SyncGroupReply::error(code))),
+        Err(code) => return ApiHandlerOutcome::Reply(to_client(SyncGroupReply::error(code))),
     };
     if !sync.assignments.is_empty() {
         groups.gather_members(&group_id).await;
     }
     let ask =
         groups.ask(&group_id, |shard, token, now| groups.metadata.read(|image| shard.sync(token, sync, image, now)));
-    HandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncGroupReply::error)))
+    ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncGroupReply::error)))
 }
 
 /// Returns the request for the coordinator.

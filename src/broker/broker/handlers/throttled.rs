@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::{decode_any_response, decode_request_header};
 
 /// Sets the time in a response. Some responses have no field for it.
-pub(super) fn set(response: &mut dyn Fields, version: i16, time_ms: u32) {
+pub(super) fn set(response: &mut dyn VisitMessageFields, version: i16, time_ms: u32) {
     with_time(response, version, &mut |time| *time = i32::try_from(time_ms).unwrap_or(i32::MAX));
 }
 
@@ -24,9 +24,9 @@ pub(crate) fn read(frame: &Bytes, response: &Bytes) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
-fn with_time(response: &mut dyn Fields, version: i16, code: &mut dyn FnMut(&mut i32)) {
+fn with_time(response: &mut dyn VisitMessageFields, version: i16, code: &mut dyn FnMut(&mut i32)) {
     response.each_field(version, &mut |field| {
-        if let ("throttle_time_ms", Value::I32(time)) = (field.name, field.value) {
+        if let ("throttle_time_ms", FieldValueMut::I32(time)) = (field.name, field.value) {
             code(time);
         }
     });

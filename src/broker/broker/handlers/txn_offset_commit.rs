@@ -24,7 +24,7 @@ use strandline_protocol::messages::txn_offset_commit::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::topics::OFFSETS;
 use crate::coordinators::txn_verification::TxnVerificationMode;
 use crate::coordinators::{GroupCoordinator, TransactionCoordinator};
@@ -35,7 +35,7 @@ pub(super) async fn handle(
     groups: &GroupCoordinator,
     context: &RequestContext,
     mut request: TxnOffsetCommitRequest,
-) -> HandlerOutcome<TxnOffsetCommitResponse> {
+) -> ApiHandlerOutcome<TxnOffsetCommitResponse> {
     let _turn = context.connection.append_lock.lock().await;
     let requested = std::mem::take(&mut request.topics);
     let mut topics = Vec::with_capacity(requested.len());
@@ -65,7 +65,7 @@ pub(super) async fn handle(
             }
         }
     }
-    HandlerOutcome::Reply(TxnOffsetCommitResponse { topics: answers, ..Default::default() })
+    ApiHandlerOutcome::Reply(TxnOffsetCommitResponse { topics: answers, ..Default::default() })
 }
 
 async fn commit(

@@ -10,7 +10,7 @@ use strandline_metadata::{MetadataImage, plan};
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::active_controller::ActiveController;
 use crate::metadata::for_client;
 
@@ -21,7 +21,7 @@ pub(super) async fn handle(
 ) -> ControllerHandlerResult<UnregisterBrokerResponse> {
     let id = request.broker_id;
     let decide = move |image: &MetadataImage| plan::unregister_broker(image, id).map(|records| ((), records));
-    Ok(HandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {
+    Ok(ApiHandlerOutcome::Reply(match for_client(active_controller.metadata.change(decide, false).await)? {
         Ok(()) => {
             active_controller.end_session(id);
             UnregisterBrokerResponse::default()

@@ -11,7 +11,7 @@
 use strandline_protocol::Str;
 use strandline_protocol::messages::unregister_controller::{UnregisterControllerRequest, UnregisterControllerResponse};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::{ClusterMetadata, for_client};
 
 pub(super) async fn handle(
@@ -19,7 +19,7 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: UnregisterControllerRequest,
 ) -> ControllerHandlerResult<UnregisterControllerResponse> {
-    Ok(HandlerOutcome::Reply(match for_client(metadata.controller.remove_observer(request.controller_id).await)? {
+    Ok(ApiHandlerOutcome::Reply(match for_client(metadata.controller.remove_observer(request.controller_id).await)? {
         Ok(()) => UnregisterControllerResponse::default(),
         Err(refusal) => UnregisterControllerResponse {
             error_code: refusal.code,

@@ -15,7 +15,7 @@ use strandline_protocol::messages::update_features::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ControllerHandlerResult, HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
 use crate::metadata::ClusterMetadata;
 
 pub(super) async fn handle(
@@ -29,7 +29,7 @@ pub(super) async fn handle(
         upgrade_type: UpgradeType::from_code(update.upgrade_type),
     };
     let updates: Vec<FeatureUpdate> = request.feature_updates.iter().map(update).collect();
-    Ok(HandlerOutcome::Reply(match metadata.update_features(updates, request.validate_only).await? {
+    Ok(ApiHandlerOutcome::Reply(match metadata.update_features(updates, request.validate_only).await? {
         Ok(()) => {
             let result = |update: &FeatureUpdateKey| UpdatableFeatureResult {
                 feature: update.feature.clone(),

@@ -15,14 +15,14 @@ use strandline_protocol::messages::write_share_group_state::{
 };
 
 use super::share_states::each_partition;
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::ShareStatePersister;
 
 pub(super) async fn handle(
     states: &ShareStatePersister,
     _context: &RequestContext,
     request: WriteShareGroupStateRequest,
-) -> HandlerOutcome<WriteShareGroupStateResponse> {
+) -> ApiHandlerOutcome<WriteShareGroupStateResponse> {
     let results = each_partition!(request, WriteStateResult, |key, data| {
         let batch = |batch: &StateBatch| {
             let state = ShareRecordState::from_code(batch.delivery_state)?;
@@ -35,5 +35,5 @@ pub(super) async fn handle(
         let update = ShareUpdate { leader_epoch: data.leader_epoch, start, done, batches };
         states.write_here(key, data.state_epoch, update).await.map(|()| PartitionResult::default())
     });
-    HandlerOutcome::Reply(WriteShareGroupStateResponse { results })
+    ApiHandlerOutcome::Reply(WriteShareGroupStateResponse { results })
 }

@@ -10,20 +10,20 @@
 
 use futures_util::future::join_all;
 use strandline_common::ids::TopicPartition;
-use strandline_coordinator::{ProducerIdAndEpoch, TransactionEnd};
+use strandline_coordinator::{CoordinatorEndTxnMarker, ProducerIdAndEpoch};
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
     WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 
-use super::{HandlerOutcome, RequestContext};
+use super::{ApiHandlerOutcome, RequestContext};
 use crate::coordinators::TransactionCoordinator;
 
 pub(super) async fn handle(
     transactions: &TransactionCoordinator,
     _context: &RequestContext,
     request: WriteTxnMarkersRequest,
-) -> HandlerOutcome<WriteTxnMarkersResponse> {
+) -> ApiHandlerOutcome<WriteTxnMarkersResponse> {
     // A partition that waits for its replicas must not delay the others.
     let results = join_all(request.markers.into_iter().map(|marker| write(transactions, marker))).await;
     let mut markers: Vec<WritableTxnMarkerResult> = Vec::new();
@@ -33,11 +33,11 @@ pub(super) async fn handle(
             None => markers.push(result),
         }
     }
-    HandlerOutcome::Reply(WriteTxnMarkersResponse { markers })
+    ApiHandlerOutcome::Reply(WriteTxnMarkersResponse { markers })
 }
 
 async fn write(transactions: &TransactionCoordinator, marker: WritableTxnMarker) -> WritableTxnMarkerResult {
-    let end = TransactionEnd {
+    let end = CoordinatorEndTxnMarker {
         producer: ProducerIdAndEpoch { id: marker.producer_id, epoch: marker.producer_epoch },
         committed: marker.transaction_result,
         coordinator_epoch: marker.coordinator_epoch,
@@ -61,7 +61,7 @@ async fn write(transactions: &TransactionCoordinator, marker: WritableTxnMarker)
 async fn write_one(
     transactions: &TransactionCoordinator,
     partition: TopicPartition,
-    end: TransactionEnd,
+    end: CoordinatorEndTxnMarker,
 ) -> WritableTxnMarkerPartitionResult {
     let error_code = transactions.markers.write(&partition, end).await;
     WritableTxnMarkerPartitionResult { partition_index: partition.partition, error_code }

@@ -23,9 +23,9 @@ use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{CertificateHealth, NodeHealth, VoterHealth};
-use strandline_replica::DamagedReplica;
+use strandline_replica::CorruptReplica;
 use strandline_security::listener::{ListenerSecurity, ServerCertificates};
-use strandline_security::nodes::{self, CertificateHostMonitor};
+use strandline_security::nodes::{self, CertificateHostnameMonitor};
 
 use crate::partitions::LocalPartitions;
 use crate::{Broker, disk};
@@ -62,7 +62,7 @@ struct CertificateHealthState {
     presented: Vec<(Str, ServerCertificates)>,
     /// Why clients or other nodes may refuse them.
     refusals: Vec<String>,
-    hosts: CertificateHostMonitor,
+    hosts: CertificateHostnameMonitor,
 }
 
 impl Broker {
@@ -137,7 +137,7 @@ impl HealthMonitor {
         NodeHealth { problems: problems::of(&facts, &circumstances), ..facts }
     }
 
-    fn describe_damage(&self, DamagedReplica { partition, damage, obstacle }: &DamagedReplica) -> String {
+    fn describe_damage(&self, CorruptReplica { partition, damage, obstacle }: &CorruptReplica) -> String {
         let id = partition.id();
         let replicas =
             self.partitions.metadata.read(|image| Some(image.partition(&id.topic, id.partition)?.replicas.len()));

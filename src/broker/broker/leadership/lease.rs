@@ -22,7 +22,7 @@ const PROBATION: Duration = Duration::from_secs(1);
 
 /// A period in which a follower has fetched without interruption.
 #[derive(Debug, Clone, Copy)]
-struct FetchPeriod {
+struct FollowerLeaseGrant {
     began_at: Duration,
     expires_at: Duration,
     is_confirmed: bool,
@@ -30,7 +30,7 @@ struct FetchPeriod {
 
 /// Why another broker may lead a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LeadershipDoubt {
+pub(crate) enum LeaderLeaseLossReason {
     /// This broker is fenced, or has asked to be.
     Fenced,
     /// This broker has lost the quorum and the partition's followers. It is either cut off or the last survivor.
@@ -45,7 +45,7 @@ pub(crate) struct LeaderLease {
     is_fencing_confirmed: AtomicBool,
     /// When this broker, as the active controller, first found the lease expired.
     probation_began_at: Mutex<Option<Duration>>,
-    followers: Mutex<HashMap<NodeId, FetchPeriod>>,
+    followers: Mutex<HashMap<NodeId, FollowerLeaseGrant>>,
 }
 
 impl LeaderLease {
@@ -94,7 +94,7 @@ impl LeaderLease {
 
     /// Records a fetch, after which its follower counts as present for `timeout`.
     pub(crate) fn note_follower(&self, follower: NodeId, timeout: Duration, now: Duration) {
-        let new_period = FetchPeriod { began_at: now, expires_at: now, is_confirmed: false };
+        let new_period = FollowerLeaseGrant { began_at: now, expires_at: now, is_confirmed: false };
         let mut followers = self.followers.lock();
         let period = followers.entry(follower).or_insert(new_period);
         if now > period.expires_at {
@@ -105,19 +105,20 @@ impl LeaderLease {
     }
 
     /// Returns why another broker may lead a partition without this broker's replica knowing it.
-    pub(crate) fn doubt(&self, partition: &PartitionImage, now: Duration) -> Option<LeadershipDoubt> {
+    pub(crate) fn doubt(&self, partition: &PartitionImage, now: Duration) -> Option<LeaderLeaseLossReason> {
         if self.is_valid(now) || partition.replicas == [self.local] {
             return None;
         }
         if self.expires_at_ms.load(Ordering::Acquire) == REVOKED {
-            return Some(LeadershipDoubt::Fenced);
+            return Some(LeaderLeaseLossReason::Fenced);
         }
 
         let successors = self.successors(partition);
         let followers = self.followers.lock();
-        let is_present = |period: &FetchPeriod| period.is_confirmed && now < period.expires_at;
+        let is_present = |period: &FollowerLeaseGrant| period.is_confirmed && now < period.expires_at;
         let is_followed = successors.iter().any(|node| followers.get(node).is_some_and(is_present));
-        (partition.leader == self.local && !successors.is_empty() && !is_followed).then_some(LeadershipDoubt::Isolated)
+        (partition.leader == self.local && !successors.is_empty() && !is_followed)
+            .then_some(LeaderLeaseLossReason::Isolated)
     }
 
     /// Returns the other replicas that can win a clean election.

@@ -9,5 +9,5 @@
 mod lease;
 mod referrals;
 
-pub(crate) use lease::{LeaderLease, LeadershipDoubt};
-pub(crate) use referrals::{Referrals, ReferredClient};
+pub(crate) use lease::{LeaderLease, LeaderLeaseLossReason};
+pub(crate) use referrals::{LeaderRedirects, RedirectedClientKey};

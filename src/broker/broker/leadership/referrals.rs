@@ -19,14 +19,14 @@ const MEMORY: Duration = Duration::from_secs(60);
 
 /// How a rejected client is recognized in its next lookup.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum ReferredClient {
+pub(crate) enum RedirectedClientKey {
     Connection(u64),
     /// By address and `client.id`, which other clients may share. For lookups that use a different connection.
     Named(IpAddr, String),
 }
 
 #[derive(Debug)]
-struct Referral {
+struct LeaderRedirect {
     starts_at: Duration,
     /// How many earlier referrals the client has returned from.
     attempt: usize,
@@ -34,16 +34,16 @@ struct Referral {
 
 /// The referrals by client, topic id and partition.
 #[derive(Debug, Default)]
-pub(crate) struct Referrals {
-    all: HashMap<(ReferredClient, (Uuid, i32)), Referral>,
+pub(crate) struct LeaderRedirects {
+    all: HashMap<(RedirectedClientKey, (Uuid, i32)), LeaderRedirect>,
     next_purge: Duration,
 }
 
-impl Referrals {
+impl LeaderRedirects {
     /// Starts a referral after `delay`, unless one is pending or active. Returns whether it is active.
     pub(crate) fn refer(
         &mut self,
-        client: ReferredClient,
+        client: RedirectedClientKey,
         partition: (Uuid, i32),
         delay: Duration,
         now: Duration,
@@ -54,9 +54,9 @@ impl Referrals {
         }
 
         let starts_at = now + delay;
-        let referral = self.all.entry((client, partition)).or_insert(Referral { starts_at, attempt: 0 });
+        let referral = self.all.entry((client, partition)).or_insert(LeaderRedirect { starts_at, attempt: 0 });
         if now >= referral.starts_at + LIFETIME {
-            *referral = Referral { starts_at, attempt: referral.attempt + 1 };
+            *referral = LeaderRedirect { starts_at, attempt: referral.attempt + 1 };
         }
         now >= referral.starts_at
     }
@@ -64,7 +64,7 @@ impl Referrals {
     /// Returns the successor that a client is being referred to.
     pub(crate) fn target(
         &self,
-        client: ReferredClient,
+        client: RedirectedClientKey,
         partition: (Uuid, i32),
         successors: &[NodeId],
         now: Duration,

@@ -19,7 +19,7 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::node::Node;
+use crate::node::LocalNode;
 use applied::AppliedMetadataOffsets;
 
 /// How long a stopping broker waits until the controllers have committed a change.
@@ -57,7 +57,7 @@ pub(super) fn for_client<T>(changed: Result<T, ApiError>) -> MetadataChangeResul
 /// The metadata of the cluster.
 #[derive(Debug)]
 pub(super) struct ClusterMetadata {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) controller: Arc<Controller>,
     pub(super) published: MetadataPublishProgress,
     pub(super) applied: AppliedMetadataOffsets,
@@ -77,7 +77,7 @@ pub(super) struct MetadataPublishProgress {
 }
 
 impl ClusterMetadata {
-    pub(super) fn new(node: Arc<Node>, controller: Arc<Controller>) -> ClusterMetadata {
+    pub(super) fn new(node: Arc<LocalNode>, controller: Arc<Controller>) -> ClusterMetadata {
         ClusterMetadata {
             node,
             controller,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use strandline_common::ids::TopicPartition;
 use strandline_coordinator::groups::admin::GroupMetricsSnapshot;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_metrics::groups::add_progress;
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
@@ -20,11 +20,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const AT_ONCE: usize = 16;
 
 /// The number of records after the start offset that are done, by share group and partition.
-pub(super) type DeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
+pub(super) type ShareDeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
 
 impl Broker {
     /// Adds the start offsets of share groups to `groups`, as far as their share coordinators answer in time.
-    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupMetricsSnapshot]) -> DeliveryCompleteCounts {
+    pub(super) async fn add_share_offsets(&self, groups: &mut [GroupMetricsSnapshot]) -> ShareDeliveryCompleteCounts {
         let mut wanted = Vec::new();
         // A share group commits no offsets.
         for (index, group) in groups.iter().enumerate().filter(|(_, group)| group.offsets.is_empty()) {
@@ -32,7 +32,7 @@ impl Broker {
             let topics = self.coordinators.groups.look(id, |shard| Some(shard.share_group(id)?.states.clone())).await;
             for (topic_id, (topic, partitions)) in topics.iter().flatten().flat_map(|states| &states.initialized) {
                 wanted.extend(partitions.iter().map(|partition| {
-                    let key = ShareKey { group_id: id.clone(), topic_id: *topic_id, partition: *partition };
+                    let key = SharePartitionKey { group_id: id.clone(), topic_id: *topic_id, partition: *partition };
                     (index, TopicPartition::new(topic.as_str(), *partition), key)
                 }));
             }
@@ -43,7 +43,7 @@ impl Broker {
         }
         let late = self.node.socket_clock.sleep(PATIENCE);
         let summaries: Vec<_> = stream::iter(requests).buffered(AT_ONCE).take_until(late).collect().await;
-        let mut done = DeliveryCompleteCounts::new();
+        let mut done = ShareDeliveryCompleteCounts::new();
         for (index, name, summary) in summaries {
             if let Some(summary) = summary.ok().filter(|summary| summary.start >= 0) {
                 let group = &mut groups[index];
@@ -58,7 +58,7 @@ impl Broker {
 pub(super) fn add(
     groups: &[GroupMetricsSnapshot],
     lags: &GroupLags,
-    done: &DeliveryCompleteCounts,
+    done: &ShareDeliveryCompleteCounts,
     per_partition: bool,
     samples: &mut MetricSamples,
 ) {

@@ -18,7 +18,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::{Request, Str};
 
-use super::unread::{FirstUnreadRecord, first_unread};
+use super::unread::{OldestUnconsumedRecord, first_unread};
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
@@ -52,7 +52,7 @@ struct PartitionCommittedOffsets {
     /// The high watermark, if the leader is known and has answered.
     end: Option<Offset>,
     /// What follows each committed offset, as far as it has been searched.
-    unread: BTreeMap<Offset, FirstUnreadRecord>,
+    unread: BTreeMap<Offset, OldestUnconsumedRecord>,
 }
 
 impl GroupLags {
@@ -67,18 +67,18 @@ impl GroupLags {
         let end = progress.end?;
         match *progress.unread.get(&committed)? {
             _ if committed >= end => Some(0.0),
-            FirstUnreadRecord::NothingBefore(offset) => (offset >= end).then_some(0.0),
-            FirstUnreadRecord::Record(time) | FirstUnreadRecord::Undecided(time) => {
+            OldestUnconsumedRecord::NothingBefore(offset) => (offset >= end).then_some(0.0),
+            OldestUnconsumedRecord::Record(time) | OldestUnconsumedRecord::Undecided(time) => {
                 Some(self.now.saturating_sub(time).max(0) as f64 / 1e3)
             }
         }
     }
 
     /// Returns the part of a search result that stays true for the next call.
-    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> FirstUnreadRecord {
+    fn lasting(&self, id: &TopicPartition, topic_id: Uuid, committed: Offset) -> OldestUnconsumedRecord {
         let progress = self.partitions.get(id).filter(|progress| progress.topic_id == topic_id);
         match progress.and_then(|progress| progress.unread.get(&committed)) {
-            None | Some(FirstUnreadRecord::Undecided(_)) => FirstUnreadRecord::NothingBefore(committed),
+            None | Some(OldestUnconsumedRecord::Undecided(_)) => OldestUnconsumedRecord::NothingBefore(committed),
             Some(known) => *known,
         }
     }
@@ -89,7 +89,7 @@ impl PartitionCommittedOffsets {
     fn missing(&self) -> Vec<(Offset, Offset)> {
         let end = self.end.unwrap_or(0);
         let missing = self.unread.iter().filter_map(|(committed, unread)| match unread {
-            FirstUnreadRecord::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
+            OldestUnconsumedRecord::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
             _ => None,
         });
         missing.collect()
@@ -176,7 +176,7 @@ impl GroupLagCalculator<'_> {
             progress
                 .unread
                 .range_mut(..start)
-                .for_each(|(_, unread)| *unread = FirstUnreadRecord::NothingBefore(start));
+                .for_each(|(_, unread)| *unread = OldestUnconsumedRecord::NothingBefore(start));
             let missing = progress.missing();
             if missing.is_empty() {
                 continue;
@@ -198,7 +198,7 @@ impl GroupLagCalculator<'_> {
                     }
                     let unread = first_unread(&read.records, offset);
                     progress.unread.insert(committed, unread);
-                    if matches!(unread, FirstUnreadRecord::Record(_)) {
+                    if matches!(unread, OldestUnconsumedRecord::Record(_)) {
                         break;
                     }
                 }
@@ -223,8 +223,10 @@ impl GroupLagCalculator<'_> {
         let found: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
         for (id, offset, unread) in found {
             if let Some(progress) = partitions.get_mut(&id) {
-                let searches =
-                    progress.unread.values_mut().filter(|known| **known == FirstUnreadRecord::NothingBefore(offset));
+                let searches = progress
+                    .unread
+                    .values_mut()
+                    .filter(|known| **known == OldestUnconsumedRecord::NothingBefore(offset));
                 searches.for_each(|known| *known = unread);
             }
         }
@@ -235,7 +237,7 @@ impl GroupLagCalculator<'_> {
         &self,
         leader: NodeId,
         wanted: Vec<(&TopicPartition, Uuid, Offset)>,
-    ) -> Vec<(TopicPartition, Offset, FirstUnreadRecord)> {
+    ) -> Vec<(TopicPartition, Offset, OldestUnconsumedRecord)> {
         let topic = |(id, topic_id, offset): &(&TopicPartition, Uuid, Offset)| {
             let partition = FetchPartition {
                 partition: id.partition,

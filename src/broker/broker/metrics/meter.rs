@@ -9,16 +9,16 @@ use strandline_common::clock::SharedClock;
 use strandline_metrics::requests::{RequestDurations, RequestMetrics};
 use strandline_metrics::{BrokerCounters, Metrics, STALL};
 use strandline_protocol::ApiKey;
-use strandline_protocol::fields::{Fields, Value};
+use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 
-use crate::{Connection, Node, Reply, ReplyFuture};
+use crate::{Connection, LocalNode, ResponseAction, ResponseActionFuture};
 
 /// The number of the fetches of followers among the kinds of requests. The other kinds are the APIs, in their order.
 pub(super) const FOLLOWER_FETCH: usize = ApiKey::ALL.len();
 
 /// Measures one request.
 #[derive(Debug)]
-pub(crate) struct RequestMeter {
+pub(crate) struct RequestMetricsRecorder {
     metrics: Metrics,
     clock: SharedClock,
     api: ApiKey,
@@ -27,14 +27,19 @@ pub(crate) struct RequestMeter {
     is_of_follower: AtomicBool,
 }
 
-impl RequestMeter {
+impl RequestMetricsRecorder {
     /// Returns the meter of a request that begins now; `None` if the broker has no metrics, or sends the request to
     /// itself.
-    pub(crate) fn new(node: &Node, connection: &Connection, api: ApiKey, version: i16) -> Option<Arc<RequestMeter>> {
+    pub(crate) fn new(
+        node: &LocalNode,
+        connection: &Connection,
+        api: ApiKey,
+        version: i16,
+    ) -> Option<Arc<RequestMetricsRecorder>> {
         if node.metrics.counters().is_none() || connection.is_own {
             return None;
         }
-        Some(Arc::new(RequestMeter {
+        Some(Arc::new(RequestMetricsRecorder {
             metrics: node.metrics.clone(),
             clock: node.socket_clock.clone(),
             api,
@@ -50,25 +55,25 @@ impl RequestMeter {
     }
 
     /// Counts the errors in the response.
-    pub(crate) fn count_errors(&self, response: &mut dyn Fields) {
+    pub(crate) fn count_errors(&self, response: &mut dyn VisitMessageFields) {
         if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
             response.each_field(self.version, &mut |field| self.look_at(field.value, requests));
         }
     }
 
-    fn look_at(&self, value: Value<'_>, requests: &RequestMetrics) {
+    fn look_at(&self, value: FieldValueMut<'_>, requests: &RequestMetrics) {
         match value {
-            Value::Error(code) if !code.is_none() => requests.record_error(self.kind(), code.code()),
-            Value::Struct(inner) => {
+            FieldValueMut::Error(code) if !code.is_none() => requests.record_error(self.kind(), code.code()),
+            FieldValueMut::Struct(inner) => {
                 inner.each_field(self.version, &mut |field| self.look_at(field.value, requests));
             }
-            Value::List(items) => items.each_item(&mut |item| self.look_at(item, requests)),
+            FieldValueMut::List(items) => items.each_item(&mut |item| self.look_at(item, requests)),
             _ => {}
         }
     }
 
     /// Counts the request when its reply is ready. The time in which `reply` works is the broker's own.
-    pub(crate) fn measure(self: Arc<RequestMeter>, mut reply: ReplyFuture) -> ReplyFuture {
+    pub(crate) fn measure(self: Arc<RequestMetricsRecorder>, mut reply: ResponseActionFuture) -> ResponseActionFuture {
         Box::pin(async move {
             let (mut begun, mut ended, mut local) = (None, Duration::ZERO, Duration::ZERO);
             let reply = poll_fn(|context| {
@@ -84,11 +89,11 @@ impl RequestMeter {
                 polled
             })
             .await;
-            if let Reply::NotController = &reply {
+            if let ResponseAction::NotController = &reply {
                 // Another node answers the request, and counts it.
                 return reply;
             }
-            let throttled = if let Reply::Mute(_, time) = &reply { *time } else { Duration::ZERO };
+            let throttled = if let ResponseAction::Mute(_, time) = &reply { *time } else { Duration::ZERO };
             let remote = ended.saturating_sub(begun.unwrap_or(ended) + local);
             if let Some(BrokerCounters { requests, .. }) = self.metrics.counters() {
                 let durations = RequestDurations { queued: self.queued, local, remote, throttled };
@@ -127,7 +132,7 @@ mod tests {
     #[test]
     fn a_long_poll_of_a_request_is_a_stall_and_a_long_wait_is_none() {
         let (clock, metrics) = (ManualClock::new(0), Metrics::counting());
-        let meter = RequestMeter {
+        let meter = RequestMetricsRecorder {
             metrics: metrics.clone(),
             clock: clock.clone(),
             api: ApiKey::Produce,

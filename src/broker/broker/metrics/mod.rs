@@ -36,10 +36,10 @@ use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::{Broker, Node, disk};
+use super::{Broker, LocalNode, disk};
 use lag::GroupLagCalculator;
 pub(crate) use lag::GroupLags;
-pub(crate) use meter::RequestMeter;
+pub(crate) use meter::RequestMetricsRecorder;
 
 /// How long a scrape waits for a disk write.
 const DISK_PATIENCE: Duration = Duration::from_secs(1);
@@ -137,7 +137,7 @@ impl Broker {
 }
 
 /// Adds the node's counters and health, without waiting for the disk.
-fn add_node(node: &Node, health: &NodeHealth, samples: &mut MetricSamples) {
+fn add_node(node: &LocalNode, health: &NodeHealth, samples: &mut MetricSamples) {
     if let Some(counters) = node.metrics.counters() {
         add_requests(counters, node.socket_clock.monotonic(), samples);
         add_counters(counters, samples);

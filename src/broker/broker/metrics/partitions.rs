@@ -57,7 +57,7 @@ impl TopicMetricsInput {
 
 /// Numbers of partitions.
 #[derive(Default)]
-struct PartitionCounts {
+struct PartitionCountsByState {
     here: usize,
     led: usize,
     under_replicated: usize,
@@ -80,7 +80,7 @@ impl LocalPartitions {
             image.topics().map(|topic| TopicMetricsInput::of(image, topic, default_min_isr, node)).collect()
         });
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let mut counts = PartitionCounts::default();
+        let mut counts = PartitionCountsByState::default();
         for topic in &topics {
             for (index, state) in (0..).zip(&topic.partitions) {
                 let id = TopicPartition::new(topic.name.as_str(), index);

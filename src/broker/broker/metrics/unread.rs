@@ -5,7 +5,7 @@ use strandline_record::{Batch, EndTxnMarker, batches};
 
 /// What follows a committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FirstUnreadRecord {
+pub(super) enum OldestUnconsumedRecord {
     /// A record with this timestamp.
     Record(Timestamp),
     /// A record whose transaction may still be aborted.
@@ -15,7 +15,7 @@ pub(super) enum FirstUnreadRecord {
 }
 
 /// Returns what follows `offset` in these batches.
-pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> FirstUnreadRecord {
+pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> OldestUnconsumedRecord {
     // The first batch of each transaction, in log order, and whether it is known to be committed.
     let mut candidates: Vec<(Batch<'_>, bool)> = Vec::new();
     let mut next = offset;
@@ -35,10 +35,10 @@ pub(super) fn first_unread(bytes: &[u8], offset: Offset) -> FirstUnreadRecord {
             _ => {}
         }
         if let Some((first, true)) = candidates.first() {
-            return FirstUnreadRecord::Record(first.first_timestamp());
+            return OldestUnconsumedRecord::Record(first.first_timestamp());
         }
     }
-    candidates.first().map_or(FirstUnreadRecord::NothingBefore(next), |(first, _)| {
-        FirstUnreadRecord::Undecided(first.first_timestamp())
+    candidates.first().map_or(OldestUnconsumedRecord::NothingBefore(next), |(first, _)| {
+        OldestUnconsumedRecord::Undecided(first.first_timestamp())
     })
 }

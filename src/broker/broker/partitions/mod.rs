@@ -20,13 +20,13 @@ use strandline_replica::{Partition, PartitionSpec, ReplicaManager, ThrottledRepl
 
 use crate::metadata::configs::{ThrottledReplicaLists, log_config};
 use crate::metadata::{ClusterMetadata, TopicRef};
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::tiered::RemoteSegments;
 
 /// The partitions of which this broker has a replica.
 #[derive(Debug, Clone)]
 pub struct LocalPartitions {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
     pub(super) replicas: Arc<ReplicaManager>,
     /// The free space of the log dir.

@@ -11,13 +11,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::ConfigValues;
-use strandline_connection::{ClientError, Connector};
+use strandline_connection::{ClientError, ConnectionFactory};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::{ApiKey, Request, Str};
 use strandline_security::nodes;
 
 use crate::metadata::ClusterMetadata;
-use crate::node::Node;
+use crate::node::LocalNode;
 
 /// How long connecting to a broker may take.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -28,9 +28,9 @@ type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>
 /// The connections to other brokers.
 #[derive(Debug)]
 pub(crate) struct InterBrokerChannel {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
-    connector: Connector,
+    connector: ConnectionFactory,
     connections: Mutex<HashMap<(NodeId, ApiKey), InterBrokerConnectionSlot>>,
 }
 
@@ -46,12 +46,16 @@ pub(crate) enum InterBrokerError {
 }
 
 impl InterBrokerChannel {
-    pub(crate) fn new(node: Arc<Node>, metadata: Arc<ClusterMetadata>, connector: Connector) -> InterBrokerChannel {
+    pub(crate) fn new(
+        node: Arc<LocalNode>,
+        metadata: Arc<ClusterMetadata>,
+        connector: ConnectionFactory,
+    ) -> InterBrokerChannel {
         InterBrokerChannel { node, metadata, connector, connections: Mutex::default() }
     }
 
     /// Returns the way to other brokers.
-    pub(crate) fn connector(&self) -> &Connector {
+    pub(crate) fn connector(&self) -> &ConnectionFactory {
         &self.connector
     }
 

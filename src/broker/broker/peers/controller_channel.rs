@@ -17,14 +17,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_connection::{ClientError, Connector};
+use strandline_connection::{ClientError, ConnectionFactory};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_controller::{QuorumLeadership, QuorumNode};
 use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
 
 use crate::metadata::ClusterMetadata;
-use crate::node::Node;
-use crate::{Reply, ReplyFuture};
+use crate::node::LocalNode;
+use crate::{ResponseAction, ResponseActionFuture};
 
 /// How long connecting to a controller may take.
 const CONNECT: Duration = Duration::from_secs(1);
@@ -36,13 +36,13 @@ const REST: Duration = Duration::from_millis(20);
 /// Answers requests on this node, through the same code as requests of other nodes.
 pub(crate) trait LocalController: std::fmt::Debug + Send + Sync {
     /// Answers the request in `frame`; `None` if this broker has stopped.
-    fn answer(&self, frame: Bytes) -> Option<ReplyFuture>;
+    fn answer(&self, frame: Bytes) -> Option<ResponseActionFuture>;
 }
 
 /// The way to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerChannel {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<LocalNode>,
     pub(crate) metadata: Arc<ClusterMetadata>,
     /// Answers the requests if this node is the active controller.
     local: Box<dyn LocalController>,
@@ -54,7 +54,7 @@ pub(crate) struct ControllerChannel {
 /// The connection to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerConnection {
-    connector: Connector,
+    connector: ConnectionFactory,
     connection: Mutex<Option<(NodeId, Arc<Connection>)>>,
     /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
     /// connection that carried a heartbeat as a hint that the broker is gone.
@@ -65,7 +65,7 @@ pub(crate) struct ControllerConnection {
 }
 
 impl ControllerConnection {
-    pub(crate) fn new(connector: Connector, others: Vec<QuorumNode>) -> ControllerConnection {
+    pub(crate) fn new(connector: ConnectionFactory, others: Vec<QuorumNode>) -> ControllerConnection {
         ControllerConnection {
             connector,
             connection: Mutex::default(),
@@ -122,7 +122,7 @@ pub(crate) enum ControllerRequestError {
 impl ControllerChannel {
     pub(crate) fn new(
         local: impl LocalController + 'static,
-        node: Arc<Node>,
+        node: Arc<LocalNode>,
         metadata: Arc<ClusterMetadata>,
         connection: ControllerConnection,
     ) -> ControllerChannel {
@@ -207,16 +207,18 @@ impl ControllerChannel {
         let frame = encode_request(request, version, 0, Some(&Str::from_static("broker")));
         let frame = frame.map_err(|error| ControllerRequestError::Reply(error.to_string()))?.into_bytes();
         match self.local.answer(frame.slice(SIZE..)).ok_or(ControllerRequestError::NoController)?.await {
-            Reply::Send(frame) | Reply::Mute(Some(frame), _) => {
+            ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
                 decode_response::<R>(frame.into_bytes().slice(SIZE..), version)
                     .map(|(_, response)| response)
                     .map_err(|error| ControllerRequestError::Reply(error.to_string()))
             }
-            Reply::Nothing | Reply::Mute(None, _) => {
+            ResponseAction::Nothing | ResponseAction::Mute(None, _) => {
                 Err(ControllerRequestError::Reply(format!("{} has no reply", R::KEY)))
             }
-            Reply::Close(reason) | Reply::Last(_, reason) => Err(ControllerRequestError::Reply(reason)),
-            Reply::NotController => Err(ControllerRequestError::NoController),
+            ResponseAction::Close(reason) | ResponseAction::Last(_, reason) => {
+                Err(ControllerRequestError::Reply(reason))
+            }
+            ResponseAction::NotController => Err(ControllerRequestError::NoController),
         }
     }
 

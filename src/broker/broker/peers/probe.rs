@@ -8,7 +8,7 @@
 use std::io;
 use std::time::Duration;
 
-use strandline_connection::{ClientError, Connector};
+use strandline_connection::{ClientError, ConnectionFactory};
 use strandline_connection::{Connection, ConnectionOptions};
 use strandline_protocol::Str;
 
@@ -20,7 +20,7 @@ const REST: Duration = Duration::from_millis(20);
 const NAME: Str = Str::from_static("controller-probe");
 
 /// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
-pub(crate) async fn is_gone(connector: &Connector, host: &str, port: u16) -> bool {
+pub(crate) async fn is_gone(connector: &ConnectionFactory, host: &str, port: u16) -> bool {
     let asking = async {
         loop {
             let options = ConnectionOptions {
@@ -103,7 +103,7 @@ mod tests {
     async fn look(found: &[Found]) -> bool {
         let clock = ManualClock::new(0);
         let transport = Arc::new(Machine { left: Mutex::new(found.to_vec()), held: Mutex::default() });
-        let connector = Connector {
+        let connector = ConnectionFactory {
             transport,
             clock: clock.clone(),
             runtime: tokio::runtime::Handle::current(),

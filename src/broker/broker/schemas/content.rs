@@ -18,10 +18,10 @@ const MAX_BATCH: usize = 64 << 20;
 
 /// The content, and the records that it results from.
 #[derive(Debug, Default)]
-pub(super) struct SchemaRegistryState(RwLock<AppliedSchemaImage>);
+pub(super) struct SchemaRegistryState(RwLock<AppliedSchemaRegistryImage>);
 
 #[derive(Debug, Default)]
-struct AppliedSchemaImage {
+struct AppliedSchemaRegistryImage {
     topic_id: Uuid,
     /// The offset of the next record.
     next: Offset,
@@ -48,7 +48,7 @@ impl SchemaRegistryState {
     /// Forgets everything, because there is no topic.
     pub(super) fn clear(&self) {
         if !self.0.read().topic_id.is_zero() {
-            *self.0.write() = AppliedSchemaImage::default();
+            *self.0.write() = AppliedSchemaRegistryImage::default();
         }
     }
 
@@ -65,7 +65,7 @@ impl SchemaRegistryState {
         // The topic was created again, or an unclean election has taken records away.
         let is_other = state.topic_id != partition.topic_id() || state.next > partition.log_end_offset();
         if is_other || state.next < start {
-            *state = AppliedSchemaImage { topic_id: partition.topic_id(), next: start, ..Default::default() };
+            *state = AppliedSchemaRegistryImage { topic_id: partition.topic_id(), next: start, ..Default::default() };
         }
         let reader = partition.log_reader();
         while state.next < end {

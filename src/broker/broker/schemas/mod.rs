@@ -26,7 +26,7 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_registry::{Answer, Operation, Problem, Surroundings, routes};
 
 use super::access::AccessControl;
-use super::node::Node;
+use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
 use super::peers::controller_channel::ControllerChannel;
@@ -36,7 +36,7 @@ pub(super) use leader::SCHEMAS;
 
 /// A request to the registry.
 #[derive(Debug, Clone)]
-pub struct RegistryRequest {
+pub struct SchemaRegistryHttpRequest {
     /// The HTTP method.
     pub method: String,
     /// The path, as it was sent.
@@ -49,29 +49,29 @@ pub struct RegistryRequest {
 
 /// Its answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RegistryResponse {
+pub struct SchemaRegistryHttpResponse {
     /// The HTTP status.
     pub status: u16,
     /// The content.
     pub body: Bytes,
 }
 
-impl From<Result<Answer, Problem>> for RegistryResponse {
-    fn from(answer: Result<Answer, Problem>) -> RegistryResponse {
+impl From<Result<Answer, Problem>> for SchemaRegistryHttpResponse {
+    fn from(answer: Result<Answer, Problem>) -> SchemaRegistryHttpResponse {
         let (status, body) = match answer {
             Ok(Answer::Json(value)) => (200, value.to_string()),
             Ok(Answer::Text(text)) => (200, text),
             Ok(Answer::Nothing) => (204, String::new()),
             Err(problem) => (problem.status(), problem.body().to_string()),
         };
-        RegistryResponse { status, body: body.into() }
+        SchemaRegistryHttpResponse { status, body: body.into() }
     }
 }
 
 /// The registry, as one broker serves it.
 #[derive(Debug)]
 pub struct SchemaRegistry {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
     to_controller: Arc<ControllerChannel>,
     others: Arc<InterBrokerChannel>,
@@ -102,9 +102,9 @@ impl SchemaRegistry {
     /// Answers a request of a client.
     pub fn answer<'a>(
         &'a self,
-        request: &'a RegistryRequest,
+        request: &'a SchemaRegistryHttpRequest,
         client: (&'a Principal, IpAddr),
-    ) -> BoxFuture<'a, RegistryResponse> {
+    ) -> BoxFuture<'a, SchemaRegistryHttpResponse> {
         Box::pin(async move {
             let answering = async {
                 let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
@@ -120,7 +120,7 @@ impl SchemaRegistry {
     }
 
     /// Answers a request that another broker sent on; `None` if it must go to the leader of the topic, which is not here.
-    pub(super) async fn answer_here(&self, request: &RegistryRequest) -> Option<RegistryResponse> {
+    pub(super) async fn answer_here(&self, request: &SchemaRegistryHttpRequest) -> Option<SchemaRegistryHttpResponse> {
         let operation = match routes::operation(&request.method, &request.path, &request.query, &request.body) {
             Ok(operation) => operation,
             Err(problem) => return Some(Err(problem).into()),
@@ -139,7 +139,11 @@ impl SchemaRegistry {
     }
 
     /// Carries out an operation here, or on the leader of the topic.
-    async fn carry_out(&self, request: &RegistryRequest, operation: &Operation) -> Result<RegistryResponse, Problem> {
+    async fn carry_out(
+        &self,
+        request: &SchemaRegistryHttpRequest,
+        operation: &Operation,
+    ) -> Result<SchemaRegistryHttpResponse, Problem> {
         match self.read(operation).await {
             Ok(Some(answer)) => return Ok(answer.into()),
             // Without a replica here, the leader answers.
@@ -156,7 +160,11 @@ impl SchemaRegistry {
         }
     }
 
-    async fn on_leader(&self, request: &RegistryRequest, operation: &Operation) -> Result<RegistryResponse, Problem> {
+    async fn on_leader(
+        &self,
+        request: &SchemaRegistryHttpRequest,
+        operation: &Operation,
+    ) -> Result<SchemaRegistryHttpResponse, Problem> {
         loop {
             let created = self.to_controller.ensure_internal_topic(&SCHEMAS).await;
             match self.leader().filter(|_| created.is_ok()) {
@@ -176,7 +184,7 @@ impl SchemaRegistry {
                     match self.others.ask(id, &request).await {
                         Ok(response) if response.status != 0 => {
                             let status = u16::try_from(response.status).unwrap_or(500);
-                            return Ok(RegistryResponse { status, body: response.body });
+                            return Ok(SchemaRegistryHttpResponse { status, body: response.body });
                         }
                         Ok(_) => {}
                         // The leader may have deleted it: a second attempt would report that it does not exist.

@@ -20,7 +20,7 @@ use strandline_common::principal::Principal;
 use strandline_protocol::acl::Operation as Permission;
 use strandline_registry::{Operation, Problem, Subject, definition, percent, routes};
 
-use super::{RegistryRequest, RegistryResponse, SchemaRegistry};
+use super::{SchemaRegistry, SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
 use crate::access::authorizer::AuthorizerResource;
 
 /// The permission that an operation needs.
@@ -123,7 +123,7 @@ impl SchemaRegistry {
     }
 
     async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, Problem> {
-        let request = RegistryRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
+        let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
         let response = self.carry_out(&request, &operation).await?;
         Ok(serde_json::from_slice(&response.body).unwrap_or_default())
@@ -140,8 +140,8 @@ impl SchemaRegistry {
         &self,
         operation: &Operation,
         client: (&Principal, IpAddr),
-        response: RegistryResponse,
-    ) -> RegistryResponse {
+        response: SchemaRegistryHttpResponse,
+    ) -> SchemaRegistryHttpResponse {
         let is_list = matches!(
             operation,
             Operation::Subjects(_) | Operation::Schemas(_) | Operation::SubjectsById(..) | Operation::VersionsById(..)
@@ -154,7 +154,7 @@ impl SchemaRegistry {
             let name = item.as_str().or_else(|| item.get("subject")?.as_str()).unwrap_or_default();
             self.may(client, Permission::Describe, &Subject::parse(name, "."))
         });
-        RegistryResponse { body: Value::Array(items).to_string().into(), ..response }
+        SchemaRegistryHttpResponse { body: Value::Array(items).to_string().into(), ..response }
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
@@ -13,10 +13,10 @@ use super::SharePartitionManager;
 
 /// The records that groups have given up on this broker. The counts remain while no member reads.
 #[derive(Debug, Default)]
-pub(super) struct ArchivedRecordCounts(Mutex<BTreeMap<ShareKey, i64>>);
+pub(super) struct ArchivedShareRecordCounts(Mutex<BTreeMap<SharePartitionKey, i64>>);
 
-impl ArchivedRecordCounts {
-    pub(super) fn add(&self, key: &ShareKey, records: i64) {
+impl ArchivedShareRecordCounts {
+    pub(super) fn add(&self, key: &SharePartitionKey, records: i64) {
         if records > 0 {
             *self.0.lock().entry(key.clone()).or_default() += records;
         }
@@ -25,14 +25,14 @@ impl ArchivedRecordCounts {
 
 impl SharePartitionManager {
     /// Returns how many records of a share partition are locked, and how many were given up.
-    pub(crate) fn counts(&self, key: &ShareKey) -> (i64, i64) {
+    pub(crate) fn counts(&self, key: &SharePartitionKey) -> (i64, i64) {
         let locked = self.loaded(key).map_or(0, |led| led.locked());
         (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
     }
 
     /// Adds the counts of all share partitions, and forgets those of deleted topics.
     pub(crate) fn add_metrics(&self, samples: &mut MetricSamples) {
-        let mut keys: BTreeSet<ShareKey> = self.led.lock().keys().cloned().collect();
+        let mut keys: BTreeSet<SharePartitionKey> = self.led.lock().keys().cloned().collect();
         keys.extend(self.given_up.0.lock().keys().cloned());
         for key in keys {
             let topic = self.partitions.metadata.read(|image| Some(image.topic_by_id(key.topic_id)?.name.clone()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::Uuid;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::MemberId;
 use strandline_coordinator::share::partition::acquire::ShareAcquireLimit;
 use strandline_protocol::ErrorCode;
@@ -108,7 +108,11 @@ impl SharePartitionManager {
         let clock = &self.node.socket_clock;
         let deadline = clock.monotonic() + WAIT_WITH_OTHERS;
         for partition in fetch.partitions {
-            let key = ShareKey { group_id: fetch.group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+            let key = SharePartitionKey {
+                group_id: fetch.group_id.to_owned(),
+                topic_id: partition.0,
+                partition: partition.1,
+            };
             let share = match self.led(&key).await {
                 Ok(share) => share,
                 Err(code) => {

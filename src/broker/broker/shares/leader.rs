@@ -17,10 +17,10 @@ use futures_util::task::noop_waker_ref;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_config::{ConfigValues, share};
-use strandline_coordinator::ReplyToken;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::PendingRequestId;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::ShareAcknowledgement;
-use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
+use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, ShareAcquireLimit, ShareFetchBatchInfo};
 use strandline_coordinator::share::partition::{
     DeadLetterRange, MemberId, SharePartition, SharePartitionConfig, SharePartitionEffects, ShareStateChange,
 };
@@ -46,7 +46,7 @@ const READS: usize = 16;
 /// A share partition that this broker leads.
 #[derive(Debug)]
 pub(crate) struct SharePartitionLeader {
-    pub(crate) key: ShareKey,
+    pub(crate) key: SharePartitionKey,
     pub(crate) partition: Arc<Partition>,
     leader_epoch: LeaderEpoch,
     state_epoch: i32,
@@ -67,7 +67,7 @@ pub(crate) struct SharePartitionLeader {
 #[derive(Debug)]
 struct ShareLeaderState {
     machine: SharePartition,
-    waiting: HashMap<ReplyToken, oneshot::Sender<Result<(), ErrorCode>>>,
+    waiting: HashMap<PendingRequestId, oneshot::Sender<Result<(), ErrorCode>>>,
     read_committed: bool,
     /// The version of the groups' configs that the machine follows.
     configs: u64,
@@ -92,7 +92,7 @@ impl SharePartitionLeader {
     /// Loads the state of a share partition.
     pub(super) async fn load(
         shares: &Arc<SharePartitionManager>,
-        key: &ShareKey,
+        key: &SharePartitionKey,
         partition: Arc<Partition>,
         leader_epoch: LeaderEpoch,
     ) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
@@ -178,7 +178,7 @@ impl SharePartitionLeader {
         member_id: &str,
         acknowledgements: &[ShareAcknowledgement],
     ) -> Result<(), ErrorCode> {
-        let token = ReplyToken(self.tokens.fetch_add(1, Ordering::Relaxed));
+        let token = PendingRequestId(self.tokens.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         if self.has_ended() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -248,7 +248,7 @@ impl SharePartitionLeader {
             if records.is_empty() || (records.len() < min_bytes && !has_more) {
                 break;
             }
-            let mut reading = BatchesWithPositions::new(&records, aborted);
+            let mut reading = ShareFetchBatchIter::new(&records, aborted);
             let ranges = state.machine.acquire(member, wanted, offset, &mut reading, now);
             if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
                 haul = Some(AcquiredBatches { records: reading.slice(first.first, last.last), ranges });
@@ -479,7 +479,7 @@ fn reads_committed(values: &ConfigValues) -> bool {
 }
 
 /// The batches of a read, with their places in it.
-struct BatchesWithPositions<'a> {
+struct ShareFetchBatchIter<'a> {
     records: &'a Bytes,
     batches: RecordBatchIter<'a>,
     aborted: Vec<AbortedTxn>,
@@ -487,9 +487,9 @@ struct BatchesWithPositions<'a> {
     seen: Vec<(Offset, Offset, usize)>,
 }
 
-impl<'a> BatchesWithPositions<'a> {
-    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> BatchesWithPositions<'a> {
-        BatchesWithPositions { records, batches: batches(records), aborted, seen: Vec::new() }
+impl<'a> ShareFetchBatchIter<'a> {
+    fn new(records: &'a Bytes, aborted: Vec<AbortedTxn>) -> ShareFetchBatchIter<'a> {
+        ShareFetchBatchIter { records, batches: batches(records), aborted, seen: Vec::new() }
     }
 
     /// Returns the batches with these records.
@@ -501,10 +501,10 @@ impl<'a> BatchesWithPositions<'a> {
     }
 }
 
-impl Iterator for &mut BatchesWithPositions<'_> {
-    type Item = LogBatch;
+impl Iterator for &mut ShareFetchBatchIter<'_> {
+    type Item = ShareFetchBatchInfo;
 
-    fn next(&mut self) -> Option<LogBatch> {
+    fn next(&mut self) -> Option<ShareFetchBatchInfo> {
         // The log has checked its batches. A read may end in the middle of the last one.
         let batch = self.batches.next()?.ok()?;
         let (first, last) = (batch.base_offset(), batch.last_offset());
@@ -513,6 +513,11 @@ impl Iterator for &mut BatchesWithPositions<'_> {
             && self.aborted.iter().any(|txn| {
                 txn.producer_id == batch.producer_id() && txn.first_offset <= first && last <= txn.last_offset
             });
-        Some(LogBatch { first, last, is_skipped: batch.is_control() || is_aborted, size: batch.size_in_bytes() })
+        Some(ShareFetchBatchInfo {
+            first,
+            last,
+            is_skipped: batch.is_control() || is_aborted,
+            size: batch.size_in_bytes(),
+        })
     }
 }

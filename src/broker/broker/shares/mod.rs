@@ -25,15 +25,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Uuid};
 use strandline_config::share;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 use tokio::sync::OnceCell;
 
-use self::counts::ArchivedRecordCounts;
+use self::counts::ArchivedShareRecordCounts;
 use self::members::ShareGroupMemberCache;
 use self::sessions::ShareSessions;
-use super::Node;
+use super::LocalNode;
 use super::coordinators::{Coordinators, GroupCoordinator, ShareStatePersister};
 use super::partitions::LocalPartitions;
 use super::peers::broker_channel::InterBrokerChannel;
@@ -45,7 +45,7 @@ pub(super) use self::leader::SharePartitionLeader;
 /// The share partitions of this broker, and the members that read them.
 #[derive(Debug)]
 pub(super) struct SharePartitionManager {
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) partitions: Arc<LocalPartitions>,
     states: Arc<ShareStatePersister>,
     groups: Arc<GroupCoordinator>,
@@ -53,13 +53,13 @@ pub(super) struct SharePartitionManager {
     others: Arc<InterBrokerChannel>,
     pub(super) sessions: ShareSessions,
     members: ShareGroupMemberCache,
-    given_up: ArchivedRecordCounts,
-    led: Mutex<BTreeMap<ShareKey, Arc<SharePartitionSlot>>>,
+    given_up: ArchivedShareRecordCounts,
+    led: Mutex<BTreeMap<SharePartitionKey, Arc<SharePartitionCacheEntry>>>,
 }
 
 /// A share partition that is loaded, or being loaded.
 #[derive(Debug)]
-struct SharePartitionSlot {
+struct SharePartitionCacheEntry {
     leader_epoch: LeaderEpoch,
     led: OnceCell<Arc<SharePartitionLeader>>,
 }
@@ -80,7 +80,7 @@ impl SharePartitionManager {
             others: others.clone(),
             sessions: ShareSessions::default(),
             members: ShareGroupMemberCache::default(),
-            given_up: ArchivedRecordCounts::default(),
+            given_up: ArchivedShareRecordCounts::default(),
             led: Mutex::default(),
         })
     }
@@ -94,7 +94,7 @@ impl SharePartitionManager {
     ///
     /// # Errors
     /// The partition is not led here, or its state cannot be loaded now.
-    pub(super) async fn led(self: &Arc<Self>, key: &ShareKey) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
+    pub(super) async fn led(self: &Arc<Self>, key: &SharePartitionKey) -> Result<Arc<SharePartitionLeader>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;
         let slot = self.slot(key, partition.leader_epoch());
@@ -104,20 +104,20 @@ impl SharePartitionManager {
     }
 
     /// Returns a share partition if it is loaded.
-    pub(super) fn loaded(&self, key: &ShareKey) -> Option<Arc<SharePartitionLeader>> {
+    pub(super) fn loaded(&self, key: &SharePartitionKey) -> Option<Arc<SharePartitionLeader>> {
         let slot = self.led.lock().get(key).cloned()?;
         slot.led.get().filter(|led| !led.has_ended()).cloned()
     }
 
-    fn slot(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Arc<SharePartitionSlot> {
+    fn slot(&self, key: &SharePartitionKey, leader_epoch: LeaderEpoch) -> Arc<SharePartitionCacheEntry> {
         let mut slots = self.led.lock();
-        let is_current = |slot: &&Arc<SharePartitionSlot>| {
+        let is_current = |slot: &&Arc<SharePartitionCacheEntry>| {
             slot.leader_epoch == leader_epoch && slot.led.get().is_none_or(|led| !led.has_ended())
         };
         if let Some(slot) = slots.get(key).filter(is_current) {
             return slot.clone();
         }
-        let slot = Arc::new(SharePartitionSlot { leader_epoch, led: OnceCell::new() });
+        let slot = Arc::new(SharePartitionCacheEntry { leader_epoch, led: OnceCell::new() });
         if let Some(led) = slots.insert(key.clone(), slot.clone()).and_then(|old| old.led.get().cloned()) {
             led.end();
         }
@@ -125,7 +125,7 @@ impl SharePartitionManager {
     }
 
     /// Removes a share partition that could not be loaded, or that has ended.
-    fn forget(&self, key: &ShareKey, slot: &Arc<SharePartitionSlot>) {
+    fn forget(&self, key: &SharePartitionKey, slot: &Arc<SharePartitionCacheEntry>) {
         let mut slots = self.led.lock();
         if slots.get(key).is_some_and(|known| Arc::ptr_eq(known, slot)) {
             slots.remove(key);
@@ -134,7 +134,7 @@ impl SharePartitionManager {
 
     /// Returns the loaded share partitions of a group.
     fn of_group(&self, group_id: &str) -> Vec<Arc<SharePartitionLeader>> {
-        let first = ShareKey { group_id: group_id.to_owned(), topic_id: Uuid::ZERO, partition: i32::MIN };
+        let first = SharePartitionKey { group_id: group_id.to_owned(), topic_id: Uuid::ZERO, partition: i32::MIN };
         let slots = self.led.lock();
         let of_group = slots.range(first..).take_while(|(key, _)| key.group_id == group_id);
         of_group.filter_map(|(_, slot)| slot.led.get().cloned()).collect()
@@ -181,7 +181,7 @@ impl SharePartitionManager {
     }
 
     /// Returns the partition that a share partition belongs to, if this broker leads it.
-    pub(super) async fn partition(&self, key: &ShareKey) -> Result<Arc<Partition>, ErrorCode> {
+    pub(super) async fn partition(&self, key: &SharePartitionKey) -> Result<Arc<Partition>, ErrorCode> {
         let partition = self.partitions.find_by_id(key.topic_id, key.partition).await?;
         partition.check_leader().map_err(|error| error.code())?;
         Ok(partition)

@@ -28,7 +28,7 @@ use strandline_tiered::object::SegmentFooter;
 use strandline_tiered::{RemoteSegment, RemoteSegmentStore, RemoteStorageError, SegmentReader};
 use tokio::sync::Semaphore;
 
-use super::loading::{self, SharedRemoteRead};
+use super::loading::{self, SharedRemoteReadFuture};
 use super::traffic::{RemoteStorageTraffic, RemoteTransferDirection};
 use chunk_files::{OnDiskSegmentChunk, SegmentChunkFiles};
 use directory::RemoteReadMemoryBudget;
@@ -70,7 +70,7 @@ struct CachedSegmentChunks {
 }
 
 struct CachedSegmentChunk {
-    loading: SharedRemoteRead<Arc<OnDiskSegmentChunk>>,
+    loading: SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>>,
     bytes: u64,
     used: u64,
 }
@@ -112,7 +112,7 @@ impl RemoteSegmentCache {
     }
 
     /// Returns the bytes of an object, from the cache or from the store.
-    fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteRead<Arc<OnDiskSegmentChunk>> {
+    fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>> {
         let key = (object.to_owned(), range.start);
         let mut kept = self.shared.kept.lock();
         kept.tick += 1;

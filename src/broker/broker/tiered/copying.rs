@@ -15,7 +15,7 @@ use strandline_log::{LogConfig, StorageError};
 use strandline_metadata::image::TopicImage;
 use strandline_metadata::{ResourceType, plan};
 use strandline_replica::Partition;
-use strandline_tiered::object::SegmentObject;
+use strandline_tiered::object::SegmentUploadPayload;
 use strandline_tiered::state::RemoteTopicMetadata;
 use strandline_tiered::{
     LocalLogState, RemoteLogManager, RemoteLogState, RemotePartitionDir, RemoteSegment, RemoteStorageError,
@@ -420,7 +420,7 @@ impl RemoteSegments {
         let reading = self.node.shutdown.blocking(move || {
             let closed = job.read().map_err(|error| error.to_string())?;
             let object = name.segment(closed.start, closed.end, epoch);
-            SegmentObject::new(object, &closed).map_err(|error| error.to_string())
+            SegmentUploadPayload::new(object, &closed).map_err(|error| error.to_string())
         });
         let stopping = || Err("the broker is stopping".to_owned());
         let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;

@@ -12,13 +12,13 @@ use strandline_tiered::RemoteStorageError;
 use tokio::sync::oneshot;
 
 /// The result of a read. Each clone gets it.
-pub(super) type SharedRemoteRead<T> = Shared<BoxFuture<'static, Result<T, Arc<RemoteStorageError>>>>;
+pub(super) type SharedRemoteReadFuture<T> = Shared<BoxFuture<'static, Result<T, Arc<RemoteStorageError>>>>;
 
 /// Runs a read in a task of its own, until the broker stops.
 pub(super) fn spawn<T: Clone + Send + 'static>(
     shutdown: &Shutdown,
     read: impl Future<Output = Result<T, RemoteStorageError>> + Send + 'static,
-) -> SharedRemoteRead<T> {
+) -> SharedRemoteReadFuture<T> {
     let ((sender, receiver), stop) = (oneshot::channel(), shutdown.clone());
     shutdown.spawn(async move {
         if let Some(read) = stop.unless_begun(read).await {

@@ -14,7 +14,7 @@ use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionSpec};
 use strandline_tiered::{RemoteLog, RemoteLogState, RemotePartitionDir, RemoteStorageError};
 
-use super::loading::{self, SharedRemoteRead};
+use super::loading::{self, SharedRemoteReadFuture};
 use super::{PartitionKey, RemoteSegments};
 
 /// How the logs of leaders without records begin. A start is `None` if the store has no records either.
@@ -22,11 +22,11 @@ use super::{PartitionKey, RemoteSegments};
 pub(super) struct RemoteLogStartResolver {
     /// The starts that were read, each for one leader epoch.
     found: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
-    pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteStateRead>,
+    pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteLogStartRead>,
 }
 
 /// A read in progress, with the time until which requests wait for it.
-type PendingRemoteStateRead = (Duration, SharedRemoteRead<Option<TieredLogStart>>);
+type PendingRemoteLogStartRead = (Duration, SharedRemoteReadFuture<Option<TieredLogStart>>);
 
 impl RemoteLogStartResolver {
     /// Forgets the partitions of a deleted topic.
@@ -112,7 +112,7 @@ impl RemoteSegments {
         self: &Arc<Self>,
         name: RemotePartitionDir,
         epoch: LeaderEpoch,
-    ) -> SharedRemoteRead<Option<TieredLogStart>> {
+    ) -> SharedRemoteReadFuture<Option<TieredLogStart>> {
         let (this, key) = (self.clone(), (name.topic_id, name.partition));
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;

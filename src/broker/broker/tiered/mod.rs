@@ -35,7 +35,7 @@ use strandline_store::Store;
 use strandline_tiered::{RemoteLogManager, RemoteLogState, RemoteSegmentStore};
 
 use super::metadata::ClusterMetadata;
-use super::node::Node;
+use super::node::LocalNode;
 use super::store_checkpoint::ObjectStoreCheckpoint;
 
 pub(super) use copying::start;
@@ -57,7 +57,7 @@ fn key_of(partition: &Partition) -> PartitionKey {
 
 /// The remote segments in the object store.
 pub(super) struct RemoteSegments {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
     files: RemoteSegmentStore,
     checkpoint: Arc<ObjectStoreCheckpoint>,
@@ -123,7 +123,7 @@ impl std::fmt::Debug for RemoteSegments {
 impl RemoteSegments {
     /// Creates the access to a store. The cache is in the log dir.
     pub(super) fn new(
-        node: Arc<Node>,
+        node: Arc<LocalNode>,
         metadata: Arc<ClusterMetadata>,
         (store, checkpoint): (Store, Arc<ObjectStoreCheckpoint>),
         (fs, dir): (SharedFs, std::path::PathBuf),

@@ -12,15 +12,15 @@ use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
 use strandline_tiered::{RemoteLogState, RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
-use super::loading::{self, SharedRemoteRead};
+use super::loading::{self, SharedRemoteReadFuture};
 use super::{PartitionKey, key_of};
 use crate::ObjectStoreCheckpoint;
 use crate::metadata::ClusterMetadata;
-use crate::node::Node;
+use crate::node::LocalNode;
 
 /// The states of all partitions.
 pub(super) struct RemoteLogStateCache {
-    node: Arc<Node>,
+    node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
     files: RemoteSegmentStore,
     checkpoint: Arc<ObjectStoreCheckpoint>,
@@ -32,12 +32,12 @@ struct CachedRemoteLogState {
     /// The newest known state.
     known: Option<Arc<RemoteLogState>>,
     /// The read that is in progress.
-    loading: Option<SharedRemoteRead<Arc<RemoteLogState>>>,
+    loading: Option<SharedRemoteReadFuture<Arc<RemoteLogState>>>,
 }
 
 impl RemoteLogStateCache {
     pub(super) fn new(
-        node: Arc<Node>,
+        node: Arc<LocalNode>,
         metadata: Arc<ClusterMetadata>,
         files: RemoteSegmentStore,
         checkpoint: Arc<ObjectStoreCheckpoint>,
@@ -88,7 +88,7 @@ impl RemoteLogStateCache {
     }
 
     /// Begins to read the state of a partition, unless that is in progress.
-    fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteRead<Arc<RemoteLogState>> {
+    fn load(self: &Arc<Self>, partition: &Partition) -> SharedRemoteReadFuture<Arc<RemoteLogState>> {
         let (key, mut entries) = (key_of(partition), self.entries.lock());
         let entry = entries.entry(key).or_default();
         let (this, name, before) = (self.clone(), self.name(partition.id(), partition.topic_id()), entry.known.clone());

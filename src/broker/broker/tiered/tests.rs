@@ -17,7 +17,7 @@ use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
-use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::fs::strict::SimulatedWindowsFs;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -30,7 +30,7 @@ use strandline_store::Store;
 use strandline_store::faulty::{FaultyStore, InjectedStoreFault};
 
 use super::RemoteTransferDirection;
-use crate::{Broker, BrokerOptions, Listener, Reply};
+use crate::{Broker, BrokerOptions, Listener, ResponseAction};
 
 const NOW: i64 = 1_700_000_000_000;
 /// The property of a broker in tests that wait until it gives up on the store.
@@ -96,7 +96,7 @@ impl World {
         let connection = self.broker().connect((Ipv4Addr::LOCALHOST, 1).into(), Listener::Client, "PLAINTEXT".into());
         let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
         match self.broker().handle(&connection, frame).await {
-            Reply::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
+            ResponseAction::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
             other => panic!("{} {version}: {other:?}", R::KEY),
         }
     }
@@ -203,7 +203,7 @@ async fn open(
         socket_clock: SystemClock::shared(),
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
-        file_system: WindowsRulesFs::as_on_windows(Arc::new(fs.clone())),
+        file_system: SimulatedWindowsFs::as_on_windows(Arc::new(fs.clone())),
         durable: false,
         cluster_id: None,
         controller_listener: None,

@@ -27,7 +27,7 @@ use strandline_log::fs::{FileSystem, OpenMode, RemoteFs, read_file};
 use strandline_store::Store;
 use strandline_store::faulty::FaultyStore;
 
-use crate::{Bucket, BucketError, BucketOptions};
+use crate::{BucketError, BucketOptions, ObjectStoreFs};
 
 const URL: &str = "s3://shop/events";
 
@@ -56,16 +56,16 @@ impl Site {
         Site { objects, faulty, options }
     }
 
-    fn try_open(&self) -> Result<Arc<Bucket>, BucketError> {
-        Bucket::open(self.options.clone())
+    fn try_open(&self) -> Result<Arc<ObjectStoreFs>, BucketError> {
+        ObjectStoreFs::open(self.options.clone())
     }
 
-    fn open(&self) -> Arc<Bucket> {
+    fn open(&self) -> Arc<ObjectStoreFs> {
         self.try_open().unwrap()
     }
 
-    fn reader(&self) -> Arc<Bucket> {
-        Bucket::read(self.options.clone()).unwrap().unwrap().0
+    fn reader(&self) -> Arc<ObjectStoreFs> {
+        ObjectStoreFs::read(self.options.clone()).unwrap().unwrap().0
     }
 
     /// Returns the names of the objects in a folder, in order.
@@ -97,7 +97,7 @@ fn append(fs: &dyn FileSystem, name: &str, bytes: &[u8]) {
 }
 
 /// Appends, and waits for the round.
-fn store(bucket: &Bucket, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+fn store(bucket: &ObjectStoreFs, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     append(bucket, name, bytes);
     wait(bucket.stored())
 }

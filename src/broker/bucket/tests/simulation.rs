@@ -21,9 +21,9 @@ use tokio::sync::mpsc;
 use super::slow_store::{Line, Request, SlowStore};
 use crate::error::BucketErrorKind;
 use crate::names::{CHUNKS, ObjectName};
-use crate::plan::{ChangedFile, DataDirChangeSet, UploadRoundLimits};
-use crate::protocol::{self, JournalReadOutcome, ObjectStoreOperations, ObjectStoreReply, WriterEpochClaim};
-use crate::table::{FileId, FileTable, FileTableEntry};
+use crate::plan::{DataDirChangeSet, FilePendingUpload, UploadRoundLimits};
+use crate::protocol::{self, JournalReadOutcome, ObjectStoreFuture, ObjectStoreOperations, WriterEpochClaim};
+use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 use crate::writer::JournalWriter;
 
 const LIMITS: UploadRoundLimits =
@@ -79,8 +79,8 @@ impl History {
 }
 
 /// Returns the round of a table. Its file is too small for a chunk.
-fn round_of(table: &FileTable) -> usize {
-    let Some(FileTableEntry::File(id)) = table.names.get("round") else { return 0 };
+fn round_of(table: &DataDirManifest) -> usize {
+    let Some(DataDirManifestEntry::File(id)) = table.names.get("round") else { return 0 };
     let bytes = table.files[id].tail.concat();
     u16::from_be_bytes([bytes[0], bytes[1]]).into()
 }
@@ -96,7 +96,7 @@ struct Actor {
 }
 
 impl ObjectStoreOperations for Actor {
-    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
+    fn get(&self, object: ObjectName, len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         match (self.flaw, object) {
             (Some(Flaw::ConfirmsWithoutReadingTheNextClaim), ObjectName::Claim(_)) if self.has_claim => {
                 async { Ok(None) }.boxed()
@@ -108,7 +108,7 @@ impl ObjectStoreOperations for Actor {
         }
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         match (self.flaw, object) {
             (Some(Flaw::ReadsTheNextClaimBeforeTheJournalIsWritten), ObjectName::Journal(name)) => async move {
                 let next = self.line.get(ObjectName::Claim(name.epoch + 1), 0).await?;
@@ -124,19 +124,19 @@ impl ObjectStoreOperations for Actor {
         }
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
         self.line.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         self.line.list(folder)
     }
 
-    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
         self.line.is_empty()
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
         self.line.delete(objects)
     }
 }
@@ -248,8 +248,8 @@ impl Actor {
         bytes.extend(std::iter::repeat_n(round as u8, len));
         for name in ["round".to_owned(), grown.to_string()] {
             let (id, bytes) = &files[&name];
-            noted.files.push(ChangedFile { id: *id, len: bytes.len() as u64, modified: 0 });
-            noted.names.push((name, Some(FileTableEntry::File(*id))));
+            noted.files.push(FilePendingUpload { id: *id, len: bytes.len() as u64, modified: 0 });
+            noted.names.push((name, Some(DataDirManifestEntry::File(*id))));
         }
         history.rounds.push((parent, files.clone()));
         (round, noted, files)
@@ -264,7 +264,7 @@ impl Actor {
         };
         let mut files = Files::new();
         for (name, entry) in &table.names {
-            let FileTableEntry::File(id) = entry else { continue };
+            let DataDirManifestEntry::File(id) = entry else { continue };
             let mut bytes = Vec::new();
             for chunk in &table.files[id].chunks {
                 bytes.extend(protocol::read_chunk(self, *chunk, name).await.map_err(|cause| cause.to_string())?);
@@ -285,27 +285,27 @@ impl Actor {
 struct Blind(Actor);
 
 impl ObjectStoreOperations for Blind {
-    fn get(&self, _: ObjectName, _: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
+    fn get(&self, _: ObjectName, _: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         async { Ok(None) }.boxed()
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         self.0.put(object, bytes)
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
         self.0.create(object, bytes)
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         self.0.list(folder)
     }
 
-    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
         self.0.is_empty()
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
         self.0.delete(objects)
     }
 }

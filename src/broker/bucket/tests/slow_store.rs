@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::names::ObjectName;
-use crate::protocol::{ObjectStoreOperations, ObjectStoreReply};
+use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
 
 /// Random numbers by a seed.
 #[derive(Debug)]
@@ -171,35 +171,35 @@ impl Line {
         receiver
     }
 
-    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> ObjectStoreReply<'_, T> {
+    fn ask<T: 'static>(&self, request: Request, read: fn(Answer) -> Option<T>) -> ObjectStoreFuture<'_, T> {
         self.send(request).map(move |answer| Ok(read(answer.unwrap()).unwrap())).boxed()
     }
 }
 
 impl ObjectStoreOperations for Line {
-    fn get(&self, object: ObjectName, _len: u64) -> ObjectStoreReply<'_, Option<Bytes>> {
+    fn get(&self, object: ObjectName, _len: u64) -> ObjectStoreFuture<'_, Option<Bytes>> {
         self.ask(Request::Get(object), |answer| if let Answer::Bytes(bytes) = answer { Some(bytes) } else { None })
     }
 
-    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, ()> {
+    fn put(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, ()> {
         self.ask(Request::Put(object, bytes), |_| Some(()))
     }
 
-    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreReply<'_, bool> {
+    fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool> {
         self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Answer::Done(true))))
     }
 
-    fn list(&self, folder: &'static str) -> ObjectStoreReply<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
         let request = Request::List(folder, BTreeSet::new(), Vec::new());
         self.ask(request, |answer| if let Answer::Listed(found) = answer { Some(found) } else { None })
     }
 
-    fn is_empty(&self) -> ObjectStoreReply<'_, bool> {
+    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
         let is_empty = self.store.lock().objects.is_empty();
         async move { Ok(is_empty) }.boxed()
     }
 
-    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreReply<'_, ()> {
+    fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
         let answers: Vec<_> = objects.into_iter().map(|object| self.send(Request::Delete(object))).collect();
         futures_util::future::join_all(answers).map(|_| Ok(())).boxed()
     }

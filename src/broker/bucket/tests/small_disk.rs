@@ -7,13 +7,13 @@ use strandline_log::fs::{FileSystem, OpenMode, RemoteFs};
 use super::slow_store::Dice;
 use super::traps::count;
 use super::{Site, append, content, path, store, wait};
-use crate::Bucket;
-use crate::files::FileTreeNode;
+use crate::ObjectStoreFs;
+use crate::files::DataDirEntry;
 
 const MIB: usize = 1 << 20;
 
-fn evict(bucket: &Bucket, name: &str) {
-    let Some(FileTreeNode::File(inode)) = bucket.shared.files.lock().get(name).cloned() else {
+fn evict(bucket: &ObjectStoreFs, name: &str) {
+    let Some(DataDirEntry::File(inode)) = bucket.shared.files.lock().get(name).cloned() else {
         panic!("{name} is missing")
     };
     bucket.shared.evict_file(&inode).unwrap();

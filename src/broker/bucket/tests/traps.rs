@@ -13,7 +13,7 @@ use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, replace_file
 use strandline_store::faulty::InjectedStoreFault;
 
 use super::{Site, append, content, path, store, wait};
-use crate::{Bucket, BucketErrorKind};
+use crate::{BucketErrorKind, ObjectStoreFs};
 
 const MIB: usize = 1 << 20;
 const FIRST_CHECKPOINT: &str = "journal/0000000001-0000000000.checkpoint";
@@ -188,7 +188,7 @@ fn a_reader_says_so_if_a_start_may_drop_the_last_round() {
     store(&site.open(), "log", b"first").unwrap();
     site.put("writers/0000000002", br#"{"host": "web-2", "time": 0}"#);
     let writes = count(&site, "put");
-    let (read, _) = in_fast_time(&mut site, |site| Bucket::read(site.options.clone()));
+    let (read, _) = in_fast_time(&mut site, |site| ObjectStoreFs::read(site.options.clone()));
     let (bucket, note) = read.unwrap().unwrap();
     assert!(note.unwrap().starts_with("a broker on host web-2 started a takeover"));
     assert_eq!(content(bucket.as_ref(), "log").unwrap().unwrap(), b"first");

@@ -6,7 +6,7 @@
 //!     ▼ Refused                       ▼ Lost           ▼ Lost                  ▼ Lost             ▼ Won or Lost
 //! ```
 //! openraft gets a collected vote only for exactly the request that the voter has granted: the same term, candidate and last
-//! entry ([`Candidacy::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
+//! entry ([`CandidateStateMachine::has_granted`]). So it cannot tell that vote from a response to its own request, and Raft's rules hold.
 //! `model_check` checks this for every message ordering between three voters.
 
 use std::collections::BTreeSet;
@@ -75,7 +75,7 @@ pub(crate) enum CandidacyEvent {
     Result(bool),
 }
 
-/// The phases of an attempt, in chronological order: [`Candidacy::rejects_rival`] compares them.
+/// The phases of an attempt, in chronological order: [`CandidateStateMachine::rejects_rival`] compares them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum CandidacyPhase {
     CollectingPreVotes,
@@ -88,7 +88,7 @@ enum CandidacyPhase {
 
 /// An attempt to become the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Candidacy {
+pub(crate) struct CandidateStateMachine {
     /// The voters. Joint consensus has two sets, and requires a majority of each.
     voter_sets: Vec<BTreeSet<NodeId>>,
     /// This node's state that the ballot is based on.
@@ -104,14 +104,14 @@ pub(crate) struct Candidacy {
     votes: BTreeSet<NodeId>,
 }
 
-impl Candidacy {
+impl CandidateStateMachine {
     /// Begins an attempt of the voter `id`, whose state is `own_state`.
     pub(crate) fn begin(
         id: NodeId,
         voter_sets: Vec<BTreeSet<NodeId>>,
         own_state: VoterState,
-    ) -> (Candidacy, Vec<CandidacyEffect>) {
-        let mut candidacy = Candidacy {
+    ) -> (CandidateStateMachine, Vec<CandidacyEffect>) {
+        let mut candidacy = CandidateStateMachine {
             potential_supporters: voter_sets.iter().flatten().copied().chain([id]).collect(),
             voter_sets,
             own_state,

@@ -30,7 +30,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use strandline_common::ids::NodeId;
 
-pub(super) use self::candidacy::Candidacy;
+pub(super) use self::candidacy::CandidateStateMachine;
 use self::candidacy::{
     CandidacyEffect, CandidacyEvent, CandidateVoteRequest, ElectionOutcome, LastLogTermAndIndex, VoterState,
 };
@@ -126,7 +126,9 @@ impl ControllerCore {
     /// Returns whether this node rejects a pre-vote: it leads, follows a leader, or takes part in an election.
     pub(super) fn has_leader(&self) -> bool {
         let leads = self.leading_term().is_some() && !self.peers.has_resigned();
-        leads || self.has_contact() || self.peers.candidacy.lock().as_ref().is_some_and(Candidacy::is_campaigning)
+        leads
+            || self.has_contact()
+            || self.peers.candidacy.lock().as_ref().is_some_and(CandidateStateMachine::is_campaigning)
     }
 
     /// Returns this node's vote and last entry, after its disk has them; `None` if openraft has stopped.
@@ -144,7 +146,7 @@ impl ControllerCore {
 
         let voter_sets =
             self.raft().server_metrics().borrow().membership_config.membership().get_joint_config().clone();
-        let (candidacy, effects) = Candidacy::begin(self.node.id, voter_sets, voter_state(own_state));
+        let (candidacy, effects) = CandidateStateMachine::begin(self.node.id, voter_sets, voter_state(own_state));
         *self.peers.candidacy.lock() = Some(candidacy);
         let attempt = self.campaign(effects, timeout).await;
         *self.peers.candidacy.lock() = None;
@@ -226,7 +228,7 @@ impl ControllerCore {
     /// Sends the request again to the voters that have granted it.
     fn repeat_requests(self: &Arc<Self>, voters: &[QuorumNode]) {
         let requests_to_repeat =
-            self.peers.candidacy.lock().as_ref().map(Candidacy::requests_to_repeat).unwrap_or_default();
+            self.peers.candidacy.lock().as_ref().map(CandidateStateMachine::requests_to_repeat).unwrap_or_default();
         for (id, ballot) in requests_to_repeat {
             let Some(voter) = voters.iter().find(|voter| voter.id == id).cloned() else { continue };
             let core = self.clone();

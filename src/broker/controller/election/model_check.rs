@@ -11,39 +11,41 @@ use std::hash::{BuildHasher, RandomState};
 
 use strandline_common::ids::NodeId;
 
-use super::candidacy::{Candidacy, CandidacyEffect, CandidacyEvent, CandidateVoteRequest, ElectionOutcome, VoterState};
+use super::candidacy::{
+    CandidacyEffect, CandidacyEvent, CandidateStateMachine, CandidateVoteRequest, ElectionOutcome, VoterState,
+};
 
 const VOTERS: [NodeId; 3] = [0, 1, 2];
 
 /// The term of each entry, followed by zeros.
-type ElectionModelLog = [u8; 6];
+type ModelCheckerRaftLog = [u8; 6];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum ElectionModelMessage {
+enum ModelCheckerRaftMessage {
     /// What a candidate has to do.
     Effect(NodeId, CandidacyEffect),
     /// An answer on its way to a candidate.
     Event(NodeId, CandidacyEvent),
     /// A leader's whole log on its way to a follower.
-    Append { to: NodeId, leader: NodeId, term: u64, log: ElectionModelLog },
+    Append { to: NodeId, leader: NodeId, term: u64, log: ModelCheckerRaftLog },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct ElectionModelNode {
+struct ModelCheckerRaftNode {
     term: u64,
     voted_for: Option<NodeId>,
     has_leader: bool,
-    log: ElectionModelLog,
+    log: ModelCheckerRaftLog,
     /// Whether it has yet to begin its attempt.
     may_begin: bool,
-    candidacy: Option<Candidacy>,
+    candidacy: Option<CandidateStateMachine>,
 }
 
-fn length(log: &ElectionModelLog) -> usize {
+fn length(log: &ModelCheckerRaftLog) -> usize {
     log.iter().take_while(|term| **term > 0).count()
 }
 
-impl ElectionModelNode {
+impl ModelCheckerRaftNode {
     fn state(&self) -> VoterState {
         let index = length(&self.log) - 1;
         let last = Some((u64::from(self.log[index]), index as u64));
@@ -62,22 +64,22 @@ impl ElectionModelNode {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct ElectionModelState {
-    nodes: [ElectionModelNode; 3],
+struct ModelCheckerQuorumState {
+    nodes: [ModelCheckerRaftNode; 3],
     /// In their sorted order, so that equal worlds have equal lists.
-    messages: Vec<ElectionModelMessage>,
+    messages: Vec<ModelCheckerRaftMessage>,
     /// The terms that have a leader, with its log.
-    elected: Vec<(u64, ElectionModelLog)>,
+    elected: Vec<(u64, ModelCheckerRaftLog)>,
     /// The terms in which a follower has accepted its leader's log, which is committed then.
-    committed: Vec<(u64, ElectionModelLog)>,
+    committed: Vec<(u64, ModelCheckerRaftLog)>,
     /// A rule that is broken on purpose: openraft gets the collected votes for any request.
     reuses_votes: bool,
 }
 
-impl ElectionModelState {
-    fn new(candidates: &[NodeId], reuses_votes: bool) -> ElectionModelState {
+impl ModelCheckerQuorumState {
+    fn new(candidates: &[NodeId], reuses_votes: bool) -> ModelCheckerQuorumState {
         let (short, log) = ([1, 0, 0, 0, 0, 0], [1, 1, 0, 0, 0, 0]);
-        let node = |id| ElectionModelNode {
+        let node = |id| ModelCheckerRaftNode {
             term: 1,
             voted_for: Some(2),
             has_leader: true,
@@ -85,8 +87,8 @@ impl ElectionModelState {
             may_begin: candidates.contains(&id),
             candidacy: None,
         };
-        let messages = [0, 1].map(|to| ElectionModelMessage::Append { to, leader: 2, term: 1, log }).to_vec();
-        ElectionModelState {
+        let messages = [0, 1].map(|to| ModelCheckerRaftMessage::Append { to, leader: 2, term: 1, log }).to_vec();
+        ModelCheckerQuorumState {
             nodes: VOTERS.map(node),
             messages,
             elected: vec![(1, log)],
@@ -95,13 +97,13 @@ impl ElectionModelState {
         }
     }
 
-    fn node(&mut self, id: NodeId) -> &mut ElectionModelNode {
+    fn node(&mut self, id: NodeId) -> &mut ModelCheckerRaftNode {
         &mut self.nodes[usize::try_from(id).unwrap()]
     }
 
     /// Returns the worlds after each step that is possible.
-    fn successors(&self) -> Vec<ElectionModelState> {
-        let after = |step: &dyn Fn(&mut ElectionModelState)| {
+    fn successors(&self) -> Vec<ModelCheckerQuorumState> {
+        let after = |step: &dyn Fn(&mut ModelCheckerQuorumState)| {
             let mut next = self.clone();
             step(&mut next);
             next.messages.sort_unstable();
@@ -113,7 +115,7 @@ impl ElectionModelState {
                 world.deliver(message);
             })
         };
-        let mut successors: Vec<ElectionModelState> = (0..self.messages.len()).map(deliver).collect();
+        let mut successors: Vec<ModelCheckerQuorumState> = (0..self.messages.len()).map(deliver).collect();
         for (id, node) in VOTERS.into_iter().zip(&self.nodes) {
             successors.extend(node.may_begin.then(|| after(&|world| world.begin(id))));
             successors.extend(node.candidacy.is_some().then(|| after(&|world| world.end(id))));
@@ -122,36 +124,37 @@ impl ElectionModelState {
     }
 
     fn begin(&mut self, id: NodeId) {
-        let (candidacy, effects) = Candidacy::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
+        let (candidacy, effects) =
+            CandidateStateMachine::begin(id, vec![BTreeSet::from(VOTERS)], self.node(id).state());
         (self.node(id).may_begin, self.node(id).candidacy) = (false, Some(candidacy));
-        self.messages.extend(effects.into_iter().map(|effect| ElectionModelMessage::Effect(id, effect)));
+        self.messages.extend(effects.into_iter().map(|effect| ModelCheckerRaftMessage::Effect(id, effect)));
     }
 
     /// Ends an attempt. Only its requests that change a state may still arrive.
     fn end(&mut self, id: NodeId) {
         self.node(id).candidacy = None;
         self.messages.retain(|message| match message {
-            ElectionModelMessage::Effect(
+            ModelCheckerRaftMessage::Effect(
                 _,
                 CandidacyEffect::RequestVote(..) | CandidacyEffect::AdvanceTerm(..) | CandidacyEffect::Elect,
             ) => true,
-            ElectionModelMessage::Effect(of, _) | ElectionModelMessage::Event(of, _) => *of != id,
-            ElectionModelMessage::Append { .. } => true,
+            ModelCheckerRaftMessage::Effect(of, _) | ModelCheckerRaftMessage::Event(of, _) => *of != id,
+            ModelCheckerRaftMessage::Append { .. } => true,
         });
     }
 
-    fn deliver(&mut self, message: ElectionModelMessage) {
+    fn deliver(&mut self, message: ModelCheckerRaftMessage) {
         match message {
-            ElectionModelMessage::Effect(id, effect) => self.carry_out(id, effect),
-            ElectionModelMessage::Event(id, event) => self.handle(id, event),
-            ElectionModelMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
+            ModelCheckerRaftMessage::Effect(id, effect) => self.carry_out(id, effect),
+            ModelCheckerRaftMessage::Event(id, event) => self.handle(id, event),
+            ModelCheckerRaftMessage::Append { to, leader, term, log } if term >= self.node(to).term => {
                 let node = self.node(to);
                 (node.term, node.voted_for, node.has_leader, node.log) = (term, Some(leader), true, log);
                 if let Err(at) = self.committed.binary_search(&(term, log)) {
                     self.committed.insert(at, (term, log));
                 }
             }
-            ElectionModelMessage::Append { .. } => {}
+            ModelCheckerRaftMessage::Append { .. } => {}
         }
     }
 
@@ -160,8 +163,8 @@ impl ElectionModelState {
         let (effects, is_campaigning) = (candidacy.handle(event, false), candidacy.is_campaigning());
         // A pre-vote changes no state, and its answer is ignored from here on.
         self.messages.retain(|message| match message {
-            ElectionModelMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
-            | ElectionModelMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
+            ModelCheckerRaftMessage::Effect(of, CandidacyEffect::RequestPreVote(_))
+            | ModelCheckerRaftMessage::Event(of, CandidacyEvent::PreVote(..)) => *of != id || !is_campaigning,
             _ => true,
         });
         for effect in effects {
@@ -173,7 +176,7 @@ impl ElectionModelState {
                     );
                     self.end(id);
                 }
-                effect => self.messages.push(ElectionModelMessage::Effect(id, effect)),
+                effect => self.messages.push(ModelCheckerRaftMessage::Effect(id, effect)),
             }
         }
     }
@@ -202,7 +205,7 @@ impl ElectionModelState {
             }
         };
         if self.node(id).candidacy.is_some() {
-            self.messages.push(ElectionModelMessage::Event(id, answer));
+            self.messages.push(ModelCheckerRaftMessage::Event(id, answer));
         }
     }
 
@@ -221,7 +224,7 @@ impl ElectionModelState {
             node.has_leader = true;
             node.log[length(&node.log)] = u8::try_from(node.term).unwrap();
             let (term, log) = (node.term, node.log);
-            self.messages.extend(others.map(|to| ElectionModelMessage::Append { to, leader: id, term, log }));
+            self.messages.extend(others.map(|to| ModelCheckerRaftMessage::Append { to, leader: id, term, log }));
             self.elected.push((term, log));
             self.elected.sort_unstable();
         }
@@ -229,7 +232,7 @@ impl ElectionModelState {
 
     /// Returns the rule that this world breaks.
     fn fault(&self) -> Option<&'static str> {
-        let lacks = |(term, log): &(u64, ElectionModelLog)| {
+        let lacks = |(term, log): &(u64, ModelCheckerRaftLog)| {
             self.committed.iter().any(|(since, entries)| since < term && !log.starts_with(&entries[..length(entries)]))
         };
         let has_twins = self.elected.windows(2).any(|pair| pair[0].0 == pair[1].0);
@@ -239,7 +242,7 @@ impl ElectionModelState {
 }
 
 /// Visits every world that follows from one. Returns the most leaders that any of them has had, or the first fault.
-fn explore(first: ElectionModelState) -> Result<usize, String> {
+fn explore(first: ModelCheckerQuorumState) -> Result<usize, String> {
     let (hasher, mut seen, mut leaders) = (RandomState::new(), HashSet::new(), 0);
     let mut open = vec![first];
     while let Some(world) = open.pop() {
@@ -258,11 +261,15 @@ fn no_order_of_messages_elects_two_leaders_or_loses_an_entry() {
     // Nodes 0 and 1 begin alike, so these are all pairs. With all three as candidates at once, the search
     // does not end within minutes.
     for candidates in [[0, 1], [1, 2]] {
-        assert_eq!(explore(ElectionModelState::new(&candidates, false)), Ok(1 + candidates.len()), "{candidates:?}");
+        assert_eq!(
+            explore(ModelCheckerQuorumState::new(&candidates, false)),
+            Ok(1 + candidates.len()),
+            "{candidates:?}"
+        );
     }
 }
 
 #[test]
 fn votes_that_count_for_another_request_break_a_rule() {
-    assert!(explore(ElectionModelState::new(&VOTERS, true)).is_err());
+    assert!(explore(ModelCheckerQuorumState::new(&VOTERS, true)).is_err());
 }

@@ -11,7 +11,7 @@ use strandline_record::batches as batches_in;
 use super::joining::Coast;
 use super::quorum::Quorum;
 use super::*;
-use crate::committed::CommittedPosition;
+use crate::committed::RaftCommitPosition;
 
 type Fault = fn(&MemoryFs);
 
@@ -209,7 +209,7 @@ async fn a_power_loss_during_a_repair_never_leaves_a_trusted_partial_log() {
         quorum.run(2).await;
         let core = &quorum.nodes[&2].core;
         let has_entries =
-            core.store.journal.lock().end() >= CommittedPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end;
+            core.store.journal.lock().end() >= RaftCommitPosition::read(&crashed, Path::new(&strays(&crashed)[0])).end;
         assert!(has_entries || core.peers.staleness.is_stale(), "at {at}");
         assert_eq!(strays(&crashed).len(), 1, "at {at}");
 

@@ -64,7 +64,8 @@ impl Coast {
 
     /// Waits until the leader has exactly these voters and observers, and the membership is committed.
     async fn has_members(&self, lead: &Controller, voters: &[NodeId], observers: &[NodeId]) {
-        let ids = |replicas: &[QuorumReplicaView]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
+        let ids =
+            |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
         let (mut metrics, mut applied) = (lead.core.raft().server_metrics(), lead.core.state.applied.subscribe());
         let so = async {
             loop {

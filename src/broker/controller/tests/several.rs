@@ -331,7 +331,7 @@ async fn a_node_joins_as_an_observer_becomes_a_voter_and_leaves() {
     }
     soon(lead.add_observer(voter(2))).await.unwrap();
     soon(arrived(&quorum.nodes[&2], "before")).await;
-    let ids = |replicas: &[QuorumReplicaView]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
+    let ids = |replicas: &[QuorumReplicaStatus]| replicas.iter().map(|replica| replica.voter.id).collect::<Vec<_>>();
     let view = lead.quorum();
     assert_eq!(ids(&view.voters), [1]);
     assert!(ids(&view.observers).contains(&2));

@@ -27,7 +27,7 @@ pub(crate) enum Group {
 
 /// When the offsets of a group begin to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OffsetExpiry {
+pub(crate) enum OffsetExpirationCondition {
     /// Not in the current state of the group.
     Never,
     /// At their commit.
@@ -78,7 +78,7 @@ pub(crate) trait GroupOperations {
     fn subscribes_to(&self, topic: &str) -> bool;
 
     /// Returns when its offsets begin to expire.
-    fn expiry(&self) -> OffsetExpiry;
+    fn expiry(&self) -> OffsetExpirationCondition;
 
     /// Returns the number of its members.
     fn member_count(&self) -> usize;
@@ -174,17 +174,17 @@ impl GroupOperations for ClassicGroup {
         self.is_subscribed_to(topic)
     }
 
-    fn expiry(&self) -> OffsetExpiry {
+    fn expiry(&self) -> OffsetExpirationCondition {
         match (self.protocol_type(), self.state()) {
             // The group never had members.
-            (None, _) => OffsetExpiry::SinceCommit,
+            (None, _) => OffsetExpirationCondition::SinceCommit,
             (Some(_), ClassicGroupState::Empty) => {
-                self.state_since().map_or(OffsetExpiry::SinceCommit, OffsetExpiry::Since)
+                self.state_since().map_or(OffsetExpirationCondition::SinceCommit, OffsetExpirationCondition::Since)
             }
             (Some(_), ClassicGroupState::Stable) if self.has_consumers() && self.subscribed_topics().is_some() => {
-                OffsetExpiry::SinceCommit
+                OffsetExpirationCondition::SinceCommit
             }
-            _ => OffsetExpiry::Never,
+            _ => OffsetExpirationCondition::Never,
         }
     }
 

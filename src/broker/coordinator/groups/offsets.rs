@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_protocol::ErrorCode;
 
-use super::kind::{GroupOperations, OffsetExpiry};
+use super::kind::{GroupOperations, OffsetExpirationCondition};
 use super::pending::PendingTxnOffsets;
-use super::replicated::VisibleCommittedOffsets;
+use super::replicated::LastReplicatedOffsetCommits;
 use crate::CoordinatorWriteId;
 use crate::records::GroupRecord;
 
@@ -141,7 +141,7 @@ pub(crate) struct OffsetStore {
     /// The offsets as they are in the log.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<i32, CommittedOffset>>>,
     /// What readers see instead while a change is not replicated.
-    replicated: VisibleCommittedOffsets,
+    replicated: LastReplicatedOffsetCommits,
 }
 
 impl OffsetStore {
@@ -304,14 +304,18 @@ impl OffsetStore {
         let has_pending = pending.of_group(group.id()).next().is_some();
         let Some(topics) = self.groups.get(group.id()) else { return (Vec::new(), !has_pending) };
         let expiry = group.expiry();
-        if expiry == OffsetExpiry::Never {
+        if expiry == OffsetExpirationCondition::Never {
             return (Vec::new(), false);
         }
         let (mut records, mut nothing_left) = (Vec::new(), !has_pending);
         for (topic, partitions) in topics {
             let subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
-                let since = if let OffsetExpiry::Since(moment) = expiry { moment } else { offset.commit_timestamp };
+                let since = if let OffsetExpirationCondition::Since(moment) = expiry {
+                    moment
+                } else {
+                    offset.commit_timestamp
+                };
                 let expired = match offset.expire_timestamp {
                     Some(moment) => now >= moment,
                     None => now.saturating_sub(since) >= retention_ms,

@@ -11,19 +11,19 @@ use crate::CoordinatorWriteId;
 
 /// The offsets with a change that is not replicated yet.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub(crate) struct VisibleCommittedOffsets {
-    offsets: BTreeMap<GroupTopicPartition, VisibleCommittedOffset>,
+pub(crate) struct LastReplicatedOffsetCommits {
+    offsets: BTreeMap<GroupTopicPartition, LastReplicatedOffsetCommit>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct VisibleCommittedOffset {
+struct LastReplicatedOffsetCommit {
     /// The last replicated value; `None` if there is no offset.
     offset: Option<CommittedOffset>,
     /// The last change.
     changed_by: CoordinatorWriteId,
 }
 
-impl VisibleCommittedOffsets {
+impl LastReplicatedOffsetCommits {
     /// Keeps the value of an offset that a write changes.
     pub(crate) fn keep(
         &mut self,
@@ -32,7 +32,8 @@ impl VisibleCommittedOffsets {
         changed_by: CoordinatorWriteId,
     ) {
         let value = self.offsets.entry(place(group_id, topic, partition));
-        value.or_insert_with(|| VisibleCommittedOffset { offset: offset.cloned(), changed_by }).changed_by = changed_by;
+        value.or_insert_with(|| LastReplicatedOffsetCommit { offset: offset.cloned(), changed_by }).changed_by =
+            changed_by;
     }
 
     /// Handles a change that all in-sync replicas have.

@@ -20,7 +20,7 @@ use crate::groups::consumer::heartbeat::{
 use crate::groups::consumer::records::{ConsumerGroupRecord, MemberReconciliationState};
 use crate::groups::consumer::{ConsumerGroup, ConsumerGroupChange, classic, migration, target};
 use crate::groups::kind::{Group, GroupOperations};
-use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::machine::{PendingRequestId, TypedPendingRequestId};
 use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
 use crate::timers::CoordinatorTimerKey;
@@ -43,7 +43,7 @@ impl GroupCoordinatorShard {
     /// Handles ConsumerGroupHeartbeat. The reply may be in a later step.
     pub fn consumer_heartbeat(
         &mut self,
-        token: TypedReplyToken<ConsumerHeartbeatResult>,
+        token: TypedPendingRequestId<ConsumerHeartbeatResult>,
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
         now: Timestamp,
@@ -115,7 +115,7 @@ impl GroupCoordinatorShard {
     /// Handles JoinGroup for a consumer group with members. The reply may be in a later step.
     pub(super) fn join_consumers(
         &mut self,
-        token: TypedReplyToken<JoinGroupReply>,
+        token: TypedPendingRequestId<JoinGroupReply>,
         request: &ClassicJoinRequest,
         image: &MetadataImage,
         now: Timestamp,
@@ -201,7 +201,7 @@ impl GroupCoordinatorShard {
     /// Handles LeaveGroup for a consumer group. The reply may be in a later step.
     pub(super) fn leave_consumers(
         &mut self,
-        token: TypedReplyToken<LeaveGroupReply>,
+        token: TypedPendingRequestId<LeaveGroupReply>,
         request: ClassicLeaveRequest,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -261,7 +261,7 @@ impl GroupCoordinatorShard {
         change: ConsumerGroupChange,
         tombstones: Vec<GroupRecord>,
         member: Option<&str>,
-        reply: Option<(ReplyToken, Reply)>,
+        reply: Option<(PendingRequestId, Reply)>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {

@@ -8,8 +8,8 @@ use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::shares::ShareGroupEvent;
 use super::{GroupCoordinatorConfig, GroupCoordinatorShard};
-use crate::groups::classic::{GroupTransitionContext, join, rebalance, sync};
-use crate::groups::consumer::records::MemberStateCodes;
+use crate::groups::classic::{ClassicGroupContext, join, rebalance, sync};
+use crate::groups::consumer::records::MemberStateEncoding;
 use crate::groups::kind::Group;
 use crate::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
 use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
@@ -95,7 +95,7 @@ impl Coordinator for GroupCoordinatorShard {
     fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupCoordinatorResult {
         // Kafka's codes came with the release that added share groups.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
-        self.state_codes = if is_upgraded { MemberStateCodes::Kafka } else { MemberStateCodes::FromOne };
+        self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
         let own = |id: &str| Some((id.to_owned(), self.config.consumer.with(image.configs(ResourceType::Group, id)?)));
         self.configured = image.configured(ResourceType::Group).filter_map(own).collect();
         let mut step = GroupCoordinatorResult::default();
@@ -250,7 +250,7 @@ impl Coordinator for GroupCoordinatorShard {
                     Some(Group::Classic(group)) => Some(group),
                     _ => None,
                 };
-                let mut cx = GroupTransitionContext {
+                let mut cx = ClassicGroupContext {
                     config: &self.config,
                     timers: &mut self.timers,
                     writes: &mut self.writes,

@@ -26,7 +26,7 @@ use crate::groups::share::heartbeat::{
 use crate::groups::share::records::ShareGroupRecord;
 use crate::groups::share::states::ShareOffsetResets;
 use crate::groups::share::{ShareCoordinatorRpcResult, ShareGroup, ShareGroupChange};
-use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::machine::{PendingRequestId, TypedPendingRequestId};
 use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply, write_error};
 use crate::timers::CoordinatorTimerKey;
@@ -48,12 +48,12 @@ pub type SharePartitionOffsetReset = ((Uuid, i32), String, Offset);
 /// A request, a deadline or an answer for a share group.
 #[derive(Debug)]
 pub(super) enum ShareGroupEvent {
-    Heartbeat(TypedReplyToken<ShareHeartbeatResult>, ShareHeartbeat, TopicPartitionCounts),
+    Heartbeat(TypedPendingRequestId<ShareHeartbeatResult>, ShareHeartbeat, TopicPartitionCounts),
     Time(CoordinatorTimerKey),
     Answer(ShareCoordinatorRpcResult),
-    Move(TypedReplyToken<ShareOffsetsChangeResult>, Vec<SharePartitionOffsetReset>),
-    Forget(TypedReplyToken<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
-    Delete(TypedReplyToken<Vec<DeleteGroupOutcome>>),
+    Move(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<SharePartitionOffsetReset>),
+    Forget(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    Delete(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
     /// These topics were deleted.
     Gone(BTreeSet<Uuid>),
 }
@@ -61,10 +61,10 @@ pub(super) enum ShareGroupEvent {
 /// A reply that waits for the share coordinator.
 #[derive(Debug)]
 enum DeferredShareGroupReply {
-    Assignment(TypedReplyToken<ShareHeartbeatResult>, String),
-    Moved(TypedReplyToken<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
-    Forgotten(TypedReplyToken<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
-    Deleted(TypedReplyToken<Vec<DeleteGroupOutcome>>),
+    Assignment(TypedPendingRequestId<ShareHeartbeatResult>, String),
+    Moved(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
+    Forgotten(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
+    Deleted(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
 }
 
 /// What the coordinator keeps of share groups in memory.
@@ -88,13 +88,13 @@ pub(crate) struct PendingShareGroupChange {
 #[derive(Debug)]
 pub(crate) struct ShareGroupPostWriteActions {
     group_id: String,
-    reply: Option<(ReplyToken, Reply)>,
+    reply: Option<(PendingRequestId, Reply)>,
     wait: Option<DeferredShareGroupReply>,
 }
 
 impl ShareGroupPostWriteActions {
     /// Removes and returns the replies that wait for the write.
-    pub(crate) fn take(&mut self) -> Vec<(ReplyToken, Reply)> {
+    pub(crate) fn take(&mut self) -> Vec<(PendingRequestId, Reply)> {
         let wait = self.wait.take().map(|wait| wait.refused(&self.group_id, ErrorCode::COORDINATOR_NOT_AVAILABLE));
         self.reply.take().into_iter().chain(wait).collect()
     }
@@ -112,7 +112,7 @@ impl GroupCoordinatorShard {
     /// Handles ShareGroupHeartbeat. The reply may be in a later step.
     pub fn share_heartbeat(
         &mut self,
-        token: TypedReplyToken<ShareHeartbeatResult>,
+        token: TypedPendingRequestId<ShareHeartbeatResult>,
         request: ShareHeartbeat,
         image: &MetadataImage,
         now: Timestamp,
@@ -127,7 +127,7 @@ impl GroupCoordinatorShard {
     /// Handles AlterShareGroupOffsets for existing partitions. The reply is in a later step.
     pub fn move_share_group(
         &mut self,
-        token: TypedReplyToken<ShareOffsetsChangeResult>,
+        token: TypedPendingRequestId<ShareOffsetsChangeResult>,
         group_id: &str,
         partitions: Vec<SharePartitionOffsetReset>,
         now: Timestamp,
@@ -138,7 +138,7 @@ impl GroupCoordinatorShard {
     /// Handles DeleteShareGroupOffsets for existing topics. The reply is in a later step.
     pub fn forget_share_topics(
         &mut self,
-        token: TypedReplyToken<ShareOffsetsChangeResult>,
+        token: TypedPendingRequestId<ShareOffsetsChangeResult>,
         group_id: &str,
         topics: BTreeSet<Uuid>,
         now: Timestamp,
@@ -149,7 +149,7 @@ impl GroupCoordinatorShard {
     /// Handles DeleteGroups for one share group. The reply is in a later step.
     pub fn delete_share_group(
         &mut self,
-        token: TypedReplyToken<Vec<DeleteGroupOutcome>>,
+        token: TypedPendingRequestId<Vec<DeleteGroupOutcome>>,
         group_id: &str,
         now: Timestamp,
     ) -> GroupCoordinatorResult {
@@ -281,7 +281,7 @@ impl GroupCoordinatorShard {
         &mut self,
         change: ShareGroupChange,
         member: Option<String>,
-        reply: Option<(ReplyToken, Reply)>,
+        reply: Option<(PendingRequestId, Reply)>,
         wait: Option<DeferredShareGroupReply>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
@@ -501,7 +501,7 @@ impl GroupCoordinatorShard {
 
 impl DeferredShareGroupReply {
     /// Returns the reply for a change that could not be written.
-    fn refused(self, group_id: &str, error: ErrorCode) -> (ReplyToken, Reply) {
+    fn refused(self, group_id: &str, error: ErrorCode) -> (PendingRequestId, Reply) {
         match self {
             DeferredShareGroupReply::Assignment(token, _) => {
                 (token.id(), ShareHeartbeatResult(Err(not_written(error))).into())

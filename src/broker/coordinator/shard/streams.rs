@@ -15,7 +15,7 @@ use crate::groups::share::heartbeat::sizes;
 use crate::groups::streams::heartbeat::{self, StreamsGroupConfig, StreamsHeartbeat, StreamsHeartbeatResult};
 use crate::groups::streams::records::{StreamsGroupRecord, StreamsMemberState};
 use crate::groups::streams::{StreamsGroup, StreamsGroupChange, topology};
-use crate::machine::{ReplyToken, TypedReplyToken};
+use crate::machine::{PendingRequestId, TypedPendingRequestId};
 use crate::records::GroupRecord;
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
 use crate::timers::CoordinatorTimerKey;
@@ -43,7 +43,7 @@ impl GroupCoordinatorShard {
     /// Handles StreamsGroupHeartbeat. The reply may be in a later step.
     pub fn streams_heartbeat(
         &mut self,
-        token: TypedReplyToken<StreamsHeartbeatResult>,
+        token: TypedPendingRequestId<StreamsHeartbeatResult>,
         request: &StreamsHeartbeat,
         image: &MetadataImage,
         now: Timestamp,
@@ -133,7 +133,7 @@ impl GroupCoordinatorShard {
         change: StreamsGroupChange,
         tombstones: Vec<GroupRecord>,
         member: Option<String>,
-        reply: Option<(ReplyToken, Reply)>,
+        reply: Option<(PendingRequestId, Reply)>,
         step: &mut GroupCoordinatorResult,
         now: Timestamp,
     ) {

@@ -22,7 +22,7 @@ use super::*;
 use crate::groups::classic::leave::LeavingMember;
 use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::offsets::{CommittedOffset, PartitionOffsetCommit, TopicOffsetCommit};
-use crate::{Coordinator, CoordinatorWriteId, ReplyToken, groups};
+use crate::{Coordinator, CoordinatorWriteId, PendingRequestId, groups};
 
 const SESSION: i32 = 10_000;
 const REBALANCE: i32 = 60_000;
@@ -40,7 +40,7 @@ struct World {
     now: Timestamp,
     next_token: u64,
     next_id: u128,
-    replies: BTreeMap<ReplyToken, Reply>,
+    replies: BTreeMap<PendingRequestId, Reply>,
     write_error: Option<ErrorCode>,
     /// The calls to the share coordinator.
     calls: Vec<groups::share::ShareCoordinatorRpc>,
@@ -74,9 +74,9 @@ impl World {
         }
     }
 
-    fn token(&mut self) -> ReplyToken {
+    fn token(&mut self) -> PendingRequestId {
         self.next_token += 1;
-        ReplyToken(self.next_token)
+        PendingRequestId(self.next_token)
     }
 
     fn take(&mut self, step: GroupCoordinatorResult) {
@@ -136,7 +136,7 @@ impl World {
         self.now = end;
     }
 
-    fn send_join(&mut self, request: ClassicJoinRequest) -> ReplyToken {
+    fn send_join(&mut self, request: ClassicJoinRequest) -> PendingRequestId {
         let token = self.token();
         let step = self.shard.join(token.into(), request, &self.image, self.now);
         self.take(step);
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Requests a member id, and joins with it. The reply is still pending.
-    fn join(&mut self, group: &str) -> (String, ReplyToken) {
+    fn join(&mut self, group: &str) -> (String, PendingRequestId) {
         let request = self.request(group, "");
         let pending = self.send_join(request);
         let reply = self.joined(pending);
@@ -172,17 +172,17 @@ impl World {
         (reply.member_id, self.send_join(request))
     }
 
-    fn rejoin(&mut self, group: &str, member_id: &str) -> ReplyToken {
+    fn rejoin(&mut self, group: &str, member_id: &str) -> PendingRequestId {
         let request = self.request(group, member_id);
         self.send_join(request)
     }
 
-    fn waits(&self, token: ReplyToken) -> bool {
+    fn waits(&self, token: PendingRequestId) -> bool {
         !self.replies.contains_key(&token)
     }
 
     #[track_caller]
-    fn joined(&self, token: ReplyToken) -> JoinGroupReply {
+    fn joined(&self, token: PendingRequestId) -> JoinGroupReply {
         match self.replies.get(&token) {
             Some(Reply::Join(reply)) => reply.clone(),
             other => panic!("{other:?} is no answer to JoinGroup"),
@@ -195,7 +195,7 @@ impl World {
         member_id: &str,
         generation_id: i32,
         assignments: &[(&str, &str)],
-    ) -> ReplyToken {
+    ) -> PendingRequestId {
         let token = self.token();
         let request = ClassicSyncRequest {
             group_id: group.to_owned(),
@@ -215,7 +215,7 @@ impl World {
     }
 
     #[track_caller]
-    fn synced(&self, token: ReplyToken) -> SyncGroupReply {
+    fn synced(&self, token: PendingRequestId) -> SyncGroupReply {
         match self.replies.get(&token) {
             Some(Reply::Sync(reply)) => reply.clone(),
             other => panic!("{other:?} is no answer to SyncGroup"),

@@ -23,7 +23,7 @@ use strandline_common::ids::Uuid;
 
 /// One partition in one share group.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ShareKey {
+pub struct SharePartitionKey {
     /// The group.
     pub group_id: String,
     /// The topic.
@@ -32,7 +32,7 @@ pub struct ShareKey {
     pub partition: i32,
 }
 
-impl ShareKey {
+impl SharePartitionKey {
     /// Returns the text whose hash gives the partition of `__share_group_state`, and with which clients look up the
     /// coordinator.
     pub fn text(&self) -> String {
@@ -40,12 +40,12 @@ impl ShareKey {
     }
 
     /// Reads such a text. The group id may contain colons; `None` if the text is not well formed.
-    pub fn parse(text: &str) -> Option<ShareKey> {
+    pub fn parse(text: &str) -> Option<SharePartitionKey> {
         let (rest, partition) = text.rsplit_once(':')?;
         let (group_id, topic_id) = rest.rsplit_once(':')?;
         let partition = partition.parse().ok().filter(|partition| *partition >= 0)?;
         let topic_id = topic_id.parse().ok()?;
-        (!group_id.is_empty()).then(|| ShareKey { group_id: group_id.to_owned(), topic_id, partition })
+        (!group_id.is_empty()).then(|| SharePartitionKey { group_id: group_id.to_owned(), topic_id, partition })
     }
 }
 
@@ -55,10 +55,10 @@ mod tests {
 
     #[test]
     fn a_key_is_read_from_its_text() {
-        let key = ShareKey { group_id: "a:b".to_owned(), topic_id: Uuid([7; 16]), partition: 3 };
-        assert_eq!(ShareKey::parse(&key.text()), Some(key));
+        let key = SharePartitionKey { group_id: "a:b".to_owned(), topic_id: Uuid([7; 16]), partition: 3 };
+        assert_eq!(SharePartitionKey::parse(&key.text()), Some(key));
         for wrong in ["", "g", "g:1", ":AAAAAAAAAAAAAAAAAAAAAQ:1", "g:AAAAAAAAAAAAAAAAAAAAAQ:-1", "g:x:1"] {
-            assert_eq!(ShareKey::parse(wrong), None, "{wrong}");
+            assert_eq!(SharePartitionKey::parse(wrong), None, "{wrong}");
         }
     }
 }

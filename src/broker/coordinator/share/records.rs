@@ -13,7 +13,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, Uuid};
 use strandline_common::runs::OffsetRun;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
-use super::ShareKey;
+use super::SharePartitionKey;
 use super::states::{DeliveryState, ShareRecordState, ShareStateBatch};
 use crate::records::CoordinatorRecordError;
 
@@ -62,7 +62,7 @@ const UPDATE: i16 = 1;
 #[derive(Debug, Clone, PartialEq)]
 pub struct ShareStateRecord {
     /// The share partition.
-    pub key: ShareKey,
+    pub key: SharePartitionKey,
     /// What it says.
     pub value: ShareStateRecordValue,
 }
@@ -109,7 +109,7 @@ pub struct ShareUpdate {
 impl ShareStateRecord {
     /// Returns the record's key and value as bytes.
     pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
-        let ShareKey { group_id, topic_id, partition } = &self.key;
+        let SharePartitionKey { group_id, topic_id, partition } = &self.key;
         let key = StateKey { group_id: group_id.as_str().into(), topic_id: *topic_id, partition: *partition };
         let (kind, value) = match &self.value {
             ShareStateRecordValue::Snapshot(snapshot) => {
@@ -152,7 +152,7 @@ impl ShareStateRecord {
             return Ok(None);
         }
         let StateKey { group_id, topic_id, partition } = StateKey::from_bytes(key, 0)?;
-        let key = ShareKey { group_id: group_id.into(), topic_id, partition };
+        let key = SharePartitionKey { group_id: group_id.into(), topic_id, partition };
         let value = match (kind, value) {
             (_, None) => ShareStateRecordValue::Deleted,
             (SNAPSHOT, Some(value)) => {

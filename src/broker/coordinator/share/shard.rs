@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
-use super::ShareKey;
+use super::SharePartitionKey;
 use super::records::{ShareSnapshot, ShareStateRecord, ShareStateRecordValue, ShareUpdate};
-use crate::machine::{self, CoordinatorWrite, CoordinatorWriteId, ReplyToken, TypedReplyToken, replies};
+use crate::machine::{self, CoordinatorWrite, CoordinatorWriteId, PendingRequestId, TypedPendingRequestId, replies};
 
 pub use stored::StoredShareState;
 
@@ -46,9 +46,9 @@ pub struct ShareStateReadResult(pub Result<StoredShareState, ErrorCode>);
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareStateLogRequest {
     /// Where does the log end?
-    End(ShareKey),
+    End(SharePartitionKey),
     /// Delete the log before this offset.
-    Cut(ShareKey, Offset),
+    Cut(SharePartitionKey, Offset),
 }
 
 /// The answer to a call.
@@ -63,20 +63,20 @@ pub enum ShareStateLogResponse {
 /// The request that a write belongs to.
 #[derive(Debug)]
 enum ShareStatePostWriteActions {
-    Change(Option<ReplyToken>, Vec<ShareStateRecord>),
+    Change(Option<PendingRequestId>, Vec<ShareStateRecord>),
     /// The reader gets the state as of this write.
-    Read(TypedReplyToken<ShareStateReadResult>, ShareStateRecord),
+    Read(TypedPendingRequestId<ShareStateReadResult>, ShareStateRecord),
 }
 
 /// The work of shortening the log.
 #[derive(Debug, Default)]
-enum ShareStateLogPruning {
+enum ShareStatePruningPhase {
     #[default]
     Idle,
     /// Waits for the end of the log.
     Requested,
     /// These states have no record after `end` yet.
-    Writing { end: Offset, missing: BTreeSet<ShareKey> },
+    Writing { end: Offset, missing: BTreeSet<SharePartitionKey> },
     /// Waits until the log is cut.
     Cutting,
 }
@@ -86,16 +86,16 @@ enum ShareStateLogPruning {
 pub struct ShareCoordinatorShard {
     /// `share.coordinator.snapshot.update.records.per.snapshot`
     updates_per_snapshot: i32,
-    states: BTreeMap<ShareKey, StoredShareState>,
+    states: BTreeMap<SharePartitionKey, StoredShareState>,
     /// The highest leader epoch and state epoch of each share partition, also from records that are being written.
-    fences: BTreeMap<ShareKey, (LeaderEpoch, i32)>,
+    fences: BTreeMap<SharePartitionKey, (LeaderEpoch, i32)>,
     writes: BTreeMap<CoordinatorWriteId, ShareStatePostWriteActions>,
     next_write: u64,
     /// How many records each share partition has that are being written.
-    pending: BTreeMap<ShareKey, usize>,
+    pending: BTreeMap<SharePartitionKey, usize>,
     /// The records of the log since it was last cut.
     records: usize,
-    cleaning: ShareStateLogPruning,
+    cleaning: ShareStatePruningPhase,
 }
 
 impl ShareCoordinatorShard {
@@ -109,15 +109,15 @@ impl ShareCoordinatorShard {
             next_write: 0,
             pending: BTreeMap::new(),
             records: 0,
-            cleaning: ShareStateLogPruning::Idle,
+            cleaning: ShareStatePruningPhase::Idle,
         }
     }
 
     /// Handles InitializeShareGroupState for one share partition. `start` is -1 if the leader decides about it.
     pub fn initialize(
         &mut self,
-        token: TypedReplyToken<ShareStateChangeResult>,
-        key: ShareKey,
+        token: TypedPendingRequestId<ShareStateChangeResult>,
+        key: SharePartitionKey,
         (state_epoch, start): (i32, Offset),
         now: Timestamp,
     ) -> ShareCoordinatorResult {
@@ -145,8 +145,8 @@ impl ShareCoordinatorShard {
     /// Handles ReadShareGroupState for one share partition.
     pub fn read(
         &mut self,
-        token: TypedReplyToken<ShareStateReadResult>,
-        key: ShareKey,
+        token: TypedPendingRequestId<ShareStateReadResult>,
+        key: SharePartitionKey,
         leader_epoch: LeaderEpoch,
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
@@ -174,8 +174,8 @@ impl ShareCoordinatorShard {
     /// Handles WriteShareGroupState for one share partition.
     pub fn change(
         &mut self,
-        token: TypedReplyToken<ShareStateChangeResult>,
-        key: ShareKey,
+        token: TypedPendingRequestId<ShareStateChangeResult>,
+        key: SharePartitionKey,
         state_epoch: i32,
         update: ShareUpdate,
         now: Timestamp,
@@ -211,7 +211,11 @@ impl ShareCoordinatorShard {
     }
 
     /// Handles DeleteShareGroupState for one share partition.
-    pub fn delete(&mut self, token: TypedReplyToken<ShareStateChangeResult>, key: ShareKey) -> ShareCoordinatorResult {
+    pub fn delete(
+        &mut self,
+        token: TypedPendingRequestId<ShareStateChangeResult>,
+        key: SharePartitionKey,
+    ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         if !self.states.contains_key(&key) && !self.pending.contains_key(&key) {
             step.reply(token, ShareStateChangeResult(Ok(())));
@@ -223,12 +227,12 @@ impl ShareCoordinatorShard {
     }
 
     /// Returns the state of a share partition.
-    pub fn state(&self, key: &ShareKey) -> Option<&StoredShareState> {
+    pub fn state(&self, key: &SharePartitionKey) -> Option<&StoredShareState> {
         self.states.get(key)
     }
 
     /// Returns the states of all share partitions.
-    pub fn states(&self) -> impl Iterator<Item = (&ShareKey, &StoredShareState)> {
+    pub fn states(&self) -> impl Iterator<Item = (&SharePartitionKey, &StoredShareState)> {
         self.states.iter()
     }
 
@@ -261,7 +265,7 @@ impl ShareCoordinatorShard {
             ShareStateRecordValue::Update(_, update) => self.states.entry(key.clone()).or_default().apply(update),
         }
         if let (
-            ShareStateLogPruning::Writing { missing, .. },
+            ShareStatePruningPhase::Writing { missing, .. },
             ShareStateRecordValue::Snapshot(_) | ShareStateRecordValue::Deleted,
         ) = (&mut self.cleaning, value)
         {

@@ -58,11 +58,11 @@ pub type ShareStateBatch = OffsetRun<DeliveryState>;
 
 /// The stored progress of the records from the start offset on. Records without an entry were not delivered yet.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct DeliveryStates {
+pub struct DeliveryStatesByOffset {
     runs: OffsetRangeMap<DeliveryState>,
 }
 
-impl DeliveryStates {
+impl DeliveryStatesByOffset {
     /// Adds reports about records. Reports may arrive twice and in any order.
     pub fn merge(&mut self, batches: impl IntoIterator<Item = ShareStateBatch>) {
         for ShareStateBatch { first, last, value } in batches.into_iter().filter(|batch| batch.first <= batch.last) {
@@ -123,12 +123,12 @@ mod tests {
             batch(9, 12, Available, 2),
         ];
         for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
-            let mut states = DeliveryStates::default();
+            let mut states = DeliveryStatesByOffset::default();
             states.merge(order.map(|index| reports[index]));
             states.merge(order.map(|index| reports[index]));
             assert_eq!(states.batches(), expected);
         }
-        let mut states = DeliveryStates::default();
+        let mut states = DeliveryStatesByOffset::default();
         states.merge(reports);
         states.remove_before(6);
         assert_eq!(states.batches(), expected[2..]);

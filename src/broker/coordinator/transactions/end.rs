@@ -20,7 +20,7 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::shard::{TxnMetadataLookupResult, TxnRequestContext, TxnRequestDecision};
 use super::transaction::{LAST_EPOCH, RAISES_EPOCH, TransactionMetadata, TransactionOutcome, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
@@ -51,11 +51,11 @@ pub(super) fn decide(
     }
     let raises_epoch = request.version >= RAISES_EPOCH;
     let (transaction, is_changing) = match situation.known {
-        TransactionEntry::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        TransactionEntry::Changing(_) if raises_epoch => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        TransactionEntry::Changing(None) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        TransactionEntry::Changing(Some(transaction)) => (transaction, true),
-        TransactionEntry::Settled(transaction) => (transaction, false),
+        TxnMetadataLookupResult::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Changing(_) if raises_epoch => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TxnMetadataLookupResult::Changing(None) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TxnMetadataLookupResult::Changing(Some(transaction)) => (transaction, true),
+        TxnMetadataLookupResult::Settled(transaction) => (transaction, false),
     };
     let (producer, given) = (transaction.producer, request.producer);
     // The repeat of a request whose answer was lost. Its epoch may have been the last one of the previous producer id.

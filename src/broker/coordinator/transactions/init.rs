@@ -15,7 +15,7 @@
 use strandline_protocol::ErrorCode;
 
 use super::end::abort;
-use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::shard::{TxnMetadataLookupResult, TxnRequestContext, TxnRequestDecision};
 use super::transaction::{LAST_EPOCH, TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
@@ -47,9 +47,11 @@ pub(super) fn decide(
         return TxnRequestDecision::Reply(Err(ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
     let transaction = match situation.known {
-        TransactionEntry::Changing(_) => return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS)),
-        TransactionEntry::Settled(transaction) => transaction,
-        TransactionEntry::Never => {
+        TxnMetadataLookupResult::Changing(_) => {
+            return TxnRequestDecision::Reply(Err(ErrorCode::CONCURRENT_TRANSACTIONS));
+        }
+        TxnMetadataLookupResult::Settled(transaction) => transaction,
+        TxnMetadataLookupResult::Never => {
             let Some(id) = situation.fresh else { return TxnRequestDecision::NeedsId };
             let transaction = TransactionMetadata::new(id, timeout_ms, situation.now);
             let reply = Ok(transaction.producer);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::ErrorCode;
 
-use super::shard::{TransactionEntry, TxnRequestContext, TxnRequestDecision};
+use super::shard::{TxnMetadataLookupResult, TxnRequestContext, TxnRequestDecision};
 use super::transaction::{TransactionMetadata, TransactionState};
 use crate::machine::ProducerIdAndEpoch;
 
@@ -44,9 +44,9 @@ pub(super) fn decide(
     let refuse = |code| TxnRequestDecision::Reply(AddTxnPartitionsReply(code));
     let transaction = match situation.known {
         _ if request.transactional_id.is_empty() => return refuse(ErrorCode::INVALID_REQUEST),
-        TransactionEntry::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
-        TransactionEntry::Changing(_) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
-        TransactionEntry::Settled(transaction) => transaction,
+        TxnMetadataLookupResult::Never => return refuse(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        TxnMetadataLookupResult::Changing(_) => return refuse(ErrorCode::CONCURRENT_TRANSACTIONS),
+        TxnMetadataLookupResult::Settled(transaction) => transaction,
     };
     if let Err(code) = check_producer(transaction, request.producer) {
         return refuse(code);

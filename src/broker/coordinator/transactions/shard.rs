@@ -19,7 +19,7 @@ use super::init::{self, InitTxnProducerReply, InitTxnProducerRequest};
 use super::partitions::{self, AddTxnPartitionsReply, AddTxnPartitionsRequest};
 use super::records::TransactionRecord;
 use super::transaction::{TransactionMetadata, TransactionState};
-use crate::machine::{self, CoordinatorWriteId, ProducerIdAndEpoch, ReplyToken, TypedReplyToken, replies};
+use crate::machine::{self, CoordinatorWriteId, PendingRequestId, ProducerIdAndEpoch, TypedPendingRequestId, replies};
 
 /// The part of the broker's configuration that the coordinator uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +105,7 @@ pub struct TxnMarker {
 
 /// What is known of a transactional id.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum TransactionEntry<'a> {
+pub(super) enum TxnMetadataLookupResult<'a> {
     /// Nothing.
     Never,
     /// A change is being written, or markers are. `None` if the id itself is not in the log yet.
@@ -118,7 +118,7 @@ pub(super) enum TransactionEntry<'a> {
 #[derive(Debug)]
 pub(super) struct TxnRequestContext<'a> {
     /// What is known of the transactional id.
-    pub(super) known: TransactionEntry<'a>,
+    pub(super) known: TxnMetadataLookupResult<'a>,
     /// The cluster's `transaction.version`.
     pub(super) level: i16,
     /// A producer id that was never used, if one is available.
@@ -141,8 +141,8 @@ pub(super) enum TxnRequestDecision<T> {
 /// A request that may need a producer id.
 #[derive(Debug, Clone)]
 enum ProducerIdRequest {
-    Init(TypedReplyToken<InitTxnProducerReply>, InitTxnProducerRequest),
-    End(TypedReplyToken<EndTransactionReply>, EndTransactionRequest),
+    Init(TypedPendingRequestId<InitTxnProducerReply>, InitTxnProducerRequest),
+    End(TypedPendingRequestId<EndTransactionReply>, EndTransactionRequest),
     /// The time-out of this transactional id.
     TimeOut(String),
 }
@@ -164,7 +164,7 @@ struct TransactionalIdState {
 #[derive(Debug)]
 struct TxnPostWriteActions {
     changes: Vec<(String, Option<TransactionMetadata>)>,
-    reply: Option<(ReplyToken, Reply)>,
+    reply: Option<(PendingRequestId, Reply)>,
 }
 
 /// The transactional ids of one partition of `__transaction_state`.
@@ -181,7 +181,7 @@ pub struct TxnCoordinatorShard {
     /// The requests that wait for a producer id, in their order.
     waiting: VecDeque<ProducerIdRequest>,
     /// The requests that wait until no change of a transactional id is under way.
-    settling: BTreeMap<String, Vec<TypedReplyToken<TxnCompletedReply>>>,
+    settling: BTreeMap<String, Vec<TypedPendingRequestId<TxnCompletedReply>>>,
     /// Allocated producer ids that were not needed after all.
     spare_ids: Vec<ProducerId>,
     /// The cluster's `transaction.version`.
@@ -211,7 +211,7 @@ impl TxnCoordinatorShard {
     /// Handles InitProducerId. The reply may be in a later step.
     pub fn init(
         &mut self,
-        token: TypedReplyToken<InitTxnProducerReply>,
+        token: TypedPendingRequestId<InitTxnProducerReply>,
         request: InitTxnProducerRequest,
         now: Timestamp,
     ) -> TxnCoordinatorResult {
@@ -221,7 +221,7 @@ impl TxnCoordinatorShard {
     /// Handles EndTxn. The reply follows when the outcome is in the log, before any marker is written.
     pub fn end(
         &mut self,
-        token: TypedReplyToken<EndTransactionReply>,
+        token: TypedPendingRequestId<EndTransactionReply>,
         request: EndTransactionRequest,
         now: Timestamp,
     ) -> TxnCoordinatorResult {
@@ -231,7 +231,7 @@ impl TxnCoordinatorShard {
     /// Replies when no change of the transactional id is under way, that is, after the last marker.
     pub fn settle(
         &mut self,
-        token: TypedReplyToken<TxnCompletedReply>,
+        token: TypedPendingRequestId<TxnCompletedReply>,
         transactional_id: &str,
     ) -> TxnCoordinatorResult {
         let mut step = TxnCoordinatorResult::default();
@@ -243,7 +243,7 @@ impl TxnCoordinatorShard {
     /// Adds partitions to a transaction. The reply follows when they are in the log.
     pub fn join(
         &mut self,
-        token: TypedReplyToken<AddTxnPartitionsReply>,
+        token: TypedPendingRequestId<AddTxnPartitionsReply>,
         request: &AddTxnPartitionsRequest,
         now: Timestamp,
     ) -> TxnCoordinatorResult {
@@ -295,11 +295,11 @@ impl TxnCoordinatorShard {
 
     fn situation(&self, transactional_id: &str, now: Timestamp) -> TxnRequestContext<'_> {
         let known = match self.entries.get(transactional_id) {
-            None => TransactionEntry::Never,
+            None => TxnMetadataLookupResult::Never,
             Some(TransactionalIdState { stored: Some(transaction), is_changing: false, .. }) => {
-                TransactionEntry::Settled(transaction)
+                TxnMetadataLookupResult::Settled(transaction)
             }
-            Some(entry) => TransactionEntry::Changing(entry.stored.as_ref()),
+            Some(entry) => TxnMetadataLookupResult::Changing(entry.stored.as_ref()),
         };
         TxnRequestContext { known, level: self.level, fresh: self.spare_ids.last().copied(), now }
     }
@@ -317,7 +317,7 @@ impl TxnCoordinatorShard {
                 self.carry_out(&mut step, &end.transactional_id, Some(*token), verdict)
             }
             ProducerIdRequest::TimeOut(id) => match self.situation(id, now) {
-                TxnRequestContext { known: TransactionEntry::Settled(transaction), .. }
+                TxnRequestContext { known: TxnMetadataLookupResult::Settled(transaction), .. }
                     if transaction.state == TransactionState::Ongoing =>
                 {
                     tracing::info!(transactional_id = id, "aborting a transaction that was open for too long");
@@ -340,7 +340,7 @@ impl TxnCoordinatorShard {
         &mut self,
         step: &mut TxnCoordinatorResult,
         id: &str,
-        token: Option<TypedReplyToken<T>>,
+        token: Option<TypedPendingRequestId<T>>,
         verdict: TxnRequestDecision<T>,
     ) -> bool {
         match verdict {
@@ -367,7 +367,7 @@ impl TxnCoordinatorShard {
         &mut self,
         step: &mut TxnCoordinatorResult,
         changes: Vec<(String, Option<TransactionMetadata>)>,
-        reply: Option<(ReplyToken, Reply)>,
+        reply: Option<(PendingRequestId, Reply)>,
     ) {
         let version = i16::from(self.level > 0);
         let mut records = Vec::with_capacity(changes.len());

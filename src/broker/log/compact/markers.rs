@@ -31,7 +31,7 @@ pub(super) enum TxnMarkerRetention {
 
 /// The effects of a rewritten segment on the files beside it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SegmentRewriteEffects {
+pub(super) struct SegmentCompactionOutcome {
     /// The aborted transactions without records, by the offset of their marker.
     pub(super) emptied: HashSet<Offset>,
     /// The offset of the last marker that was removed.
@@ -43,7 +43,7 @@ pub(super) struct SegmentRewriteEffects {
 pub(super) struct TxnMarkerTracker {
     /// The producers that have records after their last marker.
     with_records: HashSet<ProducerId>,
-    effects: SegmentRewriteEffects,
+    effects: SegmentCompactionOutcome,
 }
 
 impl TxnMarkerTracker {
@@ -81,7 +81,7 @@ impl TxnMarkerTracker {
     }
 
     /// Returns the effects since the last call.
-    pub(super) fn take_effects(&mut self) -> SegmentRewriteEffects {
+    pub(super) fn take_effects(&mut self) -> SegmentCompactionOutcome {
         std::mem::take(&mut self.effects)
     }
 }

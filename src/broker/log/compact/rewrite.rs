@@ -23,7 +23,7 @@ use strandline_record::{Batch, EndTxnMarker, RecordView};
 use super::markers::{TxnMarkerRetention, TxnMarkerTracker};
 use super::{CleanedSegments, CompactionJob, LastProducerBatch};
 use crate::append::DECOMPRESSED_LIMIT;
-use crate::digest::SegmentSummary;
+use crate::digest::ExpectedSegmentContents;
 use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
 use crate::log::shape;
@@ -168,7 +168,7 @@ impl SegmentRewriter {
             let CompactionJob { handles, config, .. } = &self.compaction;
             let written = Segment::open_at(handles, path.clone(), old[0].base_offset(), out.size, shape(config));
             let indexes = written.build_indexes()?;
-            let summary = written.summarize(SegmentSummary::empty(written.base_offset()))?;
+            let summary = written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?;
             let effects = markers.take_effects();
             Ok(CleanedSegments { size: out.size, indexes, summary, path: path.clone(), old: old.clone(), effects })
         };

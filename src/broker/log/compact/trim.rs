@@ -12,8 +12,8 @@ use std::sync::Arc;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::CleanedSegments;
-use super::markers::SegmentRewriteEffects;
-use crate::digest::SegmentSummary;
+use super::markers::SegmentCompactionOutcome;
+use crate::digest::ExpectedSegmentContents;
 use crate::error::StorageError;
 use crate::fs::{OpenMode, remove_if_exists, with_suffix};
 use crate::log::Log;
@@ -85,8 +85,8 @@ impl Log {
             path: path.to_owned(),
             size,
             indexes,
-            summary: written.summarize(SegmentSummary::empty(written.base_offset()))?,
-            effects: SegmentRewriteEffects::default(),
+            summary: written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?,
+            effects: SegmentCompactionOutcome::default(),
         })
     }
 }

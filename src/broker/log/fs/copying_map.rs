@@ -9,13 +9,13 @@ use super::{File, MappedFile};
 
 /// The first `len` bytes of a file, which may have fewer so far.
 #[derive(Debug)]
-pub(super) struct CopyingMappedFile {
+pub(super) struct EmulatedMappedFile {
     pub(super) file: Arc<dyn File>,
     pub(super) len: u64,
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for CopyingMappedFile {
+impl MappedFile for EmulatedMappedFile {
     fn len(&self) -> u64 {
         self.len
     }

@@ -17,7 +17,7 @@ use strandline_common::blocking::DiskMutex;
 use super::real::open_files_limit;
 use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
 use crate::page_cache::PageCacheBudget;
-use crate::trust::IntegrityMonitor;
+use crate::trust::LogIntegrityMonitor;
 
 /// The limit for readers of a data directory, which use few files at a time.
 pub const DEFAULT_LIMIT: usize = 512;
@@ -50,7 +50,7 @@ struct FileCacheInner {
     known: Mutex<Vec<Weak<CachedFile>>>,
     removed: Mutex<Vec<UnlinkedFile>>,
     budget: Mutex<PageCacheBudget>,
-    integrity: IntegrityMonitor,
+    integrity: LogIntegrityMonitor,
 }
 
 /// A file that was unlinked while slices of its maps were in use.
@@ -97,7 +97,7 @@ impl FileCache {
                 known,
                 removed,
                 budget: Mutex::default(),
-                integrity: IntegrityMonitor::default(),
+                integrity: LogIntegrityMonitor::default(),
             }),
         }
     }
@@ -114,7 +114,7 @@ impl FileCache {
     }
 
     /// The verification state of the logs that use this pool.
-    pub fn integrity(&self) -> &IntegrityMonitor {
+    pub fn integrity(&self) -> &LogIntegrityMonitor {
         &self.pool.integrity
     }
 

@@ -23,37 +23,37 @@ use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode
 
 /// A strict view of a disk in memory; see the module. Clones know the same open files.
 #[derive(Debug, Clone)]
-pub struct WindowsRulesFs {
+pub struct SimulatedWindowsFs {
     under: SharedFs,
-    state: Arc<Mutex<WindowsRulesFsState>>,
+    state: Arc<Mutex<SimulatedWindowsFsState>>,
 }
 
 /// [`FileStat::id`].
 type FileId = (u64, u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FileUsage {
+enum FileAccessKind {
     Open,
     Mapped,
     Locked,
 }
 
 #[derive(Debug, Default)]
-struct WindowsRulesFsState {
+struct SimulatedWindowsFsState {
     next_number: u64,
-    uses: BTreeMap<u64, (FileId, FileUsage)>,
+    uses: BTreeMap<u64, (FileId, FileAccessKind)>,
     /// The names that are removed when their file is closed.
     deleted: BTreeMap<PathBuf, FileId>,
     /// How many more renames and removals are refused.
     scanned: usize,
 }
 
-impl WindowsRulesFsState {
+impl SimulatedWindowsFsState {
     fn is_open(&self, id: FileId) -> bool {
         self.uses.values().any(|(used, _)| *used == id)
     }
 
-    fn has(&self, id: FileId, usage: FileUsage) -> bool {
+    fn has(&self, id: FileId, usage: FileAccessKind) -> bool {
         self.uses.values().any(|used| *used == (id, usage))
     }
 
@@ -75,15 +75,15 @@ fn refuse_if(is_refused: bool, path: &Path, reason: &str) -> io::Result<()> {
     }
 }
 
-impl WindowsRulesFs {
+impl SimulatedWindowsFs {
     /// Wraps a disk. It knows only the files that are opened through it, as after a restart of the machine.
-    pub fn new(under: SharedFs) -> WindowsRulesFs {
-        WindowsRulesFs { under, state: Arc::default() }
+    pub fn new(under: SharedFs) -> SimulatedWindowsFs {
+        SimulatedWindowsFs { under, state: Arc::default() }
     }
 
     /// Returns a disk as a broker on Windows gets it: strict, and inside a [`WindowsFs`] that does not pause.
     pub fn as_on_windows(under: SharedFs) -> SharedFs {
-        WindowsFs::over(Arc::new(WindowsRulesFs::new(under)), Duration::ZERO)
+        WindowsFs::over(Arc::new(SimulatedWindowsFs::new(under)), Duration::ZERO)
     }
 
     /// Refuses the next `count` renames and removals, as while a virus scanner has the file open.
@@ -113,7 +113,7 @@ impl WindowsRulesFs {
     }
 
     /// Refuses if a file in the folder `dir`, at any depth, is open.
-    fn check_closed(&self, state: &WindowsRulesFsState, dir: &Path) -> io::Result<()> {
+    fn check_closed(&self, state: &SimulatedWindowsFsState, dir: &Path) -> io::Result<()> {
         self.under.list(dir).unwrap_or_default().into_iter().try_for_each(|entry| {
             let path = dir.join(entry.name);
             match entry.is_dir {
@@ -123,22 +123,22 @@ impl WindowsRulesFs {
         })
     }
 
-    fn begin(&self, state: &mut WindowsRulesFsState, id: FileId, usage: FileUsage) -> FileUsageGuard {
+    fn begin(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
         state.next_number += 1;
         state.uses.insert(state.next_number, (id, usage));
-        FileUsageGuard { fs: self.clone(), number: state.next_number, id }
+        FileAccessGuard { fs: self.clone(), number: state.next_number, id }
     }
 }
 
-impl FileSystem for WindowsRulesFs {
+impl FileSystem for SimulatedWindowsFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
-        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileUsage::Mapped));
+        let is_cut = mode == OpenMode::Fresh && self.id(&path).is_ok_and(|id| state.has(id, FileAccessKind::Mapped));
         refuse_if(is_cut, &path, "is mapped, and so cannot shrink")?;
         let under = self.under.open(&path, mode)?;
-        let used = self.begin(&mut state, self.id(&path)?, FileUsage::Open);
-        Ok(Arc::new(WindowsRulesFile { under, path, mode, used }))
+        let used = self.begin(&mut state, self.id(&path)?, FileAccessKind::Open);
+        Ok(Arc::new(SimulatedWindowsFile { under, path, mode, used }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -207,7 +207,10 @@ impl FileSystem for WindowsRulesFs {
         let (mut state, path) = (self.state.lock(), self.resolve(path)?);
         state.check_name(&path)?;
         let under = self.under.lock(&path)?;
-        Ok(Box::new(WindowsRulesFileLock { under, _used: self.begin(&mut state, self.id(&path)?, FileUsage::Locked) }))
+        Ok(Box::new(SimulatedWindowsFileLock {
+            under,
+            _used: self.begin(&mut state, self.id(&path)?, FileAccessKind::Locked),
+        }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -217,13 +220,13 @@ impl FileSystem for WindowsRulesFs {
 
 /// Keeps a file open until it is dropped.
 #[derive(Debug)]
-struct FileUsageGuard {
-    fs: WindowsRulesFs,
+struct FileAccessGuard {
+    fs: SimulatedWindowsFs,
     number: u64,
     id: FileId,
 }
 
-impl Drop for FileUsageGuard {
+impl Drop for FileAccessGuard {
     fn drop(&mut self) {
         let mut state = self.fs.state.lock();
         state.uses.remove(&self.number);
@@ -237,15 +240,15 @@ impl Drop for FileUsageGuard {
 }
 
 #[derive(Debug)]
-struct WindowsRulesFile {
+struct SimulatedWindowsFile {
     under: Arc<dyn File>,
     path: PathBuf,
     mode: OpenMode,
-    used: FileUsageGuard,
+    used: FileAccessGuard,
 }
 
-impl WindowsRulesFile {
-    fn is(&self, usage: FileUsage) -> bool {
+impl SimulatedWindowsFile {
+    fn is(&self, usage: FileAccessKind) -> bool {
         self.used.fs.state.lock().has(self.used.id, usage)
     }
 
@@ -254,14 +257,14 @@ impl WindowsRulesFile {
     }
 }
 
-impl File for WindowsRulesFile {
+impl File for SimulatedWindowsFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.check_writable()?;
         self.under.write_at(position, parts)
     }
 
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        refuse_if(self.is(FileUsage::Locked), &self.path, "is locked")?;
+        refuse_if(self.is(FileAccessKind::Locked), &self.path, "is locked")?;
         self.under.read_at(position, buffer)
     }
 
@@ -271,7 +274,7 @@ impl File for WindowsRulesFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        refuse_if(len < self.len()? && self.is(FileUsage::Mapped), &self.path, "is mapped, and so cannot shrink")?;
+        refuse_if(len < self.len()? && self.is(FileAccessKind::Mapped), &self.path, "is mapped, and so cannot shrink")?;
         self.under.set_len(len)
     }
 
@@ -283,19 +286,19 @@ impl File for WindowsRulesFile {
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
         refuse_if(len > self.len()?, &self.path, "is shorter than the map")?;
         let (under, fs) = (self.under.map(len)?, &self.used.fs);
-        let used = fs.begin(&mut fs.state.lock(), self.used.id, FileUsage::Mapped);
-        Ok(Arc::new(WindowsRulesMappedFile { under, used: Arc::new(used) }))
+        let used = fs.begin(&mut fs.state.lock(), self.used.id, FileAccessKind::Mapped);
+        Ok(Arc::new(SimulatedWindowsMappedFile { under, used: Arc::new(used) }))
     }
 }
 
 #[derive(Debug)]
-struct WindowsRulesMappedFile {
+struct SimulatedWindowsMappedFile {
     under: Arc<dyn MappedFile>,
-    used: Arc<FileUsageGuard>,
+    used: Arc<FileAccessGuard>,
 }
 
 #[allow(unsafe_code)]
-impl MappedFile for WindowsRulesMappedFile {
+impl MappedFile for SimulatedWindowsMappedFile {
     fn len(&self) -> u64 {
         self.under.len()
     }
@@ -309,7 +312,7 @@ impl MappedFile for WindowsRulesMappedFile {
 /// Bytes that keep their file mapped.
 struct MappedSlice {
     bytes: Bytes,
-    _used: Arc<FileUsageGuard>,
+    _used: Arc<FileAccessGuard>,
 }
 
 impl AsRef<[u8]> for MappedSlice {
@@ -319,12 +322,12 @@ impl AsRef<[u8]> for MappedSlice {
 }
 
 #[derive(Debug)]
-struct WindowsRulesFileLock {
+struct SimulatedWindowsFileLock {
     under: Box<dyn FileLock>,
-    _used: FileUsageGuard,
+    _used: FileAccessGuard,
 }
 
-impl FileLock for WindowsRulesFileLock {
+impl FileLock for SimulatedWindowsFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
         self.under.set_holder(text)
     }

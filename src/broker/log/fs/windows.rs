@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::Uuid;
 
-use super::copying_map::CopyingMappedFile;
+use super::copying_map::EmulatedMappedFile;
 use super::{
     DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
 };
@@ -45,20 +45,20 @@ pub(super) fn machine() -> SharedFs {
 pub struct WindowsFs {
     under: SharedFs,
     first_pause: Duration,
-    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`FileHandleSlot`], never after it.
+    /// Locked while a file is opened or closed, or a name changes. Lock this before a [`ClosableFileHandle`], never after it.
     state: Arc<Mutex<WindowsFsState>>,
 }
 
 /// The handle of a file; `None` while it is closed. Reads and writes hold the read lock.
-type FileHandleSlot = RwLock<Option<Arc<dyn File>>>;
+type ClosableFileHandle = RwLock<Option<Arc<dyn File>>>;
 /// A lock; `None` after its folder was removed.
-type FileLockSlot = RwLock<Option<Box<dyn FileLock>>>;
+type ReleasableFileLock = RwLock<Option<Box<dyn FileLock>>>;
 
 #[derive(Debug, Default)]
 struct WindowsFsState {
     next_number: u64,
     files: BTreeMap<u64, WindowsOpenFile>,
-    locks: Vec<(PathBuf, Weak<FileLockSlot>)>,
+    locks: Vec<(PathBuf, Weak<ReleasableFileLock>)>,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ struct WindowsOpenFile {
     /// [`FileStat::id`] when the handle was opened.
     id: (u64, u64),
     is_writable: bool,
-    slot: Arc<FileHandleSlot>,
+    slot: Arc<ClosableFileHandle>,
 }
 
 impl WindowsFsState {
@@ -299,7 +299,7 @@ impl FileSystem for WindowsFs {
 }
 
 #[derive(Debug)]
-struct WindowsFileLock(Arc<FileLockSlot>);
+struct WindowsFileLock(Arc<ReleasableFileLock>);
 
 impl FileLock for WindowsFileLock {
     fn set_holder(&self, text: &str) -> io::Result<()> {
@@ -315,7 +315,7 @@ impl FileLock for WindowsFileLock {
 struct FileHandle {
     fs: WindowsFs,
     number: u64,
-    slot: Arc<FileHandleSlot>,
+    slot: Arc<ClosableFileHandle>,
 }
 
 impl std::fmt::Debug for FileHandle {
@@ -395,6 +395,6 @@ impl File for WindowsFile {
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn MappedFile>> {
-        Ok(Arc::new(CopyingMappedFile { file: Arc::new(self.clone()), len }))
+        Ok(Arc::new(EmulatedMappedFile { file: Arc::new(self.clone()), len }))
     }
 }

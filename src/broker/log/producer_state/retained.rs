@@ -17,7 +17,7 @@ const MAX_SEQUENCE_DISTANCE: i32 = 1 << 30;
 
 /// One producer's batches from before leader changes that have left the deduplication window.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RetainedBatches {
+pub struct PreFailoverProducerBatches {
     batches: VecDeque<BatchMetadata>,
     /// The leader epoch of the producer's last batch. It is not stored, so a restore counts as a leader change.
     leader_epoch: Option<LeaderEpoch>,
@@ -25,7 +25,7 @@ pub struct RetainedBatches {
     epoch_start: Offset,
 }
 
-impl RetainedBatches {
+impl PreFailoverProducerBatches {
     /// Returns the batches, oldest first.
     pub(super) fn batches(&self) -> impl Iterator<Item = &BatchMetadata> {
         self.batches.iter()

@@ -13,11 +13,11 @@ use strandline_common::ids::Offset;
 
 use super::indexes::IndexBuilder;
 use super::{BatchInfo, Segment};
-use crate::damage::Damage;
-use crate::digest::SegmentSummary;
+use crate::damage::CorruptSegmentRange;
+use crate::digest::ExpectedSegmentContents;
 use crate::fs::OpenMode;
 use crate::scanner::SegmentScanner;
-use crate::trust::TrustedRanges;
+use crate::trust::VerifiedSegmentRanges;
 
 /// The verification state of a segment.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ pub(super) struct SegmentIntegrity {
 
 #[derive(Debug, Clone)]
 pub(super) struct SegmentIntegrityState {
-    pub(super) summary: SegmentSummary,
-    pub(super) damage: Vec<Damage>,
-    pub(super) trusted: TrustedRanges,
+    pub(super) summary: ExpectedSegmentContents,
+    pub(super) damage: Vec<CorruptSegmentRange>,
+    pub(super) trusted: VerifiedSegmentRanges,
     /// Whether the offsets have gaps, and have not been compared with their hash since startup.
     pub(super) needs_hash_check: bool,
 }
@@ -44,10 +44,10 @@ pub(super) struct SegmentIntegrityState {
 impl SegmentIntegrity {
     pub(super) fn new(base_offset: Offset, size: u64) -> SegmentIntegrity {
         let summary = match size {
-            0 => SegmentSummary::empty(base_offset),
-            _ => SegmentSummary { base_offset, end_offset: Offset::MAX, size, digest: None },
+            0 => ExpectedSegmentContents::empty(base_offset),
+            _ => ExpectedSegmentContents { base_offset, end_offset: Offset::MAX, size, digest: None },
         };
-        let trusted = TrustedRanges::default();
+        let trusted = VerifiedSegmentRanges::default();
         SegmentIntegrity {
             state: Mutex::new(SegmentIntegrityState { summary, damage: Vec::new(), trusted, needs_hash_check: false }),
             diagnosis_lock: DiskMutex::new(()),
@@ -60,19 +60,19 @@ impl SegmentIntegrity {
 
 impl Segment {
     /// Returns what the segment must contain.
-    pub(crate) fn summary(&self) -> SegmentSummary {
+    pub(crate) fn summary(&self) -> ExpectedSegmentContents {
         self.integrity.state.lock().summary.clone()
     }
 
     /// Sets what the segment must contain. `is_verified` says whether the summary was just computed from the file.
-    pub(crate) fn set_summary(&self, summary: SegmentSummary, is_verified: bool) {
+    pub(crate) fn set_summary(&self, summary: ExpectedSegmentContents, is_verified: bool) {
         let mut state = self.integrity.state.lock();
         state.needs_hash_check = !is_verified && summary.digest.as_ref().is_some_and(|digest| digest.has_gaps);
         state.summary = summary;
     }
 
     /// Extends `summary`, which describes a prefix of the segment, to all published batches.
-    pub(crate) fn summarize(&self, mut summary: SegmentSummary) -> io::Result<SegmentSummary> {
+    pub(crate) fn summarize(&self, mut summary: ExpectedSegmentContents) -> io::Result<ExpectedSegmentContents> {
         self.walk(summary.size as u32, |batch| {
             summary.push(&batch);
             true
@@ -88,7 +88,7 @@ impl Segment {
     }
 
     /// Returns the damage that has been found so far, in order.
-    pub(crate) fn damage(&self) -> Vec<Damage> {
+    pub(crate) fn damage(&self) -> Vec<CorruptSegmentRange> {
         self.integrity.state.lock().damage.clone()
     }
 
@@ -129,7 +129,7 @@ impl Segment {
 
     fn needs_diagnosis(&self, error: &io::Error) -> bool {
         match error.kind() {
-            io::ErrorKind::InvalidData => Damage::of(error).is_none(),
+            io::ErrorKind::InvalidData => CorruptSegmentRange::of(error).is_none(),
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => {
                 !self.integrity.is_unowned.load(Ordering::Acquire)
             }
@@ -182,7 +182,7 @@ impl Segment {
 
         let mut state = self.integrity.state.lock();
         state.damage = damage;
-        state.trusted = TrustedRanges::default();
+        state.trusted = VerifiedSegmentRanges::default();
         state.needs_hash_check = false;
         self.integrity.diagnoses.fetch_add(1, Ordering::Release);
         Ok(())
@@ -210,7 +210,7 @@ impl Segment {
     }
 
     /// Records the result of a complete scan, and returns the damage that it found.
-    pub(crate) fn record_scan(&self, scanner: SegmentScanner) -> io::Result<Vec<Damage>> {
+    pub(crate) fn record_scan(&self, scanner: SegmentScanner) -> io::Result<Vec<CorruptSegmentRange>> {
         match scanner.finish() {
             Ok(summary) => {
                 let mut state = self.integrity.state.lock();

@@ -11,8 +11,8 @@ use strandline_common::ids::Offset;
 use strandline_record::Batch;
 
 use super::{BatchInfo, Segment};
-use crate::damage::Damage;
-use crate::digest::{SegmentSummary, peek_base_offset};
+use crate::damage::CorruptSegmentRange;
+use crate::digest::{ExpectedSegmentContents, peek_base_offset};
 
 /// How many bytes [`Segment::visit`] reads first, and at most.
 const VISIT_BYTES: Range<usize> = 16 << 10..1 << 20;
@@ -30,7 +30,7 @@ pub(crate) struct SegmentReadParams {
 }
 
 /// A part of a segment between its known damage.
-struct IntactRange {
+struct IntactSegmentRange {
     bytes: Range<u64>,
     first_offset: Offset,
 }
@@ -113,7 +113,12 @@ impl Segment {
     }
 
     /// Returns the intact range around `offset`, or the damage that contains it.
-    fn intact_range(&self, damage: &[Damage], offset: Offset, size: u64) -> io::Result<IntactRange> {
+    fn intact_range(
+        &self,
+        damage: &[CorruptSegmentRange],
+        offset: Offset,
+        size: u64,
+    ) -> io::Result<IntactSegmentRange> {
         let offset = offset.max(self.base_offset);
         let (before, after) = damage.split_at(damage.partition_point(|damage| damage.offsets.end <= offset));
         if let Some(damage) = after.first().filter(|damage| damage.offsets.start <= offset) {
@@ -123,14 +128,14 @@ impl Segment {
         let start = before.last().map_or(0, |damage| damage.bytes.end);
         let end = after.first().map_or(size, |damage| damage.bytes.start.min(size));
         let first_offset = before.last().map_or(self.base_offset, |damage| damage.offsets.end);
-        Ok(IntactRange { bytes: start..end, first_offset })
+        Ok(IntactSegmentRange { bytes: start..end, first_offset })
     }
 
     /// Returns the batch that contains `offset`, or the next one after it.
     fn locate(
         &self,
-        summary: &SegmentSummary,
-        intact: &IntactRange,
+        summary: &ExpectedSegmentContents,
+        intact: &IntactSegmentRange,
         offset: Offset,
         check_skipped_crcs: bool,
     ) -> io::Result<Option<BatchInfo>> {
@@ -167,7 +172,7 @@ impl Segment {
     }
 
     /// Returns the base offset of the batch at `position`, if there is one.
-    fn offset_at(&self, position: u64, intact: &IntactRange) -> Option<Offset> {
+    fn offset_at(&self, position: u64, intact: &IntactSegmentRange) -> Option<Offset> {
         peek_base_offset(&self.sparse_slice(position, intact.bytes.end.min(position + 8), 8).ok()?)
     }
 
@@ -194,7 +199,7 @@ impl Segment {
     pub(crate) fn visit_intact(&self, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>) -> bool) -> io::Result<()> {
         loop {
             let Err(error) = self.visit(offset, &mut visit) else { return Ok(()) };
-            offset = Damage::of(&error).map(|damage| damage.offsets.end).ok_or(error)?;
+            offset = CorruptSegmentRange::of(&error).map(|damage| damage.offsets.end).ok_or(error)?;
         }
     }
 }

@@ -23,7 +23,7 @@ use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Compres
 
 use super::fs::SharedFs;
 use super::fs::file_cache::FileCache;
-use super::fs::strict::WindowsRulesFs;
+use super::fs::strict::SimulatedWindowsFs;
 use super::{Log, LogConfig, LogOptions, RecoveryReport};
 
 /// The current time in most tests.
@@ -43,7 +43,7 @@ thread_local! {
 /// the file system of Windows.
 pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions {
     let is_strict = dir == "/flights-0" && OPENED.replace(OPENED.get() + 1).is_multiple_of(4);
-    let fs = if is_strict { WindowsRulesFs::as_on_windows(fs.clone()) } else { fs.clone() };
+    let fs = if is_strict { SimulatedWindowsFs::as_on_windows(fs.clone()) } else { fs.clone() };
     LogOptions {
         partition: TopicPartition::new("flights", 0),
         dir: dir.into(),

@@ -25,12 +25,12 @@ fn disk() -> MemoryFs {
     disk
 }
 
-fn strict() -> WindowsRulesFs {
-    WindowsRulesFs::new(Arc::new(disk()))
+fn strict() -> SimulatedWindowsFs {
+    SimulatedWindowsFs::new(Arc::new(disk()))
 }
 
 fn windows(disk: &MemoryFs) -> SharedFs {
-    WindowsRulesFs::as_on_windows(Arc::new(disk.clone()))
+    SimulatedWindowsFs::as_on_windows(Arc::new(disk.clone()))
 }
 
 fn write(fs: &dyn FileSystem, path: &str, text: &str) -> Arc<dyn File> {

@@ -11,7 +11,7 @@ use strandline_common::ids::{NodeId, ProducerId, Uuid};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::configs::config_record;
-use super::{ApiError, FEATURES, MetadataPlanResult, failover, features};
+use super::{ApiError, FEATURES, MetadataRecordsResult, failover, features};
 use crate::image::{EndpointImage, MetadataImage, PartitionImage, ResourceType};
 use crate::records::{
     BrokerEndpoint, BrokerFeature, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, RegisterBrokerRecord,
@@ -87,7 +87,7 @@ pub fn register_broker(
     image: &MetadataImage,
     registration: &NewBrokerRegistration,
     is_alive: bool,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     let id = registration.id;
     let known = image.broker(id);
@@ -179,7 +179,7 @@ pub fn register_broker(
 ///
 /// # Errors
 /// BROKER_ID_NOT_REGISTERED.
-pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataPlanResult {
+pub fn unregister_broker(image: &MetadataImage, id: NodeId) -> MetadataRecordsResult {
     let Some(broker) = image.broker(id) else {
         return Err(ApiError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, format!("no broker {id} is registered")));
     };

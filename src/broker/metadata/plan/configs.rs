@@ -14,7 +14,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::change::{MIN_IN_SYNC, keeps_eligible};
 use super::failover::change_of;
 use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
-use super::{ApiError, MetadataPlanResult};
+use super::{ApiError, MetadataRecordsResult};
 use crate::image::{MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
 use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 
@@ -74,7 +74,7 @@ pub fn alter_configs(
     broker: &Arc<ConfigValues>,
     resource: (ResourceType, &str),
     changes: Vec<(String, AlterConfigOp)>,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     replace_configs(image, broker, resource, altered(image, broker, resource, &changes)?)
 }
 
@@ -117,7 +117,7 @@ pub fn replace_configs(
     broker: &Arc<ConfigValues>,
     (kind, name): (ResourceType, &str),
     wanted: ResourceConfigMap,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     if kind == ResourceType::Topic {
         existing(image, name)?;
     }

@@ -9,7 +9,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
 
 use super::change::PartitionChangeBuilder;
-use super::{ApiError, MetadataPlanResult, ReportedReplicaLogEnds};
+use super::{ApiError, MetadataRecordsResult, ReportedReplicaLogEnds};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 
@@ -103,7 +103,7 @@ pub fn elect_unclean(image: &MetadataImage, allows: impl Fn(&str) -> bool, most:
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
 /// leader has newer metadata than this controller, FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA for
 /// a follower that is fenced or has restarted, INVALID_REQUEST.
-pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataPlanResult {
+pub fn alter_isr(image: &MetadataImage, request: &AlterIsr) -> MetadataRecordsResult {
     let (leader, broker_epoch) = request.leader;
     let refuse = |code, sentence: String| Err(ApiError::new(code, sentence));
     match image.broker(leader) {
@@ -182,7 +182,7 @@ pub fn elect_leader(
     partition: i32,
     how: ElectionType,
     ends: &ReportedReplicaLogEnds,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     let name = format!("{topic}-{partition}");
     let index = usize::try_from(partition).unwrap_or(usize::MAX);
     let found = image.topic(topic).and_then(|topic| Some((topic, topic.partitions.get(index)?)));

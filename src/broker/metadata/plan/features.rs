@@ -22,7 +22,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{ELIGIBLE_FEATURE, MIN_IN_SYNC};
 use super::configs::config_record;
-use super::{ApiError, MetadataPlanResult, NewBrokerRegistration};
+use super::{ApiError, MetadataRecordsResult, NewBrokerRegistration};
 use crate::image::{BrokerImage, MetadataImage, ResourceType};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 
@@ -184,7 +184,7 @@ pub fn update_features(
     node: NodeId,
     updates: &[FeatureUpdate],
     min_in_sync_replicas: i32,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     let mut records = Vec::new();
     for update in updates {
         let FeatureUpdate { name, level, .. } = update;

@@ -42,7 +42,7 @@ pub use full_disks::{DiskFullReplicas, report_room, shortage};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat};
 pub use reassign::{ReassignmentTarget, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
-pub use repair::{DamageReport, DamageReports, RepairAction};
+pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
 pub use replicas::add_replicas;
 pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};
@@ -67,4 +67,4 @@ impl ApiError {
 }
 
 /// The records for a request, or why it is rejected.
-pub type MetadataPlanResult = Result<Vec<super::MetadataRecord>, ApiError>;
+pub type MetadataRecordsResult = Result<Vec<super::MetadataRecord>, ApiError>;

@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 
 use super::change::PartitionChangeBuilder;
 use super::topics::check_replicas;
-use super::{ApiError, MetadataPlanResult};
+use super::{ApiError, MetadataRecordsResult};
 use crate::image::{MetadataImage, PartitionImage};
 use crate::records::MetadataRecord;
 
@@ -40,7 +40,7 @@ pub struct ReassignmentTarget {
 /// # Errors
 /// As Kafka's controller: UNKNOWN_TOPIC_OR_PARTITION, INVALID_REPLICA_ASSIGNMENT, INVALID_REPLICATION_FACTOR,
 /// NO_REASSIGNMENT_IN_PROGRESS.
-pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> MetadataPlanResult {
+pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> MetadataRecordsResult {
     let name = format!("{}-{}", request.topic, request.partition);
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no partition {name}"));
     let topic = image.topic(&request.topic).ok_or_else(unknown)?;

@@ -21,7 +21,7 @@ use crate::records::{MetadataRecord, PartitionChangeRecord};
 
 /// A broker's report of a damaged replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DamageReport {
+pub struct CorruptReplicaReport {
     /// The id of the topic.
     pub topic_id: Uuid,
     /// The partition.
@@ -36,7 +36,7 @@ pub struct DamageReport {
 
 /// What a broker must do with a damaged replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RepairAction {
+pub enum ReplicaRepairAction {
     /// Keep the log, and keep replicating.
     Keep,
     /// Set the log aside and fetch it again, once the partition is in this leader epoch.
@@ -47,13 +47,13 @@ pub enum RepairAction {
 
 /// The latest damage reports of all brokers.
 #[derive(Debug, Default)]
-pub struct DamageReports {
-    by_broker: HashMap<NodeId, HashMap<(Uuid, i32), DamageReport>>,
+pub struct CorruptReplicaReports {
+    by_broker: HashMap<NodeId, HashMap<(Uuid, i32), CorruptReplicaReport>>,
 }
 
-impl DamageReports {
+impl CorruptReplicaReports {
     /// Replaces the reports of a broker.
-    pub fn update(&mut self, broker: NodeId, reports: &[DamageReport]) {
+    pub fn update(&mut self, broker: NodeId, reports: &[CorruptReplicaReport]) {
         let by_partition = reports.iter().map(|report| ((report.topic_id, report.partition), *report));
         self.by_broker.insert(broker, by_partition.collect());
     }
@@ -63,13 +63,13 @@ impl DamageReports {
         &self,
         image: &MetadataImage,
         broker: NodeId,
-        reports: &[DamageReport],
-    ) -> (Vec<RepairAction>, Vec<MetadataRecord>) {
+        reports: &[CorruptReplicaReport],
+    ) -> (Vec<ReplicaRepairAction>, Vec<MetadataRecord>) {
         let mut actions = Vec::new();
         let mut records = Vec::new();
         for report in reports {
             let decision = self.decide(image, broker, report);
-            let (action, change) = decision.unwrap_or((RepairAction::Keep, None));
+            let (action, change) = decision.unwrap_or((ReplicaRepairAction::Keep, None));
             actions.push(action);
             records.extend(change.map(MetadataRecord::PartitionChange));
         }
@@ -80,8 +80,8 @@ impl DamageReports {
         &self,
         image: &MetadataImage,
         broker: NodeId,
-        report: &DamageReport,
-    ) -> Option<(RepairAction, Option<PartitionChangeRecord>)> {
+        report: &CorruptReplicaReport,
+    ) -> Option<(ReplicaRepairAction, Option<PartitionChangeRecord>)> {
         let topic = image.topic_by_id(report.topic_id)?;
         let index = usize::try_from(report.partition).ok()?;
         let partition = topic.partitions.get(index).filter(|partition| partition.replicas.contains(&broker))?;
@@ -91,7 +91,7 @@ impl DamageReports {
         if report.missing_before.is_some()
             && partition.replicas.iter().all(|node| missing_before(node) >= report.missing_before)
         {
-            return Some((RepairAction::AcceptMissingStart, None));
+            return Some((ReplicaRepairAction::AcceptMissingStart, None));
         }
 
         let is_healthy = |node: &NodeId| self.by_broker.get(node).is_some_and(|reports| !reports.contains_key(&key));
@@ -104,7 +104,7 @@ impl DamageReports {
         // Naming the leader starts a new leader epoch, even if the leader stays.
         let mut change = PartitionChangeRecord { leader, ..change_of(topic, index) };
         if !report.can_replace || !may_leave(image, topic, partition, broker) {
-            return Some((RepairAction::Keep, (leader != partition.leader).then_some(change)));
+            return Some((ReplicaRepairAction::Keep, (leader != partition.leader).then_some(change)));
         }
 
         let without = |nodes: &[NodeId]| {
@@ -115,9 +115,9 @@ impl DamageReports {
 
         let has_left = change.isr.is_none() && change.eligible_leader_replicas.is_none();
         if has_left && partition.leader_epoch > report.max_fetch_epoch {
-            return Some((RepairAction::Replace(partition.leader_epoch), None));
+            return Some((ReplicaRepairAction::Replace(partition.leader_epoch), None));
         }
-        Some((RepairAction::Replace(partition.leader_epoch + 1), Some(change)))
+        Some((ReplicaRepairAction::Replace(partition.leader_epoch + 1), Some(change)))
     }
 }
 
@@ -135,22 +135,28 @@ mod tests {
 
     struct Controller {
         image: MetadataImage,
-        reports: DamageReports,
+        reports: CorruptReplicaReports,
     }
 
     impl Controller {
         /// Creates a partition on brokers 1 to 3 with `min.insync.replicas=2`. The `healthy` brokers have sent a heartbeat.
         fn new(healthy: &[NodeId]) -> Controller {
-            let mut controller = Controller { image: cluster(&[&[1, 2, 3]]), reports: DamageReports::default() };
+            let mut controller =
+                Controller { image: cluster(&[&[1, 2, 3]]), reports: CorruptReplicaReports::default() };
             keep(&mut controller.image);
             healthy.iter().for_each(|broker| controller.reports.update(*broker, &[]));
             controller
         }
 
-        fn report(&mut self, broker: NodeId, missing_before: Option<Offset>) -> RepairAction {
+        fn report(&mut self, broker: NodeId, missing_before: Option<Offset>) -> ReplicaRepairAction {
             let topic_id = self.image.topic("t").unwrap().id;
-            let reports =
-                [DamageReport { topic_id, partition: 0, max_fetch_epoch: 0, can_replace: true, missing_before }];
+            let reports = [CorruptReplicaReport {
+                topic_id,
+                partition: 0,
+                max_fetch_epoch: 0,
+                can_replace: true,
+                missing_before,
+            }];
             self.reports.update(broker, &reports);
 
             let (actions, records) = self.reports.plan(&self.image, broker, &reports);
@@ -167,8 +173,8 @@ mod tests {
     #[test]
     fn two_damaged_replicas_are_replaced_one_at_a_time() {
         let mut controller = Controller::new(&[2, 3]);
-        assert_eq!(controller.report(1, None), RepairAction::Replace(1));
-        assert_eq!(controller.report(2, None), RepairAction::Keep);
+        assert_eq!(controller.report(1, None), ReplicaRepairAction::Replace(1));
+        assert_eq!(controller.report(2, None), ReplicaRepairAction::Keep);
         assert_eq!(controller.state(), (3, 2, &[2, 3][..]));
     }
 
@@ -176,7 +182,7 @@ mod tests {
     fn replacing_a_follower_starts_one_new_leader_epoch() {
         let mut controller = Controller::new(&[1, 2]);
         for _ in 0..2 {
-            assert_eq!(controller.report(3, None), RepairAction::Replace(1));
+            assert_eq!(controller.report(3, None), ReplicaRepairAction::Replace(1));
             assert_eq!(controller.state(), (1, 1, &[1, 2][..]));
         }
     }
@@ -185,7 +191,7 @@ mod tests {
     fn nothing_is_replaced_without_a_replica_that_is_known_to_be_healthy() {
         let mut controller = Controller::new(&[]);
         for broker in [1, 2, 3, 1] {
-            assert_eq!(controller.report(broker, None), RepairAction::Keep);
+            assert_eq!(controller.report(broker, None), ReplicaRepairAction::Keep);
         }
         assert_eq!(controller.state(), (1, 0, &[1, 2, 3][..]));
     }
@@ -194,8 +200,8 @@ mod tests {
     fn only_segments_that_every_replica_lacks_are_given_up() {
         let mut controller = Controller::new(&[]);
         for (broker, start) in [(1, 10), (2, 20), (3, 30)] {
-            assert_eq!(controller.report(broker, Some(start)), RepairAction::Keep);
+            assert_eq!(controller.report(broker, Some(start)), ReplicaRepairAction::Keep);
         }
-        assert_eq!(controller.report(1, Some(10)), RepairAction::AcceptMissingStart);
+        assert_eq!(controller.report(1, Some(10)), ReplicaRepairAction::AcceptMissingStart);
     }
 }

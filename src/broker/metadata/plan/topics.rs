@@ -10,7 +10,7 @@ use strandline_config::{ConfigValues, broker as broker_key, mirror, tiered, topi
 use strandline_protocol::{ErrorCode, Str};
 
 use super::features::{KNOWS_MIRRORING, MIRROR_FEATURE, supported_by_all};
-use super::{ApiError, MetadataPlanResult, configs, placement};
+use super::{ApiError, MetadataRecordsResult, configs, placement};
 use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
@@ -52,7 +52,7 @@ impl CreateTopic {
 }
 
 /// Creates a topic. Values that the request lacks come from `broker`'s configs.
-pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataPlanResult {
+pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<ConfigValues>) -> MetadataRecordsResult {
     topic_name::validate(&request.name)
         .map_err(|why| ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, format!("Topic name is invalid: {why}")))?;
     if image.topic(&request.name).is_some() {
@@ -112,7 +112,7 @@ pub fn create_partitions(
     name: &str,
     count: i32,
     assignments: Option<&[Vec<NodeId>]>,
-) -> MetadataPlanResult {
+) -> MetadataRecordsResult {
     let unknown = || ApiError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"));
     let topic = image.topic(name).ok_or_else(unknown)?;
     let have = topic.partitions.len();

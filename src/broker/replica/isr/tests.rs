@@ -26,7 +26,7 @@ fn leading(isr: &[NodeId]) -> LeaderState {
     LeaderState::new(1, &led(isr), (90, 100), LAG, at(0), ANY).0
 }
 
-fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u64) -> IsrEffects {
+fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u64) -> IsrUpdateOutcome {
     let fetch = FollowerFetch { node, broker_epoch: 7, offset, log_start: 0 };
     leadership.handle_fetch(fetch, at(seconds), ANY).unwrap()
 }
@@ -300,7 +300,7 @@ struct World {
 }
 
 impl World {
-    fn take(&mut self, effects: IsrEffects) {
+    fn take(&mut self, effects: IsrUpdateOutcome) {
         if let Some(proposal) = effects.proposal {
             assert!(self.sent.is_none() && self.answer.is_none(), "one request at a time");
             let mut isr = nodes(&Some(proposal.clone()));

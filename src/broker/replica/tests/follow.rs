@@ -329,7 +329,7 @@ async fn a_broker_without_a_replica_cannot_fetch_as_a_follower() {
         min_one: true,
         read_committed: false,
     };
-    let replica = FetchingFollower { node: 9, broker_epoch: -1, log_start_offset: 0 };
+    let replica = FetchRequestReplicaState { node: 9, broker_epoch: -1, log_start_offset: 0 };
     let refused = trio.leader().fetch_as_replica(replica, from, Duration::ZERO).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::UNKNOWN_LEADER_EPOCH);
     let blind = PartitionReadParams { current_leader_epoch: -1, ..from };

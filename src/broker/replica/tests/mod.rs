@@ -28,8 +28,8 @@ use strandline_record::{BatchBuilder, BatchOptions, batches};
 use super::fetcher::{FetcherConfig, LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture};
 use super::session::FetchLimits;
 use super::{
-    FetchingFollower, IsrChangeRequest, IsrState, Partition, PartitionReadParams, PartitionSpec, PartitionWaiter,
-    PendingProduceAck, ReplicaManager, ThrottledReplicaRoles,
+    FetchRequestReplicaState, IsrChangeRequest, IsrState, Partition, PartitionReadParams, PartitionSpec,
+    PartitionWaiter, PendingProduceAck, ReplicaManager, ThrottledReplicaRoles,
 };
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
@@ -113,7 +113,7 @@ impl LeaderClient for Call {
                         min_one: true,
                         read_committed: false,
                     };
-                    let replica = FetchingFollower {
+                    let replica = FetchRequestReplicaState {
                         node: request.replica_state.replica_id,
                         broker_epoch: request.replica_state.replica_epoch,
                         log_start_offset: requested.log_start_offset,

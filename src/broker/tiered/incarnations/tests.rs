@@ -5,7 +5,7 @@ use strandline_store::{ObjectStoreOptions, Store};
 
 use super::*;
 use crate::RemoteSegment;
-use crate::topics::{RemoteTopicLookupError, StoredTopics};
+use crate::topics::{RemoteTopicCatalog, RemoteTopicLookupError};
 
 struct World {
     dir: tempfile::TempDir,
@@ -76,7 +76,7 @@ impl World {
 
     async fn newest(&self) -> Result<Uuid, RemoteTopicLookupError> {
         let topics =
-            StoredTopics::list(self.dir.path().to_str().unwrap(), &ObjectStoreOptions::default(), None).await?;
+            RemoteTopicCatalog::list(self.dir.path().to_str().unwrap(), &ObjectStoreOptions::default(), None).await?;
         Ok(topics.topic("flights").await?.unwrap().topic_id)
     }
 }

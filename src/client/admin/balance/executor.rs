@@ -10,7 +10,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
 
-use super::inventory::ClusterInventory;
+use super::inventory::BalancerClusterModel;
 use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
 use crate::configs::ConfigResource;
 use crate::{Admin, PerItemResults, outcome};
@@ -41,7 +41,7 @@ impl<'a> ReassignmentExecutor<'a> {
     /// a partition whose topic was deleted is skipped, and unless the factor may change, one that has another factor by now.
     pub(super) async fn run(
         &mut self,
-        survey: &ClusterInventory,
+        survey: &BalancerClusterModel,
         moves: &[PartitionMove],
         may_change_factor: bool,
     ) -> Result<bool> {
@@ -127,7 +127,7 @@ impl<'a> ReassignmentExecutor<'a> {
     }
 
     /// Waits until the metadata has the targets of these moves. A move that another client has cancelled never gets there.
-    async fn confirm(&self, survey: &ClusterInventory, moves: &[&PartitionMove]) -> Result<()> {
+    async fn confirm(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + LAG;
         loop {

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_connection::{ClientError, Result};
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use strandline_protocol::ErrorCode;
 
-use super::plan::{self, BalancerBroker, BalancerPartition, BrokerPlacementRole, TooFewBrokers};
+use super::plan::{self, BalancerBroker, BalancerPartition, ReplicaPlacementEligibility, TooFewBrokers};
 use super::{BalanceReport, BrokerLoad, PartitionMove};
 use crate::Admin;
 
 /// The brokers and partitions of a cluster, as they will be after the moves in progress.
 #[derive(Debug, Default)]
-pub(super) struct ClusterInventory {
+pub(super) struct BalancerClusterModel {
     pub(super) brokers: Vec<BalancerBroker>,
     /// The partitions in the order of their names, and these names.
     pub(super) partitions: Vec<BalancerPartition>,
@@ -36,14 +36,14 @@ pub(super) struct ClusterInventory {
     stored: BTreeMap<NodeId, BTreeSet<String>>,
 }
 
-impl ClusterInventory {
+impl BalancerClusterModel {
     /// Reads the cluster. A broker that dies meanwhile counts as down.
-    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<ClusterInventory> {
-        admin.with_running_brokers(|| ClusterInventory::read(admin, leaving)).await
+    pub(super) async fn of(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
+        admin.with_running_brokers(|| BalancerClusterModel::read(admin, leaving)).await
     }
 
-    async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<ClusterInventory> {
-        let mut survey = ClusterInventory::default();
+    async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
+        let mut survey = BalancerClusterModel::default();
         let mut sizes = survey.read_brokers(admin, leaving).await?;
         // The metadata of a partition that is moving has both its old and its new replicas.
         let mut moving = admin.list_reassignments(None).await?;
@@ -88,7 +88,7 @@ impl ClusterInventory {
                 let (code, sentence) = (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("the brokers are {ids:?}"));
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&sentence)));
             }
-            survey.brokers.push(BalancerBroker { id: *id, rack: None, role: BrokerPlacementRole::Leaving });
+            survey.brokers.push(BalancerBroker { id: *id, rack: None, role: ReplicaPlacementEligibility::Leaving });
         }
         Ok(survey)
     }
@@ -133,12 +133,12 @@ impl ClusterInventory {
                 }
             };
             let role = match problem {
-                _ if leaving.contains(&id) => BrokerPlacementRole::Leaving,
+                _ if leaving.contains(&id) => ReplicaPlacementEligibility::Leaving,
                 Some(problem) => {
                     self.closed.push(format!("broker {id} {problem}, so its partitions are not moved"));
-                    BrokerPlacementRole::Closed
+                    ReplicaPlacementEligibility::Closed
                 }
-                None => BrokerPlacementRole::Open,
+                None => ReplicaPlacementEligibility::Open,
             };
             self.brokers.push(BalancerBroker { id, rack: described.broker.rack, role });
         }
@@ -146,7 +146,7 @@ impl ClusterInventory {
     }
 
     /// Returns whether a partition of the survey belongs to the same topic in `view`. A topic with a new id is another one.
-    pub(super) fn is_same(&self, partition: &TopicPartition, view: &ClusterView) -> bool {
+    pub(super) fn is_same(&self, partition: &TopicPartition, view: &MetadataSnapshot) -> bool {
         view.topics.get(partition.topic.as_str()).map(|topic| &topic.id) == self.ids.get(&partition.topic)
     }
 
@@ -155,7 +155,8 @@ impl ClusterInventory {
         let with_role = |role| -> Vec<NodeId> {
             self.brokers.iter().filter(|broker| broker.role == role).map(|broker| broker.id).collect()
         };
-        let (leaving, open) = (with_role(BrokerPlacementRole::Leaving), with_role(BrokerPlacementRole::Open));
+        let (leaving, open) =
+            (with_role(ReplicaPlacementEligibility::Leaving), with_role(ReplicaPlacementEligibility::Open));
         let refused =
             |code, sentence: String| ClientError::with_message(code, format!("drain {leaving:?}"), Some(&sentence));
         let plan = plan::drain(&self.brokers, &self.partitions).map_err(|TooFewBrokers { partition }| {

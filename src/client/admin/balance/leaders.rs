@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::plan::{AIM, BrokerPlacementRole, ReplicaLayout};
+use super::plan::{AIM, PlannedReplicaPlacement, ReplicaPlacementEligibility};
 
 /// For each broker and each other one, the partitions that the first leads and the second could lead. An entry is outdated
 /// if the partition has got another leader since.
 type PreferredLeaderCandidates = Vec<BTreeMap<usize, Vec<usize>>>;
 
-impl ReplicaLayout {
+impl PlannedReplicaPlacement {
     /// Evens out the preferred leaders, if they are uneven. Only partitions for which `may_change` is set get another one.
     pub(super) fn even_leaders(&mut self, may_change: &[bool]) {
         let mut led = vec![0; self.roles.len()];
@@ -56,7 +56,8 @@ impl ReplicaLayout {
 
     fn offer(&self, partition: usize, offers: &mut PreferredLeaderCandidates) {
         let Some((leader, followers)) = self.replicas(partition).split_first() else { return };
-        for follower in followers.iter().filter(|follower| self.roles[**follower] == BrokerPlacementRole::Open) {
+        for follower in followers.iter().filter(|follower| self.roles[**follower] == ReplicaPlacementEligibility::Open)
+        {
             offers[*leader].entry(*follower).or_default().push(partition);
         }
     }

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use super::Admin;
 use super::nodes::VoterChange;
 use executor::ReassignmentExecutor;
-use inventory::ClusterInventory;
+use inventory::BalancerClusterModel;
 
 /// How often a drain plans at most. It plans again if partitions have changed meanwhile.
 const ROUNDS: usize = 10;
@@ -117,7 +117,7 @@ impl Admin {
     /// # Errors
     /// The errors of the requests.
     pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
-        let survey = ClusterInventory::of(self, &[]).await?;
+        let survey = BalancerClusterModel::of(self, &[]).await?;
         let plan = plan::balance(&survey.brokers, &survey.partitions);
         let mut report = survey.report(&plan.moves);
         report.notes.extend(survey.closed.iter().cloned());
@@ -152,7 +152,7 @@ impl Admin {
         if leaving.is_empty() {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
-        let mut survey = ClusterInventory::of(self, leaving).await?;
+        let mut survey = BalancerClusterModel::of(self, leaving).await?;
         let mut report = survey.drained()?;
         if !options.dry_run {
             for id in leaving {
@@ -162,7 +162,7 @@ impl Admin {
             for round in 1.. {
                 mover.run(&survey, &moves, false).await?;
                 // A topic may have been created before the cordon took effect.
-                survey = ClusterInventory::of(self, leaving).await?;
+                survey = BalancerClusterModel::of(self, leaving).await?;
                 moves = survey.drained()?.moves;
                 let is_from_leaving = |one: &PartitionMove| one.before.iter().any(|id| leaving.contains(id));
                 if survey.misdirected.is_empty() && !moves.iter().any(is_from_leaving) {
@@ -200,7 +200,7 @@ impl Admin {
         targets: &[(TopicPartition, Vec<NodeId>)],
         options: &ReassignmentOptions,
     ) -> Result<BalanceReport> {
-        let survey = ClusterInventory::of(self, &[]).await?;
+        let survey = BalancerClusterModel::of(self, &[]).await?;
         let mut planned = Vec::new();
         for (partition, target) in targets {
             let unknown =

@@ -20,7 +20,7 @@ pub(super) const AIM: i128 = 5;
 
 /// What may happen to the replicas of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BrokerPlacementRole {
+pub enum ReplicaPlacementEligibility {
     /// It gives and gets replicas.
     Open,
     /// It keeps its replicas and gets none, because it is down or cordoned.
@@ -37,7 +37,7 @@ pub struct BalancerBroker {
     /// Its rack. Brokers without one count as one rack.
     pub rack: Option<String>,
     /// What may happen to its replicas.
-    pub role: BrokerPlacementRole,
+    pub role: ReplicaPlacementEligibility,
 }
 
 /// A partition.
@@ -69,7 +69,7 @@ pub struct TooFewBrokers {
 
 /// Plans the moves that even out the open brokers. Partitions with a replica on another broker stay as they are.
 pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> BalancePlan {
-    let mut layout = ReplicaLayout::new(brokers, partitions);
+    let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
     // The later step never undoes the earlier one, but may make room for it.
     while layout.even_bytes() | layout.even_replicas() {}
     let movable = layout.is_movable.clone();
@@ -82,8 +82,8 @@ pub fn balance(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> 
 /// # Errors
 /// Too few brokers remain.
 pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Result<BalancePlan, TooFewBrokers> {
-    let mut layout = ReplicaLayout::new(brokers, partitions);
-    let is_leaving = |broker: &usize| layout.roles[*broker] == BrokerPlacementRole::Leaving;
+    let mut layout = PlannedReplicaPlacement::new(brokers, partitions);
+    let is_leaving = |broker: &usize| layout.roles[*broker] == ReplicaPlacementEligibility::Leaving;
     let mut going: Vec<(usize, usize)> = (0..partitions.len())
         .flat_map(|partition| {
             layout.replicas(partition).iter().copied().filter(is_leaving).map(move |from| (partition, from))
@@ -138,10 +138,10 @@ pub(super) type BalancerReplica = (i64, u32, usize);
 
 /// The replicas of all brokers while they are planned. Brokers and partitions are indexes.
 #[derive(Debug)]
-pub(super) struct ReplicaLayout {
+pub(super) struct PlannedReplicaPlacement {
     ids: Vec<NodeId>,
     racks: Vec<usize>,
-    pub(super) roles: Vec<BrokerPlacementRole>,
+    pub(super) roles: Vec<ReplicaPlacementEligibility>,
     pub(super) open: Vec<usize>,
     /// The replicas of all partitions in a row, and where those of each partition begin.
     slots: Vec<usize>,
@@ -157,19 +157,19 @@ pub(super) struct ReplicaLayout {
     pub(super) counts: Vec<i64>,
 }
 
-impl ReplicaLayout {
-    fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> ReplicaLayout {
-        let mut all: BTreeMap<NodeId, (Option<&str>, BrokerPlacementRole)> =
+impl PlannedReplicaPlacement {
+    fn new(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> PlannedReplicaPlacement {
+        let mut all: BTreeMap<NodeId, (Option<&str>, ReplicaPlacementEligibility)> =
             brokers.iter().map(|broker| (broker.id, (broker.rack.as_deref(), broker.role))).collect();
         for id in partitions.iter().flat_map(|partition| &partition.replicas) {
-            all.entry(*id).or_insert((None, BrokerPlacementRole::Closed));
+            all.entry(*id).or_insert((None, ReplicaPlacementEligibility::Closed));
         }
         let names: Vec<Option<&str>> = all.values().map(|(rack, _)| *rack).collect();
-        let roles: Vec<BrokerPlacementRole> = all.values().map(|(_, role)| *role).collect();
-        let mut layout = ReplicaLayout {
+        let roles: Vec<ReplicaPlacementEligibility> = all.values().map(|(_, role)| *role).collect();
+        let mut layout = PlannedReplicaPlacement {
             ids: all.keys().copied().collect(),
             racks: names.iter().map(|rack| names.iter().position(|other| other == rack).unwrap_or(0)).collect(),
-            open: (0..roles.len()).filter(|broker| roles[*broker] == BrokerPlacementRole::Open).collect(),
+            open: (0..roles.len()).filter(|broker| roles[*broker] == ReplicaPlacementEligibility::Open).collect(),
             slots: Vec::new(),
             starts: vec![0],
             // The sizes come from brokers. With this limit their sums cannot overflow.
@@ -191,7 +191,7 @@ impl ReplicaLayout {
             layout.slots.extend(partition.replicas.iter().filter_map(|id| layout.ids.binary_search(id).ok()));
             layout.starts.push(layout.slots.len());
             let is_movable =
-                layout.slots[start..].iter().all(|broker| layout.roles[*broker] == BrokerPlacementRole::Open);
+                layout.slots[start..].iter().all(|broker| layout.roles[*broker] == ReplicaPlacementEligibility::Open);
             layout.is_movable.push(is_movable);
             let sized = layout.sized(index);
             for broker in &layout.slots[start..] {
@@ -272,7 +272,7 @@ impl ReplicaLayout {
         let (replicas, size) = (self.replicas(partition), self.sizes[partition]);
         let (least, most) = (band.mean() - band.slack(), band.mean() + band.slack());
         let rank = |to: &usize| {
-            let staying = replicas.iter().filter(|other| self.roles[**other] != BrokerPlacementRole::Leaving);
+            let staying = replicas.iter().filter(|other| self.roles[**other] != ReplicaPlacementEligibility::Leaving);
             let in_rack = staying.filter(|other| self.racks[**other] == self.racks[*to]).count();
             match self.bytes[*to] {
                 bytes if size > 0 && bytes < least => (in_rack, 0, bytes),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::plan::{AIM, BalancerReplica, EVEN, MeanBrokerLoad, ReplicaLayout};
+use super::plan::{AIM, BalancerReplica, EVEN, MeanBrokerLoad, PlannedReplicaPlacement};
 
 /// How far a transfer may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl ReplicaTransferLimit {
     }
 }
 
-impl ReplicaLayout {
+impl PlannedReplicaPlacement {
     /// Evens out the bytes, if they are uneven. Returns whether a replica has moved.
     pub(super) fn even_bytes(&mut self) -> bool {
         if self.is_even(&self.bytes) {
@@ -35,7 +35,7 @@ impl ReplicaLayout {
         let (band, mut has_moved) = (self.band(&self.bytes), false);
         loop {
             let pairs = self.pairs(&self.bytes);
-            let mut sweep = |step: &dyn Fn(&mut ReplicaLayout, usize, usize) -> bool| {
+            let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
             let moves = sweep(&|layout, from, to| layout.give_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
@@ -83,7 +83,7 @@ impl ReplicaLayout {
 
     fn give_bytes(&mut self, from: usize, to: usize, band: &MeanBrokerLoad, reach: ReplicaTransferLimit) -> bool {
         // The bytes to give, and the largest replica that is worth its move.
-        let wanted = |layout: &ReplicaLayout| {
+        let wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.bytes[from], layout.bytes[to]);
             let (amount, most) = (reach.amount(band, high, low), high - low - band.slack().max(1));
             let most = if reach == ReplicaTransferLimit::ToMean { most.min(amount + band.slack()) } else { most };
@@ -133,12 +133,12 @@ impl ReplicaLayout {
     /// Moves the smallest replicas, which cost least.
     fn give_replicas(&mut self, from: usize, to: usize, reach: ReplicaTransferLimit) -> bool {
         let (counts, bytes) = (self.band(&self.counts), self.band(&self.bytes));
-        let is_wanted = |layout: &ReplicaLayout| {
+        let is_wanted = |layout: &PlannedReplicaPlacement| {
             let (high, low) = (layout.counts[from], layout.counts[to]);
             reach.amount(&counts, high, low) > 0 && counts.calls_for(high, low, AIM)
         };
         // A broker may end anywhere in the band, but not further from it than before.
-        let room = |layout: &ReplicaLayout| {
+        let room = |layout: &PlannedReplicaPlacement| {
             let keeps = |broker: usize, change: i64| {
                 bytes.excess(layout.bytes[broker] + change, AIM) <= bytes.excess(layout.bytes[broker], AIM)
             };

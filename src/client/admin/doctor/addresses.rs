@@ -4,12 +4,12 @@ use strandline_common::ids::NodeId;
 use strandline_connection::ClientError;
 use strandline_connection::ConnectStage;
 
-use super::facts::{AddressProbe, AddressProbeFailure, ClusterDiagnostics};
-use super::report::{Code, DoctorReport, counted, some};
+use super::facts::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 
 /// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bool {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
     let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
     for tried in &facts.bootstrap {
         let Some(failure) = &tried.failure else { continue };
@@ -25,10 +25,10 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bo
         let (code, advice) = match error {
             // A listener with a login answers ApiVersions and closes the connection at any other request.
             ClientError::Disconnected { .. } if !facts.logs_in => (
-                Code::LoginFailed,
+                DiagnosticCode::LoginFailed,
                 "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
             ),
-            _ => (Code::NoMetadata, "check its log"),
+            _ => (DiagnosticCode::NoMetadata, "check its log"),
         };
         report.problem(code, format!("{} did not return cluster metadata ({error}): {advice}.", reached.address()));
         return false;
@@ -37,43 +37,48 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) -> bo
     true
 }
 
-fn bootstrap(tried: &AddressProbe, failure: &AddressProbeFailure) -> (Code, String) {
+fn bootstrap(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (DiagnosticCode, String) {
     let address = tried.address();
     match failure {
-        AddressProbeFailure::Tls(cause) => (Code::TlsFailed, format!("{address} cannot be used, because {cause}.")),
-        AddressProbeFailure::Login(error) => (Code::LoginFailed, format!("The {error}.")),
+        ConnectivityFailure::Tls(cause) => {
+            (DiagnosticCode::TlsFailed, format!("{address} cannot be used, because {cause}."))
+        }
+        ConnectivityFailure::Login(error) => (DiagnosticCode::LoginFailed, format!("The {error}.")),
         failure => {
             let (cause, advice) = explained(tried, failure);
-            (Code::BootstrapUnreachable, format!("Bootstrap server {address} cannot be reached: {cause}{advice}."))
+            (
+                DiagnosticCode::BootstrapUnreachable,
+                format!("Bootstrap server {address} cannot be reached: {cause}{advice}."),
+            )
         }
     }
 }
 
 /// Returns why an address cannot be reached, and what to do.
-fn explained(tried: &AddressProbe, failure: &AddressProbeFailure) -> (String, &'static str) {
+fn explained(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
     match failure {
-        AddressProbeFailure::Unresolved => {
+        ConnectivityFailure::Unresolved => {
             (format!("this host cannot resolve the name {}", tried.host), "; check the spelling and DNS")
         }
-        AddressProbeFailure::Refused => {
+        ConnectivityFailure::Refused => {
             ("nothing is listening on this port".to_owned(), "; check the port, and whether the broker is running")
         }
-        AddressProbeFailure::Silent(ConnectStage::Connecting) => {
+        ConnectivityFailure::Silent(ConnectStage::Connecting) => {
             ("it does not respond".to_owned(), "; check the address and firewalls")
         }
-        AddressProbeFailure::Silent(stage) => (stage.silence().to_owned(), ""),
-        AddressProbeFailure::Tls(cause) | AddressProbeFailure::Other(cause) => (cause.to_string(), ""),
-        AddressProbeFailure::Login(error) => (error.clone(), ""),
+        ConnectivityFailure::Silent(stage) => (stage.silence().to_owned(), ""),
+        ConnectivityFailure::Tls(cause) | ConnectivityFailure::Other(cause) => (cause.to_string(), ""),
+        ConnectivityFailure::Login(error) => (error.clone(), ""),
     }
 }
 
 /// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
-fn advertised(facts: &ClusterDiagnostics, reached: &AddressProbe, report: &mut DoctorReport) {
-    let failed: Vec<(NodeId, &AddressProbe, &AddressProbeFailure)> =
+fn advertised(facts: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
+    let failed: Vec<(NodeId, &ConnectivityCheck, &ConnectivityFailure)> =
         facts.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
     let (refused, unreachable): (Vec<_>, Vec<_>) = failed
         .iter()
-        .partition(|(_, _, failure)| matches!(failure, AddressProbeFailure::Tls(_) | AddressProbeFailure::Login(_)));
+        .partition(|(_, _, failure)| matches!(failure, ConnectivityFailure::Tls(_) | ConnectivityFailure::Login(_)));
     for (id, tried, failure) in refused {
         let (code, text) = bootstrap(tried, failure);
         report.problem(code, format!("Broker {id}: {text}"));
@@ -94,7 +99,7 @@ fn advertised(facts: &ClusterDiagnostics, reached: &AddressProbe, report: &mut D
                 _ => String::new(),
             };
             report.problem(
-                Code::AdvertisedUnreachable,
+                DiagnosticCode::AdvertisedUnreachable,
                 format!(
                     "Broker {id} advertises {}, which this host cannot reach ({cause}): {first}set \
                      advertised.listeners on the broker to an address that its clients can reach{example}.",
@@ -107,7 +112,7 @@ fn advertised(facts: &ClusterDiagnostics, reached: &AddressProbe, report: &mut D
                 format!("broker {id} at {}: {}", tried.address(), explained(tried, failure).0)
             });
             report.problem(
-                Code::AdvertisedUnreachable,
+                DiagnosticCode::AdvertisedUnreachable,
                 format!(
                     "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners \
                      on each broker to an address that its clients can reach.",
@@ -124,7 +129,7 @@ fn advertised(facts: &ClusterDiagnostics, reached: &AddressProbe, report: &mut D
             1 => format!("The broker is reachable at its advertised address, {addresses}."),
             many => format!("All {many} brokers are reachable at their advertised addresses: {addresses}."),
         };
-        report.fine(Code::Reachable, text);
+        report.fine(DiagnosticCode::Reachable, text);
     }
 }
 
@@ -134,27 +139,31 @@ mod tests {
     use crate::doctor::report::DiagnosticSeverity;
     use crate::doctor::testing::{found, tried};
 
-    fn bootstrap_only(failure: AddressProbeFailure) -> ClusterDiagnostics {
+    fn bootstrap_only(failure: ConnectivityFailure) -> ClusterDiagnostics {
         ClusterDiagnostics { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterDiagnostics::default() }
     }
 
-    fn facts(brokers: &[(NodeId, &str, Option<AddressProbeFailure>)]) -> ClusterDiagnostics {
+    fn facts(brokers: &[(NodeId, &str, Option<ConnectivityFailure>)]) -> ClusterDiagnostics {
         let brokers = brokers.iter().map(|(id, host, failure)| (*id, tried(host, failure.clone()))).collect();
         ClusterDiagnostics { bootstrap: vec![tried("kafka", None)], brokers, ..ClusterDiagnostics::default() }
     }
 
     #[test]
     fn an_unreachable_bootstrap_server_is_named_with_the_reason() {
-        let text = found(&bootstrap_only(AddressProbeFailure::Unresolved), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(ConnectivityFailure::Unresolved), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("kafka:9092") && text.contains("cannot resolve the name kafka"), "{text}");
-        let text = found(&bootstrap_only(AddressProbeFailure::Refused), Code::BootstrapUnreachable);
+        let text = found(&bootstrap_only(ConnectivityFailure::Refused), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("nothing is listening on this port"), "{text}");
-        let text =
-            found(&bootstrap_only(AddressProbeFailure::Silent(ConnectStage::Asking)), Code::BootstrapUnreachable);
+        let text = found(
+            &bootstrap_only(ConnectivityFailure::Silent(ConnectStage::Asking)),
+            DiagnosticCode::BootstrapUnreachable,
+        );
         assert!(text.contains("whether it requires TLS"), "{text}");
-        assert!(found(&bootstrap_only(AddressProbeFailure::Tls("why".into())), Code::TlsFailed).contains("why"));
         assert!(
-            found(&bootstrap_only(AddressProbeFailure::Login("login as bob".into())), Code::LoginFailed)
+            found(&bootstrap_only(ConnectivityFailure::Tls("why".into())), DiagnosticCode::TlsFailed).contains("why")
+        );
+        assert!(
+            found(&bootstrap_only(ConnectivityFailure::Login("login as bob".into())), DiagnosticCode::LoginFailed)
                 .contains("bob")
         );
     }
@@ -162,42 +171,45 @@ mod tests {
     #[test]
     fn one_of_several_bootstrap_servers_is_only_a_warning() {
         let mut facts = facts(&[]);
-        facts.bootstrap.push(tried("other", Some(AddressProbeFailure::Refused)));
+        facts.bootstrap.push(tried("other", Some(ConnectivityFailure::Refused)));
         assert_eq!(facts.report().findings[0].severity, DiagnosticSeverity::Warning);
     }
 
     #[test]
     fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
-        let text = found(&facts(&[(1, "localhost", Some(AddressProbeFailure::Refused))]), Code::AdvertisedUnreachable);
+        let text = found(
+            &facts(&[(1, "localhost", Some(ConnectivityFailure::Refused))]),
+            DiagnosticCode::AdvertisedUnreachable,
+        );
         assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
     }
 
     #[test]
     fn a_silent_broker_among_reachable_ones_may_hang() {
-        let facts = facts(&[(1, "a", None), (2, "b", Some(AddressProbeFailure::Silent(ConnectStage::Handshaking)))]);
-        let text = found(&facts, Code::AdvertisedUnreachable);
+        let facts = facts(&[(1, "a", None), (2, "b", Some(ConnectivityFailure::Silent(ConnectStage::Handshaking)))]);
+        let text = found(&facts, DiagnosticCode::AdvertisedUnreachable);
         assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
     #[test]
     fn many_unreachable_brokers_are_one_finding() {
-        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(AddressProbeFailure::Unresolved))).collect();
+        let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ConnectivityFailure::Unresolved))).collect();
         let facts = facts(&brokers);
-        assert!(found(&facts, Code::AdvertisedUnreachable).contains("100 of 100 brokers"));
+        assert!(found(&facts, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
         assert_eq!(facts.report().findings.iter().filter(|one| one.severity == DiagnosticSeverity::Problem).count(), 1);
     }
 
     #[test]
     fn reachable_brokers_are_fine() {
-        assert!(found(&facts(&[(1, "a", None), (2, "b", None)]), Code::Reachable).contains("a:9092, b:9092"));
+        assert!(found(&facts(&[(1, "a", None), (2, "b", None)]), DiagnosticCode::Reachable).contains("a:9092, b:9092"));
     }
 
     #[test]
     fn a_broker_that_closes_the_connection_may_require_a_login() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
         let mut facts = ClusterDiagnostics { no_metadata: Some(error), ..facts(&[]) };
-        assert!(found(&facts, Code::LoginFailed).contains("SASL_PLAINTEXT"));
+        assert!(found(&facts, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
         facts.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
-        found(&facts, Code::NoMetadata);
+        found(&facts, DiagnosticCode::NoMetadata);
     }
 }

@@ -11,26 +11,26 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
-use strandline_connection::{ClientError, Connector, Result};
+use strandline_connection::{ClientError, ConnectionFactory, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_network::config::NetworkConfig;
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets_each};
-use strandline_network::{MetadataRequestScope, Network};
+use strandline_network::{MetadataRequestScope, NetworkClient};
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::DiagnosisScope;
 use super::facts::{
-    AddressProbe, AddressProbeFailure, ClusterDiagnostics, GroupDiagnostics, GroupStateSample, OpenTransaction,
-    PartitionOffsets, QuorumDiagnostics, TopicDiagnostics, TopicPermissions, TransactionOwner,
+    ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, GroupDiagnostics, GroupStateSample, OpenTransaction,
+    PartitionOffsets, QuorumDiagnostics, TopicDiagnostics, TopicPermissions, TransactionalIdLookupResult,
 };
 use super::topics::similar;
 use crate::Admin;
 use crate::configs::ConfigResource;
 use crate::health::ClusterHealth;
-use crate::jobs::{JobListing, STATE_SUFFIX};
+use crate::jobs::{STATE_SUFFIX, StreamingJobListing};
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 
@@ -53,7 +53,7 @@ const WITH_RIGHTS: i16 = 8;
 #[derive(Debug)]
 pub(super) struct DiagnosticsCollector<'a> {
     question: &'a DiagnosisScope,
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     admin: Admin,
     /// When the examination ends, on the monotonic clock.
     deadline: Duration,
@@ -68,7 +68,7 @@ impl Drop for DiagnosticsCollector<'_> {
 impl<'a> DiagnosticsCollector<'a> {
     /// Creates an examination that uses this configuration with short timeouts.
     pub(super) fn new(
-        connector: &Connector,
+        connector: &ConnectionFactory,
         config: &NetworkConfig,
         question: &'a DiagnosisScope,
     ) -> DiagnosticsCollector<'a> {
@@ -77,7 +77,7 @@ impl<'a> DiagnosticsCollector<'a> {
             request_timeout: config.request_timeout.min(LIMIT),
             ..config.clone()
         };
-        let network = Network::new(connector.clone(), config);
+        let network = NetworkClient::new(connector.clone(), config);
         let deadline = connector.clock.monotonic() + TOTAL;
         DiagnosticsCollector { question, admin: Admin::with_network(network.clone(), LIMIT), network, deadline }
     }
@@ -142,7 +142,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Adds the facts about the quorum, the topics and the group.
-    async fn with_details(&self, view: &ClusterView, mut facts: ClusterDiagnostics) -> ClusterDiagnostics {
+    async fn with_details(&self, view: &MetadataSnapshot, mut facts: ClusterDiagnostics) -> ClusterDiagnostics {
         let group = async {
             match &self.question.group {
                 Some(id) => Some(self.group(id).await),
@@ -161,7 +161,7 @@ impl<'a> DiagnosticsCollector<'a> {
         facts
     }
 
-    async fn try_address(&self, host: &str, port: u16) -> AddressProbe {
+    async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
         let (connector, stage) = (self.network.connector(), Mutex::new(ConnectStage::default()));
         let options = self.network.config().connections();
         let failure = tokio::select! {
@@ -170,15 +170,15 @@ impl<'a> DiagnosticsCollector<'a> {
                     self.network.adopt(host, port, connection);
                     None
                 }
-                Err(error) => Some(AddressProbeFailure::new(&error, *stage.lock())),
+                Err(error) => Some(ConnectivityFailure::new(&error, *stage.lock())),
             },
-            () = self.wait(CONNECT) => Some(AddressProbeFailure::Silent(*stage.lock())),
+            () = self.wait(CONNECT) => Some(ConnectivityFailure::Silent(*stage.lock())),
         };
-        AddressProbe { host: host.to_owned(), port, failure }
+        ConnectivityCheck { host: host.to_owned(), port, failure }
     }
 
     /// Tries the advertised address of each broker.
-    async fn brokers(&self, view: &ClusterView, bootstrap: &[AddressProbe]) -> Vec<(i32, AddressProbe)> {
+    async fn brokers(&self, view: &MetadataSnapshot, bootstrap: &[ConnectivityCheck]) -> Vec<(i32, ConnectivityCheck)> {
         let mut brokers: Vec<_> = view.brokers.values().collect();
         brokers.sort_by_key(|broker| broker.id);
         let each = brokers.into_iter().map(|broker| async {
@@ -193,7 +193,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
-    async fn jobs(&self, view: &ClusterView) -> Option<Result<JobListing>> {
+    async fn jobs(&self, view: &MetadataSnapshot) -> Option<Result<StreamingJobListing>> {
         if self.question.reader.is_some() || !view.topics.keys().any(|topic| topic.ends_with(STATE_SUFFIX)) {
             return None;
         }
@@ -243,7 +243,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Returns the topics in question: the named ones, or those that the group reads, or else all topics.
-    async fn topics(&self, view: &ClusterView, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
+    async fn topics(&self, view: &MetadataSnapshot, group: Option<&GroupDiagnostics>) -> Vec<TopicDiagnostics> {
         let mut names: BTreeSet<String> = self.question.topics.iter().cloned().collect();
         if let (true, Some(group)) = (names.is_empty(), group) {
             let committed = group.first.committed.iter().flat_map(HashMap::keys);
@@ -342,7 +342,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Requests the offsets of the topics in question from the leaders that this host can reach.
-    async fn add_offsets(&self, view: &ClusterView, facts: &mut ClusterDiagnostics) {
+    async fn add_offsets(&self, view: &MetadataSnapshot, facts: &mut ClusterDiagnostics) {
         let reached: HashSet<i32> =
             facts.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
         let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
@@ -417,7 +417,7 @@ impl<'a> DiagnosticsCollector<'a> {
                 first_offset,
                 producer: -1,
                 last_timestamp: facts.now,
-                owner: TransactionOwner::Unknown,
+                owner: TransactionalIdLookupResult::Unknown,
             });
             return unnamed.collect();
         };
@@ -427,7 +427,7 @@ impl<'a> DiagnosticsCollector<'a> {
             let owner = match &owners {
                 // A transaction without an owner has ended meanwhile.
                 Some(owners) => owners.get(&one.producer_id)?.clone(),
-                None => TransactionOwner::Unknown,
+                None => TransactionalIdLookupResult::Unknown,
             };
             Some(OpenTransaction {
                 partition: one.partition,
@@ -445,25 +445,25 @@ impl<'a> DiagnosticsCollector<'a> {
         &self,
         topics: &[String],
         open: &[HangingTransaction],
-    ) -> Result<HashMap<ProducerId, TransactionOwner>> {
+    ) -> Result<HashMap<ProducerId, TransactionalIdLookupResult>> {
         let producers: BTreeSet<ProducerId> = open.iter().map(|one| one.producer_id).collect();
         let listed = self.admin.list_transactions(&["Ongoing".to_owned()], &Vec::from_iter(producers.clone())).await?;
         let ids: Vec<String> = listed.iter().map(|listing| listing.id.clone()).collect();
         let described = self.admin.describe_transactions(&ids).await?;
         let began: HashMap<_, _> =
             described.into_iter().filter_map(|(id, described)| Some((id, described.ok()?.started))).collect();
-        let mut owners: HashMap<ProducerId, TransactionOwner> = listed
+        let mut owners: HashMap<ProducerId, TransactionalIdLookupResult> = listed
             .into_iter()
             .map(|listing| {
                 (
                     listing.producer_id,
-                    TransactionOwner::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()),
+                    TransactionalIdLookupResult::Id(listing.id.clone(), began.get(&listing.id).copied().flatten()),
                 )
             })
             .collect();
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
-            owners.extend(hanging.into_iter().map(|one| (one.producer_id, TransactionOwner::Gone)));
+            owners.extend(hanging.into_iter().map(|one| (one.producer_id, TransactionalIdLookupResult::Gone)));
         }
         Ok(owners)
     }
@@ -504,7 +504,7 @@ mod tests {
     use strandline_protocol::messages::metadata::MetadataResponseBroker;
 
     use super::*;
-    use crate::doctor::{Code, examine};
+    use crate::doctor::{DiagnosticCode, examine};
 
     #[tokio::test]
     async fn an_address_that_never_answers_delays_the_report_by_seconds() {
@@ -527,8 +527,8 @@ mod tests {
         let report = while_time_passes(&clock, examine(&connector, &config, &DiagnosisScope::default())).await;
         assert!(clock.monotonic() < CONNECT + LIMIT, "{:?}", clock.monotonic());
         let texts = |code| report.findings.iter().find(|finding| finding.code == code).unwrap().text.clone();
-        assert!(texts(Code::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
-        assert!(texts(Code::NotChecked).contains("do not support DescribeQuorum"), "{report}");
+        assert!(texts(DiagnosticCode::AdvertisedUnreachable).contains("Broker 2 advertises silent:9092"), "{report}");
+        assert!(texts(DiagnosticCode::NotChecked).contains("do not support DescribeQuorum"), "{report}");
     }
 
     #[tokio::test]
@@ -544,7 +544,10 @@ mod tests {
         let question = DiagnosisScope { topics: vec!["t".to_owned()], group: Some("g".to_owned()), reader: None };
         let report = while_time_passes(&clock, examine(&connector, &config, &question)).await;
         assert!(clock.monotonic() < Duration::from_secs(20), "{:?}", clock.monotonic());
-        let codes: Vec<Code> = report.findings.iter().map(|finding| finding.code).collect();
-        assert!(codes.contains(&Code::NoController) && codes.contains(&Code::NoCoordinator), "{report}");
+        let codes: Vec<DiagnosticCode> = report.findings.iter().map(|finding| finding.code).collect();
+        assert!(
+            codes.contains(&DiagnosticCode::NoController) && codes.contains(&DiagnosticCode::NoCoordinator),
+            "{report}"
+        );
     }
 }

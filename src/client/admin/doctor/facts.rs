@@ -8,15 +8,15 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_connection::ConnectStage;
 use strandline_connection::{ClientError, Result};
-use strandline_network::metadata::{PartitionView, TopicView};
+use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
 
-use super::report::DoctorReport;
+use super::report::DiagnosticReport;
 use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions};
 use crate::groups::GroupDescription;
 use crate::health::ClusterHealth;
-use crate::jobs::JobListing;
+use crate::jobs::StreamingJobListing;
 use crate::quorum::QuorumDescription;
 use crate::share_groups::SharePartitionBacklog;
 
@@ -28,9 +28,9 @@ pub(super) struct ClusterDiagnostics {
     /// Whether the client's configuration has a login.
     pub(super) logs_in: bool,
     /// The bootstrap servers.
-    pub(super) bootstrap: Vec<AddressProbe>,
+    pub(super) bootstrap: Vec<ConnectivityCheck>,
     /// The brokers at their advertised addresses, by id.
-    pub(super) brokers: Vec<(NodeId, AddressProbe)>,
+    pub(super) brokers: Vec<(NodeId, ConnectivityCheck)>,
     /// Why no broker described the cluster.
     pub(super) no_metadata: Option<ClientError>,
     /// What the brokers say about themselves.
@@ -46,22 +46,22 @@ pub(super) struct ClusterDiagnostics {
     /// The group in question.
     pub(super) group: Option<GroupDiagnostics>,
     /// The jobs; `None` if they were not requested.
-    pub(super) jobs: Option<Result<JobListing>>,
+    pub(super) jobs: Option<Result<StreamingJobListing>>,
     /// The consumer that receives nothing.
     pub(super) reader: Option<IdleConsumer>,
 }
 
 /// An address, and why it cannot be used, if it cannot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct AddressProbe {
+pub(super) struct ConnectivityCheck {
     pub(super) host: String,
     pub(super) port: u16,
-    pub(super) failure: Option<AddressProbeFailure>,
+    pub(super) failure: Option<ConnectivityFailure>,
 }
 
 /// Why an address cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum AddressProbeFailure {
+pub(super) enum ConnectivityFailure {
     /// This host cannot resolve the name.
     Unresolved,
     /// Nothing listens on the port.
@@ -91,7 +91,7 @@ pub(super) struct TopicDiagnostics {
     pub(super) name: String,
     /// Whether the examination is about this topic in particular.
     pub(super) is_in_question: bool,
-    pub(super) found: std::result::Result<Arc<TopicView>, ErrorCode>,
+    pub(super) found: std::result::Result<Arc<CachedTopicMetadata>, ErrorCode>,
     /// An existing topic with a similar name, if this one does not exist.
     pub(super) similar: Option<String>,
     /// Whether the user may read and write it; `None` if the broker does not say.
@@ -131,12 +131,12 @@ pub(super) struct OpenTransaction {
     pub(super) producer: ProducerId,
     /// The timestamp of the producer's last record.
     pub(super) last_timestamp: Timestamp,
-    pub(super) owner: TransactionOwner,
+    pub(super) owner: TransactionalIdLookupResult,
 }
 
 /// The transactional id of an open transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum TransactionOwner {
+pub(super) enum TransactionalIdLookupResult {
     /// This one, which began its transaction at this time.
     Id(String, Option<Timestamp>),
     /// No coordinator knows the transaction, so nothing will end it.
@@ -183,8 +183,8 @@ pub struct IdleConsumer {
 
 impl ClusterDiagnostics {
     /// Returns the findings, the most severe first.
-    pub(super) fn report(&self) -> DoctorReport {
-        let mut report = DoctorReport::default();
+    pub(super) fn report(&self) -> DiagnosticReport {
+        let mut report = DiagnosticReport::default();
         if addresses::judge(self, &mut report) && nodes::judge(self, &mut report) {
             quorum::judge(self, &mut report);
             topics::judge(self, &mut report);
@@ -203,7 +203,7 @@ impl ClusterDiagnostics {
     }
 }
 
-impl AddressProbe {
+impl ConnectivityCheck {
     /// Returns `host:port`.
     pub(super) fn address(&self) -> String {
         if self.host.contains(':') {
@@ -214,20 +214,20 @@ impl AddressProbe {
     }
 }
 
-impl AddressProbeFailure {
+impl ConnectivityFailure {
     /// Returns the failure for the error of an attempt that had come to `stage`.
-    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> AddressProbeFailure {
+    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> ConnectivityFailure {
         match error {
-            ClientError::Timeout { .. } => AddressProbeFailure::Silent(stage),
-            ClientError::Tls { cause, .. } => AddressProbeFailure::Tls(cause.clone()),
+            ClientError::Timeout { .. } => ConnectivityFailure::Silent(stage),
+            ClientError::Tls { cause, .. } => ConnectivityFailure::Tls(cause.clone()),
             // The system has no kind of its own for this error.
-            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => AddressProbeFailure::Unresolved,
-            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => AddressProbeFailure::Refused,
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => AddressProbeFailure::Tls(cause.clone()),
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => AddressProbeFailure::Other(
+            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ConnectivityFailure::Unresolved,
+            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ConnectivityFailure::Refused,
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ConnectivityFailure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => ConnectivityFailure::Other(
                 format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
             ),
-            ClientError::Disconnected { cause, .. } => AddressProbeFailure::Other(cause.clone()),
+            ClientError::Disconnected { cause, .. } => ConnectivityFailure::Other(cause.clone()),
             ClientError::Kafka { code, context, message } if stage == ConnectStage::LoggingIn => {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
                 let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
@@ -235,16 +235,16 @@ impl AddressProbeFailure {
                     ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the username and password",
                     _ => "",
                 };
-                AddressProbeFailure::Login(format!("{context} fails: {reason}{advice}"))
+                ConnectivityFailure::Login(format!("{context} fails: {reason}{advice}"))
             }
-            other => AddressProbeFailure::Other(other.to_string().into()),
+            other => ConnectivityFailure::Other(other.to_string().into()),
         }
     }
 }
 
 impl TopicDiagnostics {
     /// Returns its partitions, if it exists.
-    pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &PartitionView)> {
+    pub(super) fn partitions(&self) -> impl Iterator<Item = (TopicPartition, &CachedPartitionMetadata)> {
         let partitions = self.found.as_ref().map(|found| found.partitions.as_slice()).unwrap_or_default();
         (0..).zip(partitions).map(|(index, partition)| (TopicPartition::new(&self.name, index), partition))
     }

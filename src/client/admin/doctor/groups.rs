@@ -7,14 +7,14 @@ use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
 use super::facts::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample};
-use super::report::{Code, DoctorReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 use crate::groups::{GroupDescription, GroupMember};
 
 /// The states in which members wait for their partitions.
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
 /// Adds the findings about the group in question.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(group) = &facts.group else { return };
     let described = match &group.first.described {
         Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
@@ -33,14 +33,14 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     }
 }
 
-fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientError, report: &mut DoctorReport) {
+fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientError, report: &mut DiagnosticReport) {
     let id = &group.id;
     match error.code() {
         Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
         Some(ErrorCode::GROUP_AUTHORIZATION_FAILED) => {
             let command = format!("strandline acls create --allow User:NAME --operation read --group {id}");
             report.problem(
-                Code::GroupDenied,
+                DiagnosticCode::GroupDenied,
                 format!("This user is not authorized to use group {id}: grant access (`{command}`)."),
             );
         }
@@ -49,7 +49,7 @@ fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientE
             report.not_checked(&format!("group {id}"), "this host cannot reach its coordinator");
         }
         _ if error.retriable() => report.problem(
-            Code::NoCoordinator,
+            DiagnosticCode::NoCoordinator,
             format!(
                 "The coordinator of group {id} is not available ({error}): check the brokers, and the leaders of the \
                  topic __consumer_offsets."
@@ -59,16 +59,21 @@ fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientE
     }
 }
 
-fn missing(group: &GroupDiagnostics, report: &mut DoctorReport) {
+fn missing(group: &GroupDiagnostics, report: &mut DiagnosticReport) {
     let id = &group.id;
     let advice = match &group.similar {
         Some(similar) => format!("did you mean {similar}?"),
         None => "check the consumer's group.id, and whether it has ever connected.".to_owned(),
     };
-    report.problem(Code::GroupMissing, format!("Group {id} does not exist: {advice}"));
+    report.problem(DiagnosticCode::GroupMissing, format!("Group {id} does not exist: {advice}"));
 }
 
-fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDescription, report: &mut DoctorReport) {
+fn members(
+    facts: &ClusterDiagnostics,
+    group: &GroupDiagnostics,
+    first: &GroupDescription,
+    report: &mut DiagnosticReport,
+) {
     let id = &group.id;
     let later = group.second.as_ref().and_then(|moment| moment.described.as_ref().ok());
     let is_rebalancing = |described: &GroupDescription| REBALANCING.contains(&described.state.as_str());
@@ -77,7 +82,7 @@ fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDe
         let who = some(latest.members.iter().map(named));
         if is_rebalancing(first) && later.is_some_and(is_rebalancing) {
             report.problem(
-                Code::Rebalancing,
+                DiagnosticCode::Rebalancing,
                 format!(
                     "Group {id} is still rebalancing after a second, and its members receive no records meanwhile. It \
                      is waiting for a member that is not polling ({who}). Close any unused consumers. A member whose \
@@ -90,7 +95,7 @@ fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDe
                 "Group {id} is rebalancing: if this happens often, look for members that restart repeatedly or poll \
                  too infrequently ({who})."
             );
-            report.warning(Code::Rebalancing, text);
+            report.warning(DiagnosticCode::Rebalancing, text);
         }
         return;
     }
@@ -106,7 +111,7 @@ fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDe
             let read: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
             let read = if read.is_empty() { "nothing".to_owned() } else { some(read) };
             report.problem(
-                Code::NotSubscribed,
+                DiagnosticCode::NotSubscribed,
                 format!(
                     "No member of group {id} reads topic {}, because they read {read}: check the topics that the consumer \
                      subscribes to.",
@@ -119,13 +124,13 @@ fn members(facts: &ClusterDiagnostics, group: &GroupDiagnostics, first: &GroupDe
                  after a restart.",
                 some(free)
             );
-            report.warning(Code::NotSubscribed, text);
+            report.warning(DiagnosticCode::NotSubscribed, text);
         }
     }
     let idle: Vec<_> = latest.members.iter().filter(|member| member.assignment.is_empty()).map(named).collect();
     if !idle.is_empty() && !owned.is_empty() {
         report.warning(
-            Code::IdleMembers,
+            DiagnosticCode::IdleMembers,
             format!(
                 "{} of {} in group {id} are idle ({}), because there are only {} to assign: add partitions, or stop \
                  these members.",
@@ -170,7 +175,7 @@ fn offsets(
     facts: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
-    report: &mut DoctorReport,
+    report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
     let places = places(facts, &group.first);
@@ -187,7 +192,7 @@ fn offsets(
             format!("{} at {}, which ends at {}", place.partition, place.committed.unwrap_or(0), place.end)
         });
         report.problem(
-            Code::OffsetBeyondEnd,
+            DiagnosticCode::OffsetBeyondEnd,
             format!(
                 "Group {id} has committed offsets after the end of the log ({}): the topic was probably deleted and \
                  recreated, so stop the consumers and reset the offsets with {}.",
@@ -202,7 +207,7 @@ fn offsets(
             format!("{} at {}, which begins at {}", place.partition, place.committed.unwrap_or(0), place.start)
         });
         report.problem(
-            Code::OffsetBeforeStart,
+            DiagnosticCode::OffsetBeforeStart,
             format!(
                 "Records were deleted before group {id} read them ({}): auto.offset.reset determines where it \
                  resumes, unless you reset the offsets with {}.",
@@ -214,7 +219,7 @@ fn offsets(
     let fresh: Vec<_> = places.iter().filter(|place| place.committed.is_none() && place.end > place.start).collect();
     if !fresh.is_empty() {
         report.warning(
-            Code::NoCommittedOffset,
+            DiagnosticCode::NoCommittedOffset,
             format!(
                 "Group {id} has no committed offset in {} with records ({}): a consumer reads these records only with \
                  auto.offset.reset=earliest.",
@@ -233,7 +238,7 @@ fn lag(
     group: &GroupDiagnostics,
     described: &GroupDescription,
     places: &[GroupPartitionProgress],
-    report: &mut DoctorReport,
+    report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
     let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
@@ -246,7 +251,7 @@ fn lag(
     let behind = topics.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
     if records > 0 && described.members.is_empty() {
         report.problem(
-            Code::GroupWithoutMembers,
+            DiagnosticCode::GroupWithoutMembers,
             format!(
                 "Group {id} has no members and {} to read ({}): start a consumer with this group.id, or find out why it \
                  stopped.",
@@ -258,7 +263,7 @@ fn lag(
         let grown = grown(group);
         if grown > 0 {
             report.warning(
-                Code::LagGrows,
+                DiagnosticCode::LagGrows,
                 format!(
                     "Group {id} is {} behind, and committed nothing while {grown} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
@@ -268,14 +273,14 @@ fn lag(
             );
         } else {
             let count = counted(records as usize, "record");
-            report.fine(Code::GroupLag, format!("Group {id} is {count} behind ({}).", some(behind)));
+            report.fine(DiagnosticCode::GroupLag, format!("Group {id} is {count} behind ({}).", some(behind)));
         }
     } else if !topics.is_empty() {
         let text = format!(
             "Group {id} has read every record of {}: it receives nothing until new ones arrive.",
             some(topics.keys())
         );
-        report.fine(Code::GroupLag, text);
+        report.fine(DiagnosticCode::GroupLag, text);
     }
 }
 
@@ -295,7 +300,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::doctor::facts::{AddressProbeFailure, PartitionOffsets};
+    use crate::doctor::facts::{ConnectivityFailure, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic, tried};
     use strandline_network::offsets::CommittedOffset;
 
@@ -353,7 +358,7 @@ mod tests {
     #[test]
     fn a_group_that_has_read_everything_is_fine() {
         let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
-        assert!(found(&facts, Code::GroupLag).contains("has read every record of t"));
+        assert!(found(&facts, DiagnosticCode::GroupLag).contains("has read every record of t"));
         assert!(reads(&facts));
         assert!(reads(&with(moment("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
     }
@@ -361,18 +366,20 @@ mod tests {
     #[test]
     fn a_missing_group_is_a_problem_in_old_and_new_clusters() {
         let mut facts = refused(ErrorCode::GROUP_ID_NOT_FOUND);
-        found(&facts, Code::GroupMissing);
+        found(&facts, DiagnosticCode::GroupMissing);
         if let Some(group) = &mut facts.group {
             group.similar = Some("gg".to_owned());
         }
-        assert_eq!(found(&facts, Code::GroupMissing), "Group g does not exist: did you mean gg?");
-        found(&with(moment("Dead", Vec::new(), &[], &[])), Code::GroupMissing);
+        assert_eq!(found(&facts, DiagnosticCode::GroupMissing), "Group g does not exist: did you mean gg?");
+        found(&with(moment("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
     }
 
     #[test]
     fn a_denied_group_and_a_missing_coordinator_are_problems() {
-        assert!(found(&refused(ErrorCode::GROUP_AUTHORIZATION_FAILED), Code::GroupDenied).contains("--group g"));
-        found(&refused(ErrorCode::COORDINATOR_NOT_AVAILABLE), Code::NoCoordinator);
+        assert!(
+            found(&refused(ErrorCode::GROUP_AUTHORIZATION_FAILED), DiagnosticCode::GroupDenied).contains("--group g")
+        );
+        found(&refused(ErrorCode::COORDINATOR_NOT_AVAILABLE), DiagnosticCode::NoCoordinator);
     }
 
     #[test]
@@ -384,15 +391,15 @@ mod tests {
             jobs: HashMap::new(),
             ends: HashMap::new(),
         });
-        found(&facts, Code::NoCoordinator);
-        facts.brokers = vec![(1, tried("kafka", Some(AddressProbeFailure::Refused)))];
-        assert!(found(&facts, Code::NotChecked).contains("group g (this host cannot reach its coordinator)"));
+        found(&facts, DiagnosticCode::NoCoordinator);
+        facts.brokers = vec![(1, tried("kafka", Some(ConnectivityFailure::Refused)))];
+        assert!(found(&facts, DiagnosticCode::NotChecked).contains("group g (this host cannot reach its coordinator)"));
     }
 
     #[test]
     fn a_group_without_members_reads_nothing() {
         let facts = with(moment("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
-        let text = found(&facts, Code::GroupWithoutMembers);
+        let text = found(&facts, DiagnosticCode::GroupWithoutMembers);
         assert!(text.contains("no members and 10 records to read (t: 10)"), "{text}");
     }
 
@@ -400,12 +407,12 @@ mod tests {
     fn a_group_that_keeps_rebalancing_is_a_problem() {
         let rebalancing = || moment("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
         let mut facts = with(rebalancing());
-        found(&facts, Code::Rebalancing);
+        found(&facts, DiagnosticCode::Rebalancing);
         assert!(facts.report().is_ok(), "once is not often");
         if let Some(group) = &mut facts.group {
             group.second = Some(rebalancing());
         }
-        assert!(found(&facts, Code::Rebalancing).contains("slow at 10.0.0.7"));
+        assert!(found(&facts, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
         assert!(!facts.report().is_ok());
     }
 
@@ -413,30 +420,30 @@ mod tests {
     fn members_without_partitions_and_partitions_without_members_are_named() {
         let all = [(0, 100), (1, 100)];
         let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
-        let text = found(&with(moment("Stable", members, &all, &[])), Code::IdleMembers);
+        let text = found(&with(moment("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
         assert!(text.starts_with("1 of 3 members in group g are idle (c at 10.0.0.7)"), "{text}");
         let facts = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
-        assert!(found(&facts, Code::NotSubscribed).contains("reads t-1"));
+        assert!(found(&facts, DiagnosticCode::NotSubscribed).contains("reads t-1"));
         assert!(facts.report().is_ok());
         let mut other = member("a", &[0]);
         other.assignment = vec![TopicPartition::new("other", 0)];
         let facts = with(moment("Stable", vec![other], &all, &[]));
-        assert!(found(&facts, Code::NotSubscribed).contains("because they read other"));
+        assert!(found(&facts, DiagnosticCode::NotSubscribed).contains("because they read other"));
         assert!(!facts.report().is_ok());
     }
 
     #[test]
     fn committed_offsets_outside_the_log_are_problems() {
         let facts = with(moment("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
-        let text = found(&facts, Code::OffsetBeyondEnd);
+        let text = found(&facts, DiagnosticCode::OffsetBeyondEnd);
         assert!(text.contains("t-0 at 500, which ends at 100") && text.contains("groups reset g --topic t"), "{text}");
-        assert!(found(&facts, Code::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
+        assert!(found(&facts, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
     }
 
     #[test]
     fn partitions_without_a_committed_offset_depend_on_auto_offset_reset() {
         let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
-        let text = found(&facts, Code::NoCommittedOffset);
+        let text = found(&facts, DiagnosticCode::NoCommittedOffset);
         assert!(
             text.contains("1 partition with records (t-1)") && text.contains("auto.offset.reset=earliest"),
             "{text}"
@@ -456,8 +463,9 @@ mod tests {
             facts.clone()
         };
         assert!(
-            found(&after(at(50, 130)), Code::LagGrows).contains("50 records behind, and committed nothing while 30")
+            found(&after(at(50, 130)), DiagnosticCode::LagGrows)
+                .contains("50 records behind, and committed nothing while 30")
         );
-        assert!(found(&after(at(60, 130)), Code::GroupLag).contains("50 records behind"));
+        assert!(found(&after(at(60, 130)), DiagnosticCode::GroupLag).contains("50 records behind"));
     }
 }

@@ -1,11 +1,11 @@
 //! Reports jobs that are failed, lost, retrying or blocked.
 
 use super::facts::ClusterDiagnostics;
-use super::report::{Code, DoctorReport, counted, some, span};
-use crate::jobs::{JobDescription, JobState};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
+use crate::jobs::{StreamingJobDescription, StreamingJobState};
 
 /// Adds the findings about jobs.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let listing = match &facts.jobs {
         None => return,
         Some(Err(error)) => return report.not_checked("the jobs", error),
@@ -16,27 +16,27 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
         let topics = some(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);
     }
-    let jobs: Vec<&JobDescription> =
+    let jobs: Vec<&StreamingJobDescription> =
         listing.jobs.iter().filter(|job| is_general || is_in_question(facts, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
         judge_job(job, report);
     }
     if !jobs.is_empty() && report.findings.len() == findings_before {
-        let count = |state: JobState| jobs.iter().filter(|job| job.report.state == state).count();
-        let states = [JobState::Running, JobState::Waiting, JobState::Stopped];
+        let count = |state: StreamingJobState| jobs.iter().filter(|job| job.report.state == state).count();
+        let states = [StreamingJobState::Running, StreamingJobState::Waiting, StreamingJobState::Stopped];
         let counts = states.map(|state| format!("{} {}", count(state), state.name()));
-        report.fine(Code::Jobs, format!("Found {}: {}.", counted(jobs.len(), "job"), counts.join(", ")));
+        report.fine(DiagnosticCode::Jobs, format!("Found {}: {}.", counted(jobs.len(), "job"), counts.join(", ")));
     }
 }
 
 /// Returns whether a job writes a topic in question, or has the name of the group in question.
-fn is_in_question(facts: &ClusterDiagnostics, job: &JobDescription) -> bool {
+fn is_in_question(facts: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
     let writes_topic = facts.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
     writes_topic || facts.group.as_ref().is_some_and(|group| group.id == job.name)
 }
 
-fn judge_job(job: &JobDescription, report: &mut DoctorReport) {
+fn judge_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
     let title = format!("The {} {}", job.report.kind, job.name);
     let host = job.report.host.as_deref().unwrap_or("its host");
     let error = job.report.error.as_deref().and_then(|error| error.lines().next()).unwrap_or_default();
@@ -44,19 +44,27 @@ fn judge_job(job: &JobDescription, report: &mut DoctorReport) {
     let age = job.success_age_ms.map(|age| format!(" (last success {} ago)", span(age))).unwrap_or_default();
     let remedy = format!("restart the job, or remove it with `strandline jobs delete {}`", job.name);
     match job.report.state {
-        JobState::Failed => {
-            report.problem(Code::JobFailed, format!("{title} failed{age}: {error}. Fix the cause and {remedy}."));
+        StreamingJobState::Failed => {
+            report.problem(
+                DiagnosticCode::JobFailed,
+                format!("{title} failed{age}: {error}. Fix the cause and {remedy}."),
+            );
         }
-        JobState::Lost => {
-            report.problem(Code::JobLost, format!("{title} is lost{age}: {host} sends no heartbeats, so {remedy}."));
+        StreamingJobState::Lost => {
+            report.problem(
+                DiagnosticCode::JobLost,
+                format!("{title} is lost{age}: {host} sends no heartbeats, so {remedy}."),
+            );
         }
-        JobState::Retrying => report.warning(Code::JobRetrying, format!("{title} is retrying{age}: {error}.")),
-        JobState::Waiting if job.report.stalled => {
-            report.problem(Code::JobBlocked, format!("{title} has stalled{age}: {error}."));
+        StreamingJobState::Retrying => {
+            report.warning(DiagnosticCode::JobRetrying, format!("{title} is retrying{age}: {error}."))
         }
-        JobState::Waiting if !error.is_empty() => {
-            report.warning(Code::JobBlocked, format!("{title} is making no progress{age}: {error}."));
+        StreamingJobState::Waiting if job.report.stalled => {
+            report.problem(DiagnosticCode::JobBlocked, format!("{title} has stalled{age}: {error}."));
         }
-        JobState::Running | JobState::Waiting | JobState::Stopped => {}
+        StreamingJobState::Waiting if !error.is_empty() => {
+            report.warning(DiagnosticCode::JobBlocked, format!("{title} is making no progress{age}: {error}."));
+        }
+        StreamingJobState::Running | StreamingJobState::Waiting | StreamingJobState::Stopped => {}
     }
 }

@@ -1,7 +1,7 @@
 //! The doctor: finds out why a client of a cluster reads or writes nothing.
 //!
 //! An examination connects to every address that the brokers advertise, requests what clients depend on, and returns a
-//! [`DoctorReport`]. It changes nothing, and ends within seconds even if an address never answers.
+//! [`DiagnosticReport`]. It changes nothing, and ends within seconds even if an address never answers.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -31,8 +31,8 @@ use tracing::instrument::WithSubscriber;
 
 use examination::DiagnosticsCollector;
 pub use facts::IdleConsumer;
-pub use report::{Code, DiagnosticFinding, DiagnosticSeverity, DoctorReport};
-use strandline_connection::Connector;
+pub use report::{DiagnosticCode, DiagnosticFinding, DiagnosticReport, DiagnosticSeverity};
+use strandline_connection::ConnectionFactory;
 use strandline_network::config::NetworkConfig;
 
 /// The subject of an examination, besides the cluster itself.
@@ -48,10 +48,10 @@ pub struct DiagnosisScope {
 
 /// Examines a cluster with the connections of a client's configuration, and returns the findings.
 pub fn examine<'a>(
-    connector: &'a Connector,
+    connector: &'a ConnectionFactory,
     config: &'a NetworkConfig,
     question: &'a DiagnosisScope,
-) -> BoxFuture<'a, DoctorReport> {
+) -> BoxFuture<'a, DiagnosticReport> {
     Box::pin(async move {
         let examination = DiagnosticsCollector::new(connector, config, question);
         // The clients would log the same failures that the report contains.

@@ -8,7 +8,7 @@ use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
 use super::facts::{ClusterDiagnostics, QuorumDiagnostics};
-use super::report::{Code, DoctorReport, counted, some, span};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
 
 /// How long a voter may not have fetched before it is reported, in milliseconds.
 const SILENT: i64 = 10_000;
@@ -16,7 +16,7 @@ const SILENT: i64 = 10_000;
 const TOLERANCE: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     const SUBJECT: &str = "the metadata quorum and the clocks";
     match &facts.quorum {
         None => {}
@@ -29,7 +29,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
         }
         // The brokers answer and pass this request on to the active controller.
         Some(Err(error)) if error.retriable() => report.problem(
-            Code::NoController,
+            DiagnosticCode::NoController,
             format!(
                 "No active controller is responding ({error}), so no leader can be elected and no topic created: \
                  start a majority of the controllers."
@@ -39,12 +39,12 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     }
 }
 
-fn describe(observed: &QuorumDiagnostics, report: &mut DoctorReport) {
+fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     let quorum = &observed.quorum;
     if quorum.leader < 0 {
         let text =
             "The metadata quorum has no leader, so no topic can be created: start a majority of the controllers.";
-        return report.problem(Code::NoController, text);
+        return report.problem(DiagnosticCode::NoController, text);
     }
     let leader = quorum.leader;
     let now = quorum.voters.iter().find(|voter| voter.id == leader).and_then(|voter| voter.last_fetch);
@@ -61,7 +61,7 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DoctorReport) {
         .collect();
     if 2 * (quorum.voters.len() - silent.len()) <= quorum.voters.len() {
         report.problem(
-            Code::NoController,
+            DiagnosticCode::NoController,
             format!(
                 "Only {} of {} of the metadata quorum replicate its log, which is not a majority: start the \
                  unresponsive controllers ({}).",
@@ -70,30 +70,30 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DoctorReport) {
                 some(silent)
             ),
         );
-    } else if !silent.is_empty() && !report.has(Code::VoterSilent) {
+    } else if !silent.is_empty() && !report.has(DiagnosticCode::VoterSilent) {
         let text = format!("Metadata quorum voters are unresponsive ({}): check these controllers.", some(silent));
-        report.warning(Code::VoterSilent, text);
+        report.warning(DiagnosticCode::VoterSilent, text);
     }
     clock(now, observed, report);
 }
 
-fn clock(theirs: Timestamp, observed: &QuorumDiagnostics, report: &mut DoctorReport) {
+fn clock(theirs: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     let (difference, leader) = (theirs - observed.at, observed.quorum.leader);
     if difference.abs() > TOLERANCE + observed.within.as_millis() as i64 {
         let way = if difference > 0 { "ahead of" } else { "behind" };
         report.warning(
-            Code::ClockDiffers,
+            DiagnosticCode::ClockDiffers,
             format!(
                 "The clock of controller {leader} is {} {way} the clock of this host, which affects timestamp lookups, \
                  retention and token logins: synchronize both with NTP.",
                 span(difference)
             ),
         );
-    } else if !report.has(Code::VoterSilent) && !report.has(Code::TwoVoters) {
+    } else if !report.has(DiagnosticCode::VoterSilent) && !report.has(DiagnosticCode::TwoVoters) {
         let voters = counted(observed.quorum.voters.len(), "voter");
         let text =
             format!("Controller {leader} leads the metadata quorum of {voters}, and its clock agrees with this host.");
-        report.fine(Code::Controller, text);
+        report.fine(DiagnosticCode::Controller, text);
     }
 }
 
@@ -114,30 +114,30 @@ mod tests {
         if let Some(Ok(observed)) = &mut facts.quorum {
             observed.quorum.leader = -1;
         }
-        found(&facts, Code::NoController);
-        assert!(found(&with(&[NOW, 0, 0]), Code::NoController).contains("Only 1 of 3 voters"));
+        found(&facts, DiagnosticCode::NoController);
+        assert!(found(&with(&[NOW, 0, 0]), DiagnosticCode::NoController).contains("Only 1 of 3 voters"));
         let late = ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, "describe the quorum");
-        found(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, Code::NoController);
+        found(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, DiagnosticCode::NoController);
     }
 
     #[test]
     fn a_silent_voter_is_a_warning() {
-        let text = found(&with(&[NOW, NOW - 1000, NOW - 60_000]), Code::VoterSilent);
+        let text = found(&with(&[NOW, NOW - 1000, NOW - 60_000]), DiagnosticCode::VoterSilent);
         assert!(text.contains("3 for 1 min"), "{text}");
     }
 
     #[test]
     fn a_clock_that_differs_is_a_warning() {
-        found(&with(&[NOW + 1000]), Code::Controller);
-        assert!(found(&with(&[NOW + 7_200_000]), Code::ClockDiffers).contains("2 h ahead of"));
-        assert!(found(&with(&[NOW - 7_200_000]), Code::ClockDiffers).contains("2 h behind"));
+        found(&with(&[NOW + 1000]), DiagnosticCode::Controller);
+        assert!(found(&with(&[NOW + 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h ahead of"));
+        assert!(found(&with(&[NOW - 7_200_000]), DiagnosticCode::ClockDiffers).contains("2 h behind"));
     }
 
     #[test]
     fn a_cluster_without_the_api_is_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
         let facts = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
-        assert!(found(&facts, Code::NotChecked).contains("is not authorized to describe"));
+        assert!(found(&facts, DiagnosticCode::NotChecked).contains("is not authorized to describe"));
         assert!(facts.report().is_ok());
     }
 }

@@ -1,14 +1,14 @@
 //! Judges the state of a consumer in this process that receives nothing.
 
 use super::facts::ClusterDiagnostics;
-use super::report::{Code, DoctorReport, some};
+use super::report::{DiagnosticCode, DiagnosticReport, some};
 
 /// Adds the findings about the consumer itself.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let Some(reader) = &facts.reader else { return };
     if !reader.paused.is_empty() {
         let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
-        report.warning(Code::Paused, text);
+        report.warning(DiagnosticCode::Paused, text);
     }
     let skipped = reader.began_at_end.iter().filter(|partition| {
         let position = reader.positions.get(partition).copied().flatten();
@@ -17,7 +17,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     let skipped: Vec<_> = skipped.collect();
     if !skipped.is_empty() {
         report.warning(
-            Code::BeganAtEnd,
+            DiagnosticCode::BeganAtEnd,
             format!(
                 "This consumer started after the last record of {}, and none has arrived since: set auto.offset.reset \
                  to earliest to read the older ones too.",
@@ -52,13 +52,15 @@ mod tests {
             began_at_end: began_at_end.clone(),
             ..IdleConsumer::default()
         };
-        assert!(found(&with(reader(7)), Code::BeganAtEnd).contains("auto.offset.reset to earliest"));
-        assert!(with(reader(3)).report().findings.iter().all(|finding| finding.code != Code::BeganAtEnd));
+        assert!(found(&with(reader(7)), DiagnosticCode::BeganAtEnd).contains("auto.offset.reset to earliest"));
+        assert!(with(reader(3)).report().findings.iter().all(|finding| finding.code != DiagnosticCode::BeganAtEnd));
     }
 
     #[test]
     fn paused_partitions_are_named() {
         let paused = BTreeSet::from([TopicPartition::new("t", 0)]);
-        assert!(found(&with(IdleConsumer { paused, ..IdleConsumer::default() }), Code::Paused).contains("t-0"));
+        assert!(
+            found(&with(IdleConsumer { paused, ..IdleConsumer::default() }), DiagnosticCode::Paused).contains("t-0")
+        );
     }
 }

@@ -34,22 +34,22 @@ macro_rules! codes {
     ($($code:ident $name:literal $meaning:literal)*) => {
         /// The subject of a finding. The names do not change between releases.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Code {
+        pub enum DiagnosticCode {
             $(#[doc = $meaning] $code,)*
         }
 
-        impl Code {
+        impl DiagnosticCode {
             /// All codes, in the order of the checks.
-            pub const ALL: &'static [Code] = &[$(Code::$code),*];
+            pub const ALL: &'static [DiagnosticCode] = &[$(DiagnosticCode::$code),*];
 
             /// Returns the code's name, such as `topic-missing`.
             pub fn name(self) -> &'static str {
-                match self { $(Code::$code => $name,)* }
+                match self { $(DiagnosticCode::$code => $name,)* }
             }
 
             /// Returns the meaning of the code.
             pub fn meaning(self) -> &'static str {
-                match self { $(Code::$code => $meaning,)* }
+                match self { $(DiagnosticCode::$code => $meaning,)* }
             }
         }
     };
@@ -116,7 +116,7 @@ pub struct DiagnosticFinding {
     /// How severe it is.
     pub severity: DiagnosticSeverity,
     /// Its subject.
-    pub code: Code,
+    pub code: DiagnosticCode,
     /// A sentence that names the subject and says what to do.
     pub text: String,
 }
@@ -129,52 +129,52 @@ impl Display for DiagnosticFinding {
 
 /// The result of an examination: the findings, the most severe first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DoctorReport {
+pub struct DiagnosticReport {
     /// The findings.
     pub findings: Vec<DiagnosticFinding>,
 }
 
-impl DoctorReport {
+impl DiagnosticReport {
     /// Returns whether there is no problem. Warnings are allowed.
     pub fn is_ok(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity != DiagnosticSeverity::Problem)
     }
 
     /// Returns whether there is a finding with this code.
-    pub(super) fn has(&self, code: Code) -> bool {
+    pub(super) fn has(&self, code: DiagnosticCode) -> bool {
         self.findings.iter().any(|finding| finding.code == code)
     }
 
-    pub(super) fn problem(&mut self, code: Code, text: impl Into<String>) {
+    pub(super) fn problem(&mut self, code: DiagnosticCode, text: impl Into<String>) {
         self.add(DiagnosticSeverity::Problem, code, text);
     }
 
-    pub(super) fn warning(&mut self, code: Code, text: impl Into<String>) {
+    pub(super) fn warning(&mut self, code: DiagnosticCode, text: impl Into<String>) {
         self.add(DiagnosticSeverity::Warning, code, text);
     }
 
-    pub(super) fn fine(&mut self, code: Code, text: impl Into<String>) {
+    pub(super) fn fine(&mut self, code: DiagnosticCode, text: impl Into<String>) {
         self.add(DiagnosticSeverity::Fine, code, text);
     }
 
     /// Adds that `what` could not be checked, and why.
     pub(super) fn not_checked(&mut self, what: &str, why: impl Display) {
         let text = format!("Could not check {what} ({}).", why.to_string().trim_end_matches('.'));
-        self.add(DiagnosticSeverity::Unknown, Code::NotChecked, text);
+        self.add(DiagnosticSeverity::Unknown, DiagnosticCode::NotChecked, text);
     }
 
-    fn add(&mut self, severity: DiagnosticSeverity, code: Code, text: impl Into<String>) {
+    fn add(&mut self, severity: DiagnosticSeverity, code: DiagnosticCode, text: impl Into<String>) {
         self.findings.push(DiagnosticFinding { severity, code, text: text.into() });
     }
 
     /// Sorts the findings by severity, and keeps the order of the checks otherwise.
-    pub(super) fn sorted(mut self) -> DoctorReport {
+    pub(super) fn sorted(mut self) -> DiagnosticReport {
         self.findings.sort_by_key(|finding| finding.severity);
         self
     }
 }
 
-impl Display for DoctorReport {
+impl Display for DiagnosticReport {
     /// Writes one line for each finding.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, finding) in self.findings.iter().enumerate() {
@@ -223,11 +223,11 @@ mod tests {
 
     #[test]
     fn problems_come_first_and_only_they_make_a_report_bad() {
-        let mut report = DoctorReport::default();
-        report.fine(Code::Reachable, "a");
-        report.warning(Code::UnderReplicated, "b");
+        let mut report = DiagnosticReport::default();
+        report.fine(DiagnosticCode::Reachable, "a");
+        report.warning(DiagnosticCode::UnderReplicated, "b");
         assert!(report.is_ok());
-        report.problem(Code::NoLeader, "c");
+        report.problem(DiagnosticCode::NoLeader, "c");
         report.not_checked("the quorum", "no such API.");
         let report = report.sorted();
         assert!(!report.is_ok());
@@ -244,9 +244,9 @@ mod tests {
 
     #[test]
     fn codes_have_unique_names() {
-        let mut names: Vec<_> = Code::ALL.iter().map(|code| code.name()).collect();
+        let mut names: Vec<_> = DiagnosticCode::ALL.iter().map(|code| code.name()).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), Code::ALL.len());
+        assert_eq!(names.len(), DiagnosticCode::ALL.len());
     }
 }

@@ -1,7 +1,7 @@
 //! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
 
 use super::facts::{ClusterDiagnostics, GroupDiagnostics};
-use super::report::{Code, DoctorReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 use crate::groups::GroupDescription;
 use crate::share_groups::SharePartitionBacklog;
 
@@ -10,7 +10,7 @@ pub(super) fn judge(
     facts: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
-    report: &mut DoctorReport,
+    report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
     if let Err(error) = &group.first.committed {
@@ -29,7 +29,7 @@ pub(super) fn judge(
             topics.push(topic.name.as_str());
         } else if facts.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
             let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
-            report.problem(Code::NotSubscribed, text);
+            report.problem(DiagnosticCode::NotSubscribed, text);
         }
     }
     if topics.is_empty() {
@@ -37,20 +37,20 @@ pub(super) fn judge(
     }
     let (topics, left) = (some(topics), counted(usize::try_from(lag).unwrap_or(0), "job"));
     if lag == 0 {
-        report.fine(Code::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
+        report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {
         let text = format!(
             "Share group {id} has no members and {left} pending in {topics}: start a worker, or find out why it \
              stopped."
         );
-        report.problem(Code::GroupWithoutMembers, text);
+        report.problem(DiagnosticCode::GroupWithoutMembers, text);
     } else {
         let locked: Option<i64> = jobs.iter().map(|jobs| jobs.locked).sum();
         let parts = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
         let members = counted(described.members.len(), "member");
         let text =
             format!("Share group {id} has {members} and {left} pending in {topics}{}.", parts.unwrap_or_default());
-        report.fine(Code::GroupLag, text);
+        report.fine(DiagnosticCode::GroupLag, text);
     }
     let given_up: i64 = jobs.iter().filter_map(|jobs| jobs.given_up).sum();
     if given_up > 0 {
@@ -59,6 +59,6 @@ pub(super) fn judge(
              groups redrive {id} --from TOPIC` requeues them.",
             counted(usize::try_from(given_up).unwrap_or(0), "job")
         );
-        report.warning(Code::JobsGivenUp, text);
+        report.warning(DiagnosticCode::JobsGivenUp, text);
     }
 }

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
-use strandline_network::metadata::{PartitionView, TopicView};
+use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 
-use super::facts::{AddressProbe, AddressProbeFailure, ClusterDiagnostics, QuorumDiagnostics, TopicDiagnostics};
-use super::report::Code;
+use super::facts::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, QuorumDiagnostics, TopicDiagnostics};
+use super::report::DiagnosticCode;
 use crate::quorum::{QuorumDescription, QuorumReplica};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]
-pub(super) fn found(facts: &ClusterDiagnostics, code: Code) -> String {
+pub(super) fn found(facts: &ClusterDiagnostics, code: DiagnosticCode) -> String {
     let report = facts.report();
     let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
     let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));
@@ -20,8 +20,8 @@ pub(super) fn found(facts: &ClusterDiagnostics, code: Code) -> String {
     text.clone()
 }
 
-pub(super) fn tried(host: &str, failure: Option<AddressProbeFailure>) -> AddressProbe {
-    AddressProbe { host: host.to_owned(), port: 9092, failure }
+pub(super) fn tried(host: &str, failure: Option<ConnectivityFailure>) -> ConnectivityCheck {
+    ConnectivityCheck { host: host.to_owned(), port: 9092, failure }
 }
 
 /// Returns the facts of a cluster with one broker.
@@ -33,13 +33,20 @@ pub(super) fn healthy() -> ClusterDiagnostics {
     }
 }
 
-pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[NodeId]) -> PartitionView {
-    PartitionView { leader, leader_epoch: 0, replicas: replicas.to_vec(), isr: isr.to_vec(), offline: Vec::new() }
+pub(super) fn partition(leader: Option<NodeId>, replicas: &[NodeId], isr: &[NodeId]) -> CachedPartitionMetadata {
+    CachedPartitionMetadata {
+        leader,
+        leader_epoch: 0,
+        replicas: replicas.to_vec(),
+        isr: isr.to_vec(),
+        offline: Vec::new(),
+    }
 }
 
 /// Returns a topic in question, without offsets.
-pub(super) fn topic(name: &str, partitions: &[PartitionView]) -> TopicDiagnostics {
-    let view = TopicView { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
+pub(super) fn topic(name: &str, partitions: &[CachedPartitionMetadata]) -> TopicDiagnostics {
+    let view =
+        CachedTopicMetadata { name: name.into(), id: Uuid::ZERO, internal: false, partitions: partitions.to_vec() };
     TopicDiagnostics {
         name: name.to_owned(),
         is_in_question: true,

@@ -2,14 +2,14 @@
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::mirror;
-use strandline_network::metadata::PartitionView;
+use strandline_network::metadata::CachedPartitionMetadata;
 use strandline_protocol::ErrorCode;
 
 use super::facts::{ClusterDiagnostics, TopicDiagnostics};
-use super::report::{Code, DoctorReport, counted, some};
+use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 
 /// Adds the findings about topics.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     for topic in &facts.topics {
         match topic.found {
             Err(code) => missing(topic, code, report),
@@ -21,7 +21,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
                          and promote it before you write here.",
                         topic.name
                     );
-                    report.warning(Code::MirrorTopic, text);
+                    report.warning(DiagnosticCode::MirrorTopic, text);
                 }
                 records(topic, report);
             }
@@ -31,26 +31,30 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
     replicas(facts, report);
 }
 
-fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DoctorReport) {
+fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticReport) {
     let name = &topic.name;
     match (code, &topic.similar) {
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some(similar)) => {
-            report.problem(Code::TopicMissing, format!("Topic {name} does not exist: did you mean {similar}?"));
+            report
+                .problem(DiagnosticCode::TopicMissing, format!("Topic {name} does not exist: did you mean {similar}?"));
         }
         (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None) => {
             let command = format!("strandline topics create {name}");
-            report.problem(Code::TopicMissing, format!("Topic {name} does not exist: create it (`{command}`)."));
+            report.problem(
+                DiagnosticCode::TopicMissing,
+                format!("Topic {name} does not exist: create it (`{command}`)."),
+            );
         }
         (ErrorCode::TOPIC_AUTHORIZATION_FAILED, _) => {
             let text =
                 format!("This user has no access to topic {name}, or it does not exist: {}.", allow("read", name));
-            report.problem(Code::TopicDenied, text);
+            report.problem(DiagnosticCode::TopicDenied, text);
         }
         (ErrorCode::INVALID_TOPIC_EXCEPTION, _) => {
-            report.problem(Code::TopicMissing, format!("{name:?} is not a valid topic name: correct it."));
+            report.problem(DiagnosticCode::TopicMissing, format!("{name:?} is not a valid topic name: correct it."));
         }
         _ => report.problem(
-            Code::NoMetadata,
+            DiagnosticCode::NoMetadata,
             format!("The brokers could not describe topic {name} ({code}): check their logs."),
         ),
     }
@@ -61,26 +65,26 @@ fn allow(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
-fn rights(facts: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DoctorReport) {
+fn rights(facts: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
     match topic.rights {
         Some(rights) if !rights.read => {
             let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
             // It may be the user of a producer.
             match rights.write && facts.reader.is_none() && facts.group.is_none() {
-                true => report.warning(Code::TopicDenied, text),
-                false => report.problem(Code::TopicDenied, text),
+                true => report.warning(DiagnosticCode::TopicDenied, text),
+                false => report.problem(DiagnosticCode::TopicDenied, text),
             }
         }
         Some(rights) if !rights.write => {
             let text = format!("This user can read topic {name} but not write to it: {}.", allow("write", name));
-            report.warning(Code::WriteDenied, text);
+            report.warning(DiagnosticCode::WriteDenied, text);
         }
         _ => {}
     }
 }
 
-fn records(topic: &TopicDiagnostics, report: &mut DoctorReport) {
+fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();
     if topic.offsets.len() < with_leader {
@@ -100,20 +104,21 @@ fn records(topic: &TopicDiagnostics, report: &mut DoctorReport) {
         }
         false => "Topic {} is empty: there is nothing to read until a producer writes to it.",
     };
-    report.fine(Code::TopicEmpty, text.replace("{}", name));
+    report.fine(DiagnosticCode::TopicEmpty, text.replace("{}", name));
 }
 
 /// Adds one finding for each problem of replicas, with the number of its partitions.
-fn replicas(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+fn replicas(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let partitions: Vec<_> = facts
         .topics
         .iter()
         .flat_map(|topic| topic.partitions().map(|(name, partition)| (name, partition, topic.min_isr)))
         .collect();
-    let missing_replicas = |partition: &PartitionView| partition.replicas.len() > partition.isr.len();
+    let missing_replicas = |partition: &CachedPartitionMetadata| partition.replicas.len() > partition.isr.len();
     let leaderless: Vec<_> = partitions.iter().filter(|(_, partition, _)| partition.leader.is_none()).collect();
     // A partition never needs more in-sync replicas than it has replicas.
-    let is_under = |partition: &PartitionView, min: usize| partition.isr.len() < min.min(partition.replicas.len());
+    let is_under =
+        |partition: &CachedPartitionMetadata, min: usize| partition.isr.len() < min.min(partition.replicas.len());
     let under_min: Vec<_> = partitions
         .iter()
         .filter(|(_, partition, min)| partition.leader.is_some() && min.is_some_and(|min| is_under(partition, min)))
@@ -122,15 +127,15 @@ fn replicas(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
         .iter()
         .filter(|(_, partition, _)| partition.leader.is_some() && missing_replicas(partition))
         .collect();
-    let names = |some_of: &[&(TopicPartition, &PartitionView, Option<usize>)]| {
+    let names = |some_of: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
         format!("{} ({})", counted(some_of.len(), "partition"), some(some_of.iter().map(|(name, ..)| name)))
     };
     if !leaderless.is_empty() {
         let brokers = brokers(leaderless.iter().flat_map(|(_, partition, _)| &partition.replicas));
         let text = format!("{} without a leader can be neither read nor written: start {brokers}.", names(&leaderless));
-        report.problem(Code::NoLeader, text);
+        report.problem(DiagnosticCode::NoLeader, text);
     }
-    let out_of_sync = |some_of: &[&(TopicPartition, &PartitionView, Option<usize>)]| {
+    let out_of_sync = |some_of: &[&(TopicPartition, &CachedPartitionMetadata, Option<usize>)]| {
         let out = some_of
             .iter()
             .flat_map(|(_, partition, _)| partition.replicas.iter().filter(|replica| !partition.isr.contains(replica)));
@@ -142,11 +147,11 @@ fn replicas(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
             names(&under_min),
             out_of_sync(&under_min)
         );
-        report.problem(Code::UnderMinIsr, text);
+        report.problem(DiagnosticCode::UnderMinIsr, text);
     }
     if !behind.is_empty() {
         let text = format!("{} have replicas that are not in sync: check {}.", names(&behind), out_of_sync(&behind));
-        report.warning(Code::UnderReplicated, text);
+        report.warning(DiagnosticCode::UnderReplicated, text);
     }
     if leaderless.is_empty() && under_min.is_empty() && behind.is_empty() && !partitions.is_empty() {
         let count = counted(partitions.len(), "partition");
@@ -156,7 +161,7 @@ fn replicas(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
             1 => format!("Topic {}, {count}", some(names)),
             many => format!("{many} topics, {count}"),
         };
-        report.fine(Code::Topics, format!("{what}: each has a leader, and all replicas are in sync."));
+        report.fine(DiagnosticCode::Topics, format!("{what}: each has a leader, and all replicas are in sync."));
     }
 }
 
@@ -193,9 +198,9 @@ mod tests {
 
     #[test]
     fn a_misspelt_topic_is_missing_and_the_nearest_is_named() {
-        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), Code::TopicMissing);
+        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, Some("flights")), DiagnosticCode::TopicMissing);
         assert_eq!(text, "Topic flihgts does not exist: did you mean flights?");
-        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), Code::TopicMissing);
+        let text = found(&absent(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None), DiagnosticCode::TopicMissing);
         assert!(text.contains("strandline topics create flihgts"), "{text}");
     }
 
@@ -210,23 +215,23 @@ mod tests {
 
     #[test]
     fn a_denied_topic_is_a_problem() {
-        found(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), Code::TopicDenied);
+        found(&absent(ErrorCode::TOPIC_AUTHORIZATION_FAILED, None), DiagnosticCode::TopicDenied);
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.rights = Some(TopicPermissions { read: false, write: false });
-        found(&with(topic.clone()), Code::TopicDenied);
+        found(&with(topic.clone()), DiagnosticCode::TopicDenied);
         assert!(!with(topic.clone()).report().is_ok());
         topic.rights = Some(TopicPermissions { read: false, write: true });
         assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
         topic.rights = Some(TopicPermissions { read: true, write: false });
         let facts = with(topic);
-        found(&facts, Code::WriteDenied);
+        found(&facts, DiagnosticCode::WriteDenied);
         assert!(facts.report().is_ok());
     }
 
     #[test]
     fn a_thousand_partitions_without_a_leader_are_one_finding() {
         let partitions = vec![partition(None, &[2, 3], &[]); 1000];
-        let text = found(&with(topic("t", &partitions)), Code::NoLeader);
+        let text = found(&with(topic("t", &partitions)), DiagnosticCode::NoLeader);
         assert!(text.starts_with("1000 partitions (t-0, t-1, t-2 and 997 more)"), "{text}");
         assert!(text.contains("start brokers 2, 3"), "{text}");
     }
@@ -234,28 +239,28 @@ mod tests {
     #[test]
     fn replicas_out_of_sync_are_a_warning_until_writes_fail() {
         let mut topic = topic("t", &[partition(Some(1), &[1, 2], &[1])]);
-        assert!(found(&with(topic.clone()), Code::UnderReplicated).contains("check broker 2"));
+        assert!(found(&with(topic.clone()), DiagnosticCode::UnderReplicated).contains("check broker 2"));
         assert!(with(topic.clone()).report().is_ok());
         topic.min_isr = Some(2);
-        assert!(found(&with(topic), Code::UnderMinIsr).contains("acks=all"));
+        assert!(found(&with(topic), DiagnosticCode::UnderMinIsr).contains("acks=all"));
     }
 
     #[test]
     fn a_single_replica_is_sufficient_for_any_min_insync_replicas() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.min_isr = Some(2);
-        assert!(found(&with(topic), Code::Topics).contains("all replicas are in sync"));
+        assert!(found(&with(topic), DiagnosticCode::Topics).contains("all replicas are in sync"));
     }
 
     #[test]
     fn an_empty_topic_explains_itself_without_a_problem() {
         let mut topic = topic("t", &[partition(Some(1), &[1], &[1])]);
         topic.offsets.insert(0, PartitionOffsets::default());
-        assert!(found(&with(topic.clone()), Code::TopicEmpty).contains("is empty"));
+        assert!(found(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));
         topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, stable: 9 });
         let facts = with(topic);
-        assert!(found(&facts, Code::TopicEmpty).contains("was deleted"));
+        assert!(found(&facts, DiagnosticCode::TopicEmpty).contains("was deleted"));
         assert!(facts.report().is_ok());
-        found(&facts, Code::Topics);
+        found(&facts, DiagnosticCode::Topics);
     }
 }

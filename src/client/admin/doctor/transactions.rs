@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::facts::{ClusterDiagnostics, OpenTransaction, TransactionOwner};
-use super::report::{Code, DoctorReport, some, span};
+use super::facts::{ClusterDiagnostics, OpenTransaction, TransactionalIdLookupResult};
+use super::report::{DiagnosticCode, DiagnosticReport, some, span};
 
 /// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
 const LONG: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
+pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let mut producers: BTreeMap<_, Vec<&OpenTransaction>> = BTreeMap::new();
     for transaction in &facts.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
@@ -18,17 +18,17 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
         let (first, topic) = (transactions[0], &transactions[0].partition.topic);
         let places = some(transactions.iter().map(|one| format!("{} from offset {}", one.partition, one.first_offset)));
         let (who, began, advice) = match &first.owner {
-            TransactionOwner::Id(id, began) => (
+            TransactionalIdLookupResult::Id(id, began) => (
                 format!("transactional id {id}"),
                 began.unwrap_or(first.last_timestamp),
                 format!("commit it, or abort it with `strandline transactions abort {id}`"),
             ),
-            TransactionOwner::Gone => (
+            TransactionalIdLookupResult::Gone => (
                 format!("producer {producer} that no coordinator will end"),
                 first.last_timestamp,
                 format!("abort it with `strandline transactions find-hanging --topic {topic} --abort`"),
             ),
-            TransactionOwner::Unknown => (
+            TransactionalIdLookupResult::Unknown => (
                 format!("producer {producer}"),
                 first.last_timestamp,
                 "find its transactional id with `strandline transactions list --state Ongoing`".to_owned(),
@@ -40,10 +40,10 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DoctorReport) {
              ({places}): {advice}.",
             span(age.max(0))
         );
-        if age >= LONG || first.owner == TransactionOwner::Gone {
-            report.problem(Code::OpenTransaction, text);
+        if age >= LONG || first.owner == TransactionalIdLookupResult::Gone {
+            report.problem(DiagnosticCode::OpenTransaction, text);
         } else {
-            report.warning(Code::OpenTransaction, text);
+            report.warning(DiagnosticCode::OpenTransaction, text);
         }
     }
 }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::doctor::testing::{found, healthy};
 
-    fn with(owner: TransactionOwner) -> ClusterDiagnostics {
+    fn with(owner: TransactionalIdLookupResult) -> ClusterDiagnostics {
         let open = |partition| OpenTransaction {
             partition: TopicPartition::new("t", partition),
             first_offset: 5,
@@ -68,8 +68,8 @@ mod tests {
 
     #[test]
     fn an_old_transaction_is_a_problem_and_names_the_command_that_ends_it() {
-        let facts = with(TransactionOwner::Id("billing".to_owned(), Some(40_000)));
-        let text = found(&facts, Code::OpenTransaction);
+        let facts = with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(40_000)));
+        let text = found(&facts, DiagnosticCode::OpenTransaction);
         assert!(text.contains("transactional id billing") && text.contains("open for 2 min"), "{text}");
         assert!(text.contains("t-0 from offset 5, t-1 from offset 5"), "{text}");
         assert!(text.contains("strandline transactions abort billing"), "{text}");
@@ -78,12 +78,18 @@ mod tests {
 
     #[test]
     fn a_young_transaction_is_a_warning() {
-        assert!(with(TransactionOwner::Id("billing".to_owned(), Some(159_000))).report().is_ok());
+        assert!(with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(159_000))).report().is_ok());
     }
 
     #[test]
     fn a_transaction_without_a_coordinator_is_a_problem() {
-        assert!(found(&with(TransactionOwner::Gone), Code::OpenTransaction).contains("find-hanging --topic t --abort"));
-        assert!(found(&with(TransactionOwner::Unknown), Code::OpenTransaction).contains("producer 4000"));
+        assert!(
+            found(&with(TransactionalIdLookupResult::Gone), DiagnosticCode::OpenTransaction)
+                .contains("find-hanging --topic t --abort")
+        );
+        assert!(
+            found(&with(TransactionalIdLookupResult::Unknown), DiagnosticCode::OpenTransaction)
+                .contains("producer 4000")
+        );
     }
 }

@@ -8,10 +8,10 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 
 use super::JobSourceOffsets;
-use super::status::{JobOwnedTopics, is_topic_character};
+use super::status::{StreamingJobOwnedTopics, is_topic_character};
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct JobCheckpoint {
+pub(super) struct StreamingJobCheckpoint {
     pub(super) offset: Offset,
     pub(super) timestamp: Timestamp,
     pub(super) kind: &'static str,
@@ -20,7 +20,7 @@ pub(super) struct JobCheckpoint {
     /// Whether it comes from a release that publishes no status.
     pub(super) is_legacy: bool,
     pub(super) positions: JobSourceOffsets,
-    pub(super) owned: JobOwnedTopics,
+    pub(super) owned: StreamingJobOwnedTopics,
     /// The topics that held no records before the job first used them.
     pub(super) started_empty: BTreeSet<String>,
     /// The IDs that the job's topics had when it last used them.
@@ -29,9 +29,9 @@ pub(super) struct JobCheckpoint {
     pub(super) target: Option<String>,
 }
 
-impl JobCheckpoint {
+impl StreamingJobCheckpoint {
     /// Parses a record; returns `None` unless it is a checkpoint of the job `name`.
-    pub(super) fn parse(name: &str, record: &RecordView<'_>) -> Option<JobCheckpoint> {
+    pub(super) fn parse(name: &str, record: &RecordView<'_>) -> Option<StreamingJobCheckpoint> {
         if record.key? != name.as_bytes() {
             return None;
         }
@@ -41,7 +41,7 @@ impl JobCheckpoint {
         if positions.is_empty() {
             positions = legacy_positions(kind, &json).unwrap_or_default();
         }
-        Some(JobCheckpoint {
+        Some(StreamingJobCheckpoint {
             offset: record.offset,
             timestamp: record.timestamp,
             kind,
@@ -73,8 +73,8 @@ fn started_empty(json: &Value) -> BTreeSet<String> {
     keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
 }
 
-fn owned_topics(name: &str, kind: &str, json: &Value) -> JobOwnedTopics {
-    let mut owned = JobOwnedTopics::default();
+fn owned_topics(name: &str, kind: &str, json: &Value) -> StreamingJobOwnedTopics {
+    let mut owned = StreamingJobOwnedTopics::default();
     match kind {
         "pipeline" => {
             owned.changelogs.extend(keys(&json["changelogs"]));

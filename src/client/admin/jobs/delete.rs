@@ -10,38 +10,38 @@ use strandline_common::ids::TopicPartition;
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
-use super::{JobDescription, state_topic};
+use super::{StreamingJobDescription, state_topic};
 use crate::Admin;
 
 /// Why a job cannot be deleted.
 #[derive(Debug)]
-pub enum DeleteJobError {
+pub enum StreamingJobDeletionError {
     /// The deletion is not allowed; the message says what to do.
     Rejected(String),
     /// A request failed.
     Client(ClientError),
 }
 
-impl From<ClientError> for DeleteJobError {
-    fn from(error: ClientError) -> DeleteJobError {
-        DeleteJobError::Client(error)
+impl From<ClientError> for StreamingJobDeletionError {
+    fn from(error: ClientError) -> StreamingJobDeletionError {
+        StreamingJobDeletionError::Client(error)
     }
 }
 
-impl fmt::Display for DeleteJobError {
+impl fmt::Display for StreamingJobDeletionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DeleteJobError::Rejected(message) => f.write_str(message),
-            DeleteJobError::Client(error) => write!(f, "{error}"),
+            StreamingJobDeletionError::Rejected(message) => f.write_str(message),
+            StreamingJobDeletionError::Client(error) => write!(f, "{error}"),
         }
     }
 }
 
 /// A checked plan to delete a job.
 #[derive(Debug)]
-pub struct JobDeletionPlan {
+pub struct StreamingJobDeletionPlan {
     /// The job.
-    pub job: JobDescription,
+    pub job: StreamingJobDescription,
     topics: Vec<String>,
     /// Outputs that are kept although their deletion was requested, because they may hold other programs' records.
     spared: Vec<String>,
@@ -51,18 +51,18 @@ pub struct JobDeletionPlan {
     rejected: Option<String>,
 }
 
-impl JobDeletionPlan {
+impl StreamingJobDeletionPlan {
     fn new(
-        job: JobDescription,
-        others: &[JobDescription],
+        job: StreamingJobDescription,
+        others: &[StreamingJobDescription],
         recreated: &[String],
         with_outputs: bool,
-    ) -> Result<JobDeletionPlan, DeleteJobError> {
+    ) -> Result<StreamingJobDeletionPlan, StreamingJobDeletionError> {
         let title = format!("{} {:?}", job.report.kind, job.name);
         if job.report.state.is_active() {
             let state = job.report.state.name();
             let host = job.report.host.as_deref().unwrap_or("another host");
-            return Err(DeleteJobError::Rejected(format!(
+            return Err(StreamingJobDeletionError::Rejected(format!(
                 "cannot delete {title} while it is {state} on {host}: stop it first (a killed job can be deleted once \
                  it is listed as lost, within 30 s)"
             )));
@@ -81,16 +81,17 @@ impl JobDeletionPlan {
             let writer = others.iter().find(|other| other.owned.outputs.contains(output));
             let has_reader = others.iter().any(|other| other.report.inputs.contains(output));
             if with_outputs && let Some(writer) = writer {
-                return Err(DeleteJobError::Rejected(format!(
+                return Err(StreamingJobDeletionError::Rejected(format!(
                     "cannot delete the outputs of {title}: job {:?} also writes topic {output:?}. Delete the job \
                      without its outputs",
                     writer.name
                 )));
             }
-            let is_reading =
-                |other: &&JobDescription| other.report.state.is_active() && other.report.inputs.contains(output);
+            let is_reading = |other: &&StreamingJobDescription| {
+                other.report.state.is_active() && other.report.inputs.contains(output)
+            };
             if with_outputs && let Some(reader) = others.iter().find(is_reading) {
-                return Err(DeleteJobError::Rejected(format!(
+                return Err(StreamingJobDeletionError::Rejected(format!(
                     "cannot delete the outputs of {title}: job {:?} is reading topic {output:?}. Stop that job first",
                     reader.name
                 )));
@@ -110,7 +111,7 @@ impl JobDeletionPlan {
                 rejected.take_if(|topic| job.started_empty.contains(topic.as_str()) && !recreated.contains(topic)),
             );
         }
-        Ok(JobDeletionPlan { job, topics, spared, shared_watermarks, rejected })
+        Ok(StreamingJobDeletionPlan { job, topics, spared, shared_watermarks, rejected })
     }
 }
 
@@ -126,12 +127,12 @@ impl Admin {
     /// Checks that a job can be deleted, and changes nothing. Returns `None` if there is no such job.
     ///
     /// # Errors
-    /// [`DeleteJobError::Rejected`] if the job is active, or shares an output that would be deleted.
+    /// [`StreamingJobDeletionError::Rejected`] if the job is active, or shares an output that would be deleted.
     pub fn plan_job_deletion<'a>(
         &'a self,
         name: &'a str,
         with_outputs: bool,
-    ) -> BoxFuture<'a, Result<Option<JobDeletionPlan>, DeleteJobError>> {
+    ) -> BoxFuture<'a, Result<Option<StreamingJobDeletionPlan>, StreamingJobDeletionError>> {
         Box::pin(async move {
             let mut listing = self.list_jobs(None, self.timeout).await?;
             if let Some((_, error)) = listing.unreadable.into_iter().find(|(topic, _)| *topic == state_topic(name)) {
@@ -146,7 +147,7 @@ impl Admin {
                     recreated.push(topic.clone());
                 }
             }
-            JobDeletionPlan::new(job, &listing.jobs, &recreated, with_outputs).map(Some)
+            StreamingJobDeletionPlan::new(job, &listing.jobs, &recreated, with_outputs).map(Some)
         })
     }
 
@@ -154,9 +155,9 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the requests.
-    pub fn delete_job(&self, deletion: JobDeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
+    pub fn delete_job(&self, deletion: StreamingJobDeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
-            let JobDeletionPlan { job, mut topics, spared, shared_watermarks, rejected } = deletion;
+            let StreamingJobDeletionPlan { job, mut topics, spared, shared_watermarks, rejected } = deletion;
             for topic in spared {
                 tracing::warn!(
                     "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \
@@ -195,7 +196,7 @@ impl Admin {
         })
     }
 
-    async fn delete_job_group(&self, job: &JobDescription) -> Result<(), ClientError> {
+    async fn delete_job_group(&self, job: &StreamingJobDescription) -> Result<(), ClientError> {
         let commits_offsets = job.report.kind != "capture";
         if commits_offsets && self.is_job_group(&job.name, &job.report.kind, job.is_legacy).await? {
             for (_, result) in self.delete_groups(std::slice::from_ref(&job.name)).await? {

@@ -5,22 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use strandline_common::ids::Timestamp;
 
-use super::checkpoint::JobCheckpoint;
+use super::checkpoint::StreamingJobCheckpoint;
 use super::state_topic;
-use super::status::{JobOwnedTopics, JobRunReport, JobState, JobStatusRecord};
-use super::tail::JobStateTopicTail;
+use super::status::{JobStatusRecord, StreamingJobOwnedTopics, StreamingJobRunReport, StreamingJobState};
+use super::tail::LatestJobStateRecords;
 
 /// The heartbeat interval assumed for a run that has written a checkpoint but no status yet.
 const DEFAULT_HEARTBEAT_MS: i64 = 10_000;
 
 /// A job and its current status.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct JobDescription {
+pub struct StreamingJobDescription {
     /// The job's name.
     pub name: String,
     /// The last report, with its state, positions and lag brought up to date.
     #[serde(flatten)]
-    pub report: JobRunReport,
+    pub report: StreamingJobRunReport,
     /// When the job last committed a micro-batch or found itself caught up.
     pub last_success: Option<Timestamp>,
     /// The milliseconds since then, by the cluster's clock.
@@ -38,16 +38,16 @@ pub struct JobDescription {
     #[serde(skip)]
     pub(super) topic_ids: BTreeMap<String, String>,
     #[serde(skip)]
-    pub(super) owned: JobOwnedTopics,
+    pub(super) owned: StreamingJobOwnedTopics,
     #[serde(skip)]
     pub(super) started_empty: BTreeSet<String>,
     #[serde(skip)]
     pub(super) output_ids: BTreeMap<String, String>,
 }
 
-impl JobDescription {
+impl StreamingJobDescription {
     /// Returns the job that a state topic describes, if any.
-    pub(super) fn new(name: &str, tail: &JobStateTopicTail, now: Timestamp) -> Option<JobDescription> {
+    pub(super) fn new(name: &str, tail: &LatestJobStateRecords, now: Timestamp) -> Option<StreamingJobDescription> {
         if tail.is_foreign {
             return None;
         }
@@ -57,7 +57,7 @@ impl JobDescription {
         };
         status.report.state = status.state_at(now);
         let mut report = status.report;
-        if report.state != JobState::Running {
+        if report.state != StreamingJobState::Running {
             report.lag = None;
         }
         if !report.state.is_active() {
@@ -74,7 +74,7 @@ impl JobDescription {
             "sink" => status.owner.is_some(),
             _ => false,
         };
-        Some(JobDescription {
+        Some(StreamingJobDescription {
             name: name.to_owned(),
             report,
             last_success: status.last_success,
@@ -105,16 +105,16 @@ impl JobDescription {
 }
 
 /// Returns the status implied by a checkpoint from a reset, an earlier release, or a run that is just starting.
-fn implied_status(checkpoint: &JobCheckpoint, earlier: Option<&JobStatusRecord>) -> JobStatusRecord {
+fn implied_status(checkpoint: &StreamingJobCheckpoint, earlier: Option<&JobStatusRecord>) -> JobStatusRecord {
     let is_starting = checkpoint.run.is_some() && !checkpoint.is_legacy;
-    let mut report = JobRunReport {
+    let mut report = StreamingJobRunReport {
         run: checkpoint.run.clone().unwrap_or_default(),
         kind: checkpoint.kind.to_owned(),
-        state: if is_starting { JobState::Running } else { JobState::Stopped },
+        state: if is_starting { StreamingJobState::Running } else { StreamingJobState::Stopped },
         inputs: checkpoint.positions.keys().cloned().collect(),
         outputs: checkpoint.owned.outputs.iter().chain(&checkpoint.target).cloned().collect(),
         heartbeat_ms: DEFAULT_HEARTBEAT_MS,
-        ..JobRunReport::default()
+        ..StreamingJobRunReport::default()
     };
     let mut last_success = None;
     if checkpoint.is_legacy {
@@ -123,8 +123,8 @@ fn implied_status(checkpoint: &JobCheckpoint, earlier: Option<&JobStatusRecord>)
             report.partitions.insert(topic.clone(), offsets.keys().copied().collect());
         }
     } else if let Some(earlier) = earlier {
-        let JobRunReport { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
-        report = JobRunReport { inputs, outputs, partitions, query, details, ..report };
+        let StreamingJobRunReport { inputs, outputs, partitions, query, details, .. } = earlier.report.clone();
+        report = StreamingJobRunReport { inputs, outputs, partitions, query, details, ..report };
         last_success = earlier.last_success;
     }
     JobStatusRecord {

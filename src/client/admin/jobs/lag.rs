@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 
 use super::status::is_topic;
-use super::{JobDescription, JobRunReport};
+use super::{StreamingJobDescription, StreamingJobRunReport};
 use crate::Admin;
 use crate::configs::ConfigResource;
 use crate::record_counts::OffsetRange;
 
-type TopicsByName = HashMap<String, Arc<TopicView>>;
+type TopicsByName = HashMap<String, Arc<CachedTopicMetadata>>;
 
 /// Returns the unread ranges of a job's inputs, or `None` if one is unknown.
 fn unread(
-    report: &JobRunReport,
+    report: &StreamingJobRunReport,
     topics: &TopicsByName,
     logs: &HashMap<TopicPartition, Range<Offset>>,
 ) -> Option<Vec<OffsetRange>> {
@@ -41,7 +41,7 @@ fn unread(
 
 impl Admin {
     /// Measures the lag of these jobs. A lag that cannot be measured `within` the limit stays absent.
-    pub fn add_job_lags<'a>(&'a self, jobs: &'a mut [JobDescription], within: Duration) -> BoxFuture<'a, ()> {
+    pub fn add_job_lags<'a>(&'a self, jobs: &'a mut [StreamingJobDescription], within: Duration) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let measuring = async {
                 self.measure_lags(jobs, within / 3).await;
@@ -53,13 +53,13 @@ impl Admin {
     }
 
     /// Measures the lag of a run in this process.
-    pub async fn job_lag(&self, report: JobRunReport, within: Duration) -> Option<i64> {
-        let mut jobs = [JobDescription { report, ..JobDescription::default() }];
+    pub async fn job_lag(&self, report: StreamingJobRunReport, within: Duration) -> Option<i64> {
+        let mut jobs = [StreamingJobDescription { report, ..StreamingJobDescription::default() }];
         self.add_job_lags(&mut jobs, within).await;
         jobs[0].report.lag
     }
 
-    async fn measure_lags(&self, jobs: &mut [JobDescription], step_limit: Duration) {
+    async fn measure_lags(&self, jobs: &mut [StreamingJobDescription], step_limit: Duration) {
         let mut names = BTreeSet::new();
         for job in &*jobs {
             names.extend(job.report.inputs.iter().filter(|input| is_topic(input)).cloned());
@@ -92,7 +92,7 @@ impl Admin {
     }
 
     /// Returns whether every input is the topic that the positions refer to, or a mirror of it.
-    async fn has_same_inputs(&self, job: &JobDescription, topics: &TopicsByName) -> bool {
+    async fn has_same_inputs(&self, job: &StreamingJobDescription, topics: &TopicsByName) -> bool {
         for (name, id) in &job.topic_ids {
             let has_changed = topics.get(name).is_some_and(|topic| topic.id.to_string() != *id);
             if has_changed && !self.is_mirror_of(name, id).await {

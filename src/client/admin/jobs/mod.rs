@@ -32,11 +32,11 @@ use std::time::Duration;
 use strandline_common::ids::Offset;
 use strandline_connection::{ClientError, Result};
 
-pub use delete::{DeleteJobError, JobDeletionPlan};
-pub use job::JobDescription;
+pub use delete::{StreamingJobDeletionError, StreamingJobDeletionPlan};
+pub use job::StreamingJobDescription;
 pub use publish::{JobStatusPublishOutcome, JobStatusPublishResult, JobStatusUpdate};
-pub use read::JobListing;
-pub use status::{JobRunReport, JobState};
+pub use read::StreamingJobListing;
+pub use status::{StreamingJobRunReport, StreamingJobState};
 
 use crate::Admin;
 

@@ -6,21 +6,21 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_connection::ClientError;
-use strandline_network::ConnectionKind;
+use strandline_network::BrokerConnectionPurpose;
 use strandline_network::offsets::retrying;
 use strandline_protocol::Records;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_record::{BatchBuilder, BatchOptions};
 
 use super::status::{JobStatusRecord, is_topic};
-use super::tail::JobStateTopicTail;
-use super::{JobDescription, JobRunReport, JobState, state_topic};
+use super::tail::LatestJobStateRecords;
+use super::{StreamingJobDescription, StreamingJobRunReport, StreamingJobState, state_topic};
 use crate::{Admin, outcome, unanswered};
 
 /// A status that a run wants to publish.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct JobStatusUpdate {
-    report: JobRunReport,
+    report: StreamingJobRunReport,
     /// The milliseconds since the run's last success.
     success_age_ms: Option<i64>,
     /// The milliseconds since the run's service started, if it has one.
@@ -57,8 +57,8 @@ pub struct JobStatusPublishResult {
 
 /// Returns the status that follows `tail`, or the reason not to write one.
 fn next_status(
-    tail: &JobStateTopicTail,
-    job: Option<&JobDescription>,
+    tail: &LatestJobStateRecords,
+    job: Option<&StreamingJobDescription>,
     update: &JobStatusUpdate,
     now: Timestamp,
 ) -> Result<JobStatusRecord, JobStatusPublishOutcome> {
@@ -134,14 +134,14 @@ impl Admin {
         }
         let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
         let tail = tail?;
-        let job = JobDescription::new(name, &tail, now);
+        let job = StreamingJobDescription::new(name, &tail, now);
         let owner = job.as_ref().and_then(|job| job.owner.clone());
         let mut status = match next_status(&tail, job.as_ref(), update, now) {
             Ok(status) => status,
             Err(outcome) => return Ok(JobStatusPublishResult { outcome, owner }),
         };
         // A failing job may be failing because its input was recreated, so it keeps the earlier ids.
-        if update.is_owner && matches!(update.report.state, JobState::Running | JobState::Stopped) {
+        if update.is_owner && matches!(update.report.state, StreamingJobState::Running | StreamingJobState::Stopped) {
             let ids = described.into_iter().filter_map(|(input, found)| Some((input, found.ok()?.id.to_string())));
             status.topic_ids = ids.collect();
         }
@@ -164,7 +164,7 @@ impl Admin {
         let topic_data = vec![TopicProduceData { name: topic.into(), topic_id: view.topic_id(topic), partition_data }];
         let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: self.timeout_ms(), topic_data };
         // The write waits for replicas. An admin client joins no group, so this connection delays nothing else.
-        let response = self.network.connection_for(leader, ConnectionKind::Join).await?.call(&request).await?;
+        let response = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?.call(&request).await?;
         let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         let answer = answer.ok_or_else(|| unanswered(context()))?;
         outcome(answer.error_code, answer.error_message.as_ref(), context, ())

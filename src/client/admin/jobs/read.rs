@@ -13,8 +13,8 @@ use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_record::batches;
 
-use super::tail::{JobStateBackwardScan, JobStateTopicTail};
-use super::{JobDescription, STATE_SUFFIX, state_topic};
+use super::tail::{JobStateTopicReverseScanner, LatestJobStateRecords};
+use super::{STATE_SUFFIX, StreamingJobDescription, state_topic};
 use crate::Admin;
 
 /// The number of state topics that are read concurrently.
@@ -26,9 +26,9 @@ const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The jobs of a cluster.
 #[derive(Debug, Clone, Default)]
-pub struct JobListing {
+pub struct StreamingJobListing {
     /// The jobs, sorted by name.
-    pub jobs: Vec<JobDescription>,
+    pub jobs: Vec<StreamingJobDescription>,
     /// The topics ending in `-state` that could not be read, with the reason.
     pub unreadable: Vec<(String, ClientError)>,
 }
@@ -38,12 +38,16 @@ impl Admin {
     ///
     /// # Errors
     /// The errors of the metadata request. State topics that cannot be read `within` the limit are part of the result.
-    pub fn list_jobs<'a>(&'a self, names: Option<&'a [String]>, within: Duration) -> BoxFuture<'a, Result<JobListing>> {
+    pub fn list_jobs<'a>(
+        &'a self,
+        names: Option<&'a [String]>,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<StreamingJobListing>> {
         Box::pin(async move {
             let clock = &self.network.connector().clock;
             let deadline = clock.monotonic() + within;
             let names = self.limited("the list of jobs", within, self.candidates(names)).await?;
-            let mut listing = JobListing::default();
+            let mut listing = StreamingJobListing::default();
             if names.is_empty() {
                 return Ok(listing);
             }
@@ -59,7 +63,7 @@ impl Admin {
             let tails: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENCY).collect().await;
             for (name, tail) in tails {
                 match tail {
-                    Ok(tail) => listing.jobs.extend(JobDescription::new(&name, &tail, now)),
+                    Ok(tail) => listing.jobs.extend(StreamingJobDescription::new(&name, &tail, now)),
                     Err(error) if error.is_missing_topic() => {}
                     Err(error) => listing.unreadable.push((state_topic(&name), error)),
                 }
@@ -123,14 +127,14 @@ impl Admin {
         &'a self,
         name: &'a str,
         log: Option<Range<Offset>>,
-    ) -> BoxFuture<'a, Result<JobStateTopicTail>> {
+    ) -> BoxFuture<'a, Result<LatestJobStateRecords>> {
         Box::pin(async move {
             let partition = state_partition(name);
             let log = match log {
                 Some(log) => log,
                 None => self.log_range(&partition).await?,
             };
-            let mut search = JobStateBackwardScan::new(name, log);
+            let mut search = JobStateTopicReverseScanner::new(name, log);
             while let Some(range) = search.next_range() {
                 let chunks = self.fetch_range(&partition, range.clone()).await?;
                 let fetched: Vec<_> = chunks.iter().flat_map(|chunk| batches(chunk).flatten()).collect();

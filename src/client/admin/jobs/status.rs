@@ -21,7 +21,7 @@ const MISSED_HEARTBEATS: i64 = 3;
 /// The state of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum JobState {
+pub enum StreamingJobState {
     /// Processing records, or caught up.
     Running,
     /// Waiting for an input, or blocked in an operation.
@@ -37,40 +37,40 @@ pub enum JobState {
     Lost,
 }
 
-impl JobState {
+impl StreamingJobState {
     /// Returns the name that users see.
     pub fn name(self) -> &'static str {
         match self {
-            JobState::Running => "running",
-            JobState::Waiting => "waiting",
-            JobState::Retrying => "retrying",
-            JobState::Failed => "failed",
-            JobState::Stopped => "stopped",
-            JobState::Lost => "lost",
+            StreamingJobState::Running => "running",
+            StreamingJobState::Waiting => "waiting",
+            StreamingJobState::Retrying => "retrying",
+            StreamingJobState::Failed => "failed",
+            StreamingJobState::Stopped => "stopped",
+            StreamingJobState::Lost => "lost",
         }
     }
 
     /// Returns whether a process is running the job.
     pub fn is_active(self) -> bool {
-        matches!(self, JobState::Running | JobState::Waiting | JobState::Retrying)
+        matches!(self, StreamingJobState::Running | StreamingJobState::Waiting | StreamingJobState::Retrying)
     }
 
     /// Returns whether the job is down although nobody stopped it.
     pub fn is_down(self) -> bool {
-        matches!(self, JobState::Failed | JobState::Lost)
+        matches!(self, StreamingJobState::Failed | StreamingJobState::Lost)
     }
 }
 
 /// What a run reports about itself. The run has already redacted credentials.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct JobRunReport {
+pub struct StreamingJobRunReport {
     /// The run's id.
     pub run: String,
     /// `pipeline`, `view`, `export`, `capture` or `sink`.
     pub kind: String,
     /// The job's state.
-    pub state: JobState,
+    pub state: StreamingJobState,
     /// Topics and external sources. An external name is never a valid topic name.
     pub inputs: Vec<String>,
     /// Topics and external targets.
@@ -104,7 +104,7 @@ pub struct JobRunReport {
 /// A status record. Times use the cluster's clock.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct JobStatusRecord {
-    pub(super) report: JobRunReport,
+    pub(super) report: StreamingJobRunReport,
     pub(super) generation: u64,
     /// The run that started this generation. Other runs publish only while no run is active.
     pub(super) owner: Option<String>,
@@ -119,12 +119,12 @@ pub(super) struct JobStatusRecord {
     /// The ids of the topics that the positions refer to.
     pub(super) topic_ids: BTreeMap<String, String>,
     /// Kept here because a reset erases them from the checkpoint.
-    pub(super) owned: JobOwnedTopics,
+    pub(super) owned: StreamingJobOwnedTopics,
 }
 
 /// The topics that a job has written, besides its state topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct JobOwnedTopics {
+pub(super) struct StreamingJobOwnedTopics {
     pub(super) changelogs: BTreeSet<String>,
     pub(super) outputs: BTreeSet<String>,
     pub(super) rejected: Option<String>,
@@ -135,9 +135,9 @@ impl JobStatusRecord {
         format!("{KEY_PREFIX}{}", self.generation % KEYS)
     }
 
-    pub(super) fn state_at(&self, now: Timestamp) -> JobState {
+    pub(super) fn state_at(&self, now: Timestamp) -> StreamingJobState {
         let is_overdue = now.saturating_sub(self.time) > self.report.heartbeat_ms.saturating_mul(MISSED_HEARTBEATS);
-        if self.report.state.is_active() && is_overdue { JobState::Lost } else { self.report.state }
+        if self.report.state.is_active() && is_overdue { StreamingJobState::Lost } else { self.report.state }
     }
 }
 

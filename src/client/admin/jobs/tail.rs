@@ -9,8 +9,8 @@ use std::ops::Range;
 use strandline_common::ids::{Offset, ProducerId};
 use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView};
 
-use super::checkpoint::JobCheckpoint;
-use super::status::{JobOwnedTopics, JobStatusRecord, KEY_PREFIX};
+use super::checkpoint::StreamingJobCheckpoint;
+use super::status::{JobStatusRecord, KEY_PREFIX, StreamingJobOwnedTopics};
 
 /// The number of offsets in the first and in the largest range.
 const FIRST_RANGE: Offset = 2;
@@ -20,28 +20,28 @@ const DECOMPRESSED: usize = 64 << 20;
 
 /// The current contents of a state topic.
 #[derive(Debug, Default)]
-pub(super) struct JobStateTopicTail {
+pub(super) struct LatestJobStateRecords {
     pub(super) status: Option<JobStatusRecord>,
     /// The last committed checkpoint.
-    pub(super) checkpoint: Option<JobCheckpoint>,
+    pub(super) checkpoint: Option<StreamingJobCheckpoint>,
     /// A later checkpoint whose transaction marker is not written yet.
-    pub(super) pending: Option<JobCheckpoint>,
+    pub(super) pending: Option<StreamingJobCheckpoint>,
     /// The offset before which the outcome of every record is known.
     pub(super) seen: Offset,
     /// Whether the topic contains a record that no job wrote.
     pub(super) is_foreign: bool,
 }
 
-impl JobStateTopicTail {
+impl LatestJobStateRecords {
     /// Returns the checkpoint if a reset or another run wrote it after the status.
-    pub(super) fn superseding(&self) -> Option<&JobCheckpoint> {
+    pub(super) fn superseding(&self) -> Option<&StreamingJobCheckpoint> {
         let checkpoint = self.checkpoint.as_ref()?;
         let Some(status) = &self.status else { return Some(checkpoint) };
         let is_same_run = checkpoint.run.as_ref() == Some(&status.report.run);
         (checkpoint.offset >= status.seen && !is_same_run).then_some(checkpoint)
     }
 
-    pub(super) fn owned(&self) -> JobOwnedTopics {
+    pub(super) fn owned(&self) -> StreamingJobOwnedTopics {
         let mut owned = self.status.as_ref().map(|status| status.owned.clone()).unwrap_or_default();
         if let Some(checkpoint) = &self.checkpoint {
             let saved = checkpoint.owned.clone();
@@ -53,9 +53,9 @@ impl JobStateTopicTail {
     }
 }
 
-/// A backward search: fetch each [`JobStateBackwardScan::next_range`], and pass its batches to [`JobStateBackwardScan::add`], newest first.
+/// A backward search: fetch each [`JobStateTopicReverseScanner::next_range`], and pass its batches to [`JobStateTopicReverseScanner::add`], newest first.
 #[derive(Debug)]
-pub(super) struct JobStateBackwardScan<'a> {
+pub(super) struct JobStateTopicReverseScanner<'a> {
     name: &'a str,
     log_start: Offset,
     /// Everything from this offset on has been read or skipped.
@@ -63,14 +63,21 @@ pub(super) struct JobStateBackwardScan<'a> {
     range_size: Offset,
     /// Whether the next marker of each producer is a commit.
     outcomes: HashMap<ProducerId, bool>,
-    pub(super) tail: JobStateTopicTail,
+    pub(super) tail: LatestJobStateRecords,
 }
 
-impl<'a> JobStateBackwardScan<'a> {
-    pub(super) fn new(name: &'a str, log: Range<Offset>) -> JobStateBackwardScan<'a> {
-        let tail = JobStateTopicTail { seen: log.end, ..JobStateTopicTail::default() };
+impl<'a> JobStateTopicReverseScanner<'a> {
+    pub(super) fn new(name: &'a str, log: Range<Offset>) -> JobStateTopicReverseScanner<'a> {
+        let tail = LatestJobStateRecords { seen: log.end, ..LatestJobStateRecords::default() };
         let outcomes = HashMap::new();
-        JobStateBackwardScan { name, log_start: log.start, position: log.end, range_size: FIRST_RANGE, outcomes, tail }
+        JobStateTopicReverseScanner {
+            name,
+            log_start: log.start,
+            position: log.end,
+            range_size: FIRST_RANGE,
+            outcomes,
+            tail,
+        }
     }
 
     pub(super) fn next_range(&mut self) -> Option<Range<Offset>> {
@@ -127,7 +134,7 @@ impl<'a> JobStateBackwardScan<'a> {
     }
 
     fn add_checkpoint(&mut self, record: &RecordView<'_>, is_committed: bool) {
-        match JobCheckpoint::parse(self.name, record) {
+        match StreamingJobCheckpoint::parse(self.name, record) {
             None => self.tail.is_foreign = true,
             Some(checkpoint) if is_committed => self.tail.checkpoint = Some(checkpoint),
             Some(checkpoint) => {
@@ -169,8 +176,8 @@ mod tests {
         }
 
         /// Returns the tail, and the number of batches read.
-        fn search(&self) -> (JobStateTopicTail, usize) {
-            let mut search = JobStateBackwardScan::new("job", 0..self.0.len() as Offset);
+        fn search(&self) -> (LatestJobStateRecords, usize) {
+            let mut search = JobStateTopicReverseScanner::new("job", 0..self.0.len() as Offset);
             let mut count = 0;
             while let Some(range) = search.next_range() {
                 for offset in range.rev() {

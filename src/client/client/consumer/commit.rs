@@ -10,17 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
+use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata};
 use tokio::task::JoinHandle;
 
 use super::group::{GroupMembershipDriver, SharedGroupState};
 use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
 
-type CommitOffsets = HashMap<TopicPartition, CommittedOffset>;
+type OffsetsToCommit = HashMap<TopicPartition, CommittedOffset>;
 
 /// The caller's last commits with metadata. A commit of the same offset by the consumer itself keeps the metadata.
-pub(super) type CommitMetadata = CommitOffsets;
+pub(super) type CommitMetadata = OffsetsToCommit;
 
 /// Returns the positions to commit.
 fn with_notes(
@@ -134,16 +134,16 @@ impl Consumer {
     ///
     /// A consumer that its group has removed keeps its identity until it has joined again, so that the coordinator
     /// refuses its commits.
-    pub fn committer(&self) -> Option<OffsetCommitIdentity> {
+    pub fn committer(&self) -> Option<ConsumerGroupMetadata> {
         self.committing().map(|(committer, _)| committer)
     }
 
     /// Returns the identity for commits, with the membership that it comes from.
-    fn committing(&self) -> Option<(OffsetCommitIdentity, Option<Arc<SharedGroupState>>)> {
+    fn committing(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
         let (GroupMembershipDriver { link, .. }, id) = (self.group.as_ref()?, self.config.group_id.as_ref()?);
         Some(match self.subscription.is_shared() {
             true => (link.committer(), Some(link.clone())),
-            false => (OffsetCommitIdentity::anyone(id), None),
+            false => (ConsumerGroupMetadata::anyone(id), None),
         })
     }
 
@@ -154,7 +154,7 @@ impl Consumer {
     /// [`ClientError::Invalid`] without a group; [`strandline_protocol::ErrorCode::ILLEGAL_GENERATION`],
     /// [`strandline_protocol::ErrorCode::UNKNOWN_MEMBER_ID`] and [`strandline_protocol::ErrorCode::REBALANCE_IN_PROGRESS`] if
     /// the partitions belong to another member, or soon will.
-    pub fn commit(&self, offsets: Option<CommitOffsets>) -> impl Future<Output = Result<()>> + Send + use<> {
+    pub fn commit(&self, offsets: Option<OffsetsToCommit>) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(offsets, false)
     }
 
@@ -163,13 +163,13 @@ impl Consumer {
     ///
     /// # Errors
     /// Those of [`Consumer::commit`].
-    pub fn commit_positions(&self, positions: CommitOffsets) -> impl Future<Output = Result<()>> + Send + use<> {
+    pub fn commit_positions(&self, positions: OffsetsToCommit) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(Some(positions), true)
     }
 
     /// Keeps only the ids of topics that this consumer has read, because a message may come from another cluster. Other
     /// offsets are committed by name, or if they `are_positions`, to the topic of their partition's last records.
-    pub fn with_topic_ids(&self, mut offsets: CommitOffsets, are_positions: bool) -> CommitOffsets {
+    pub fn with_topic_ids(&self, mut offsets: OffsetsToCommit, are_positions: bool) -> OffsetsToCommit {
         let assignment = self.assignment.lock();
         for (name, offset) in offsets.iter_mut().filter(|(_, it)| !assignment.read_topics.contains(&it.topic_id)) {
             offset.topic_id = assignment.get(name).filter(|_| are_positions).map_or(Uuid::ZERO, |it| it.read_from);
@@ -179,7 +179,7 @@ impl Consumer {
 
     fn commit_with(
         &self,
-        offsets: Option<CommitOffsets>,
+        offsets: Option<OffsetsToCommit>,
         keeps_notes: bool,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");

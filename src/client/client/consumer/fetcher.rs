@@ -13,8 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::config::ConsumerConfig;
-use strandline_network::metadata::BrokerView;
-use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
+use strandline_network::metadata::CachedBrokerMetadata;
+use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 use strandline_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic, PartitionData,
 };
@@ -32,7 +32,7 @@ const TOPIC_IDS: i16 = 13;
 /// The fetcher; see the module. Clones share its state.
 #[derive(Debug, Clone)]
 pub(super) struct Fetcher {
-    pub(super) network: Arc<Network>,
+    pub(super) network: Arc<NetworkClient>,
     pub(super) config: Arc<ConsumerConfig>,
     pub(super) assignment: Arc<Mutex<Assignment>>,
     /// Wakes the caller.
@@ -53,7 +53,7 @@ struct PartitionFetchRequest {
 
 impl Fetcher {
     pub(super) fn new(
-        network: Arc<Network>,
+        network: Arc<NetworkClient>,
         config: Arc<ConsumerConfig>,
         assignment: Arc<Mutex<Assignment>>,
         arrived: Arc<Notify>,
@@ -201,7 +201,7 @@ impl Fetcher {
     }
 
     async fn exchange(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
-        let connection = self.network.connection_for(node, ConnectionKind::Fetch).await?;
+        let connection = self.network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
         if requested.iter().any(|requested| requested.ask.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
@@ -300,7 +300,7 @@ impl Fetcher {
         }
         let endpoint = response.node_endpoints.iter().find(|node| node.node_id == leader.leader_id).and_then(|node| {
             let port = u16::try_from(node.port).ok()?;
-            Some(BrokerView { id: node.node_id, host: node.host.to_string(), port, rack: None })
+            Some(CachedBrokerMetadata { id: node.node_id, host: node.host.to_string(), port, rack: None })
         });
         let name = &requested.name;
         self.network.note_leader(&name.topic, name.partition, leader.leader_id, leader.leader_epoch, endpoint);
@@ -416,7 +416,7 @@ mod tests {
         let (connector, clock) = connector(&broker);
         let values = values(ConfigScope::Consumer, &[]);
         let config = NetworkConfig::new(&connector, &values).unwrap();
-        let network = Network::new(connector, config);
+        let network = NetworkClient::new(connector, config);
         network.refresh(MetadataRequestScope::All, false).await.unwrap();
         let assignment = Arc::new(Mutex::new(Assignment::default()));
         assignment.lock().set([name(0)]);

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_connection::Connection;
 use strandline_network::config::ConsumerConfig;
-use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
-use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
+use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata};
+use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 use strandline_protocol::messages::describe_groups::{DescribeGroupsRequest, DescribedGroupMember};
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupResponse};
 use strandline_protocol::{ErrorCode, Str};
@@ -47,7 +47,7 @@ pub(super) struct GroupMembershipDriver {
 /// The state that the consumer, its commits and the task share.
 #[derive(Debug)]
 pub(super) struct SharedGroupState {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     config: Arc<ConsumerConfig>,
     group: Arc<str>,
     state: Mutex<MembershipDriverState>,
@@ -71,7 +71,7 @@ impl GroupMembershipDriver {
     /// # Errors
     /// The errors of [`GroupMemberConfig::new`].
     pub(super) fn new(
-        network: Arc<Network>,
+        network: Arc<NetworkClient>,
         config: Arc<ConsumerConfig>,
         group: &str,
         arrived: Arc<Notify>,
@@ -87,7 +87,7 @@ impl GroupMembershipDriver {
     }
 
     /// Advances the membership during a poll: see [`GroupMembership::poll`].
-    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView) -> GroupMemberEffects {
+    pub(super) fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &MetadataSnapshot) -> GroupMemberEffects {
         if self.task.as_ref().is_none_or(JoinHandle::is_finished) {
             self.task = Some(self.link.network.spawn(self.link.clone().run()));
         }
@@ -154,7 +154,7 @@ impl SharedGroupState {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self) -> OffsetCommitIdentity {
+    pub(super) fn committer(&self) -> ConsumerGroupMetadata {
         self.state.lock().member.committer()
     }
 
@@ -195,19 +195,22 @@ impl SharedGroupState {
         let answer = match request {
             GroupMemberRequest::Join(request) => self.join(ticket, &request).await.map(GroupMemberResponse::Join),
             GroupMemberRequest::Assign(plan) => self.assign(&plan).await.map(GroupMemberResponse::Assigned),
-            GroupMemberRequest::Sync(request) => {
-                self.ask(ticket, ConnectionKind::Join, |_| request, timeout).await.map(GroupMemberResponse::Sync)
-            }
+            GroupMemberRequest::Sync(request) => self
+                .ask(ticket, BrokerConnectionPurpose::Join, |_| request, timeout)
+                .await
+                .map(GroupMemberResponse::Sync),
             GroupMemberRequest::Heartbeat(request) => {
                 let timeout = timeout.min(self.config.session_timeout);
-                self.ask(ticket, ConnectionKind::Group, |_| request, timeout).await.map(GroupMemberResponse::Heartbeat)
+                self.ask(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
+                    .await
+                    .map(GroupMemberResponse::Heartbeat)
             }
             GroupMemberRequest::Leave(leave) => self
-                .ask(ticket, ConnectionKind::Group, |version| leave.request(version), timeout)
+                .ask(ticket, BrokerConnectionPurpose::Group, |version| leave.request(version), timeout)
                 .await
                 .map(GroupMemberResponse::Leave),
             GroupMemberRequest::ConsumerHeartbeat(request) => self
-                .ask(ticket, ConnectionKind::Group, |_| request, timeout)
+                .ask(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
                 .await
                 .map(GroupMemberResponse::ConsumerHeartbeat),
         };
@@ -236,7 +239,7 @@ impl SharedGroupState {
         }
     }
 
-    async fn coordinator(&self, purpose: ConnectionKind) -> Result<Arc<Connection>> {
+    async fn coordinator(&self, purpose: BrokerConnectionPurpose) -> Result<Arc<Connection>> {
         let node = self.network.coordinator(&self.group).await?;
         let connection = self.network.connection_for(node, purpose).await;
         connection.inspect_err(|_| self.network.forget_coordinator(&self.group))
@@ -245,7 +248,7 @@ impl SharedGroupState {
     async fn ask<R: strandline_protocol::Request>(
         &self,
         ticket: u64,
-        purpose: ConnectionKind,
+        purpose: BrokerConnectionPurpose,
         request: impl FnOnce(i16) -> R,
         timeout: Duration,
     ) -> Result<R::Response> {
@@ -270,13 +273,15 @@ impl SharedGroupState {
 
     async fn join(&self, ticket: u64, request: &JoinGroupRequest) -> Result<JoinGroupResponse> {
         // The other connection is necessary as soon as the member has joined.
-        let (connection, _) =
-            tokio::join!(self.coordinator(ConnectionKind::Join), self.coordinator(ConnectionKind::Group));
+        let (connection, _) = tokio::join!(
+            self.coordinator(BrokerConnectionPurpose::Join),
+            self.coordinator(BrokerConnectionPurpose::Group)
+        );
         let mut connection = connection?;
         if connection.in_flight() > 0 {
             // An earlier JoinGroup has no answer, and this one would wait for it.
             connection.close("JoinGroup is sent again");
-            connection = self.coordinator(ConnectionKind::Join).await?;
+            connection = self.coordinator(BrokerConnectionPurpose::Join).await?;
         }
         // The coordinator answers when all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
@@ -334,7 +339,7 @@ impl SharedGroupState {
     /// The errors of [`offsets::commit`]; at once for a member that was removed from its group.
     pub(super) async fn commit(
         &self,
-        mut committer: OffsetCommitIdentity,
+        mut committer: ConsumerGroupMetadata,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         within: Duration,
     ) -> Result<()> {
@@ -363,7 +368,7 @@ impl SharedGroupState {
     /// The errors of [`SharedGroupState::commit`].
     pub(super) async fn commit_once(
         &self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
     ) -> Result<()> {
         self.check_membership()?;
@@ -377,7 +382,7 @@ impl SharedGroupState {
 
     fn refused(
         &self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         offsets: &HashMap<TopicPartition, CommittedOffset>,
         error: ClientError,
     ) -> CommitErrorAction {

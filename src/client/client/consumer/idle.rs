@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use strandline_admin::doctor::{Code, DiagnosisScope, DiagnosticFinding, DiagnosticSeverity, IdleConsumer, examine};
+use strandline_admin::doctor::{
+    DiagnosisScope, DiagnosticCode, DiagnosticFinding, DiagnosticSeverity, IdleConsumer, examine,
+};
 use strandline_common::ids::TopicPartition;
 use strandline_network::config::OffsetResetStrategy;
 use tokio::task::JoinHandle;
@@ -16,21 +18,21 @@ use super::subscription::{AssignedPartition, ConsumerPosition};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The findings that explain why a consumer receives nothing. Others, such as replicas that are not in sync, do not.
-const PROBLEMS: [Code; 14] = [
-    Code::BootstrapUnreachable,
-    Code::TlsFailed,
-    Code::LoginFailed,
-    Code::NoMetadata,
-    Code::AdvertisedUnreachable,
-    Code::TopicMissing,
-    Code::TopicDenied,
-    Code::NoLeader,
-    Code::OpenTransaction,
-    Code::GroupDenied,
-    Code::NoCoordinator,
-    Code::Rebalancing,
-    Code::NotSubscribed,
-    Code::OffsetBeyondEnd,
+const PROBLEMS: [DiagnosticCode; 14] = [
+    DiagnosticCode::BootstrapUnreachable,
+    DiagnosticCode::TlsFailed,
+    DiagnosticCode::LoginFailed,
+    DiagnosticCode::NoMetadata,
+    DiagnosticCode::AdvertisedUnreachable,
+    DiagnosticCode::TopicMissing,
+    DiagnosticCode::TopicDenied,
+    DiagnosticCode::NoLeader,
+    DiagnosticCode::OpenTransaction,
+    DiagnosticCode::GroupDenied,
+    DiagnosticCode::NoCoordinator,
+    DiagnosticCode::Rebalancing,
+    DiagnosticCode::NotSubscribed,
+    DiagnosticCode::OffsetBeyondEnd,
 ];
 
 /// The longest time between two checks that counts as waiting for records. A poll checks at least once a second, so the
@@ -163,9 +165,9 @@ impl Consumer {
 /// Returns whether a finding explains that the consumer receives nothing.
 fn explains(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
     match finding.code {
-        Code::OpenTransaction => reader.read_committed,
-        Code::Paused | Code::BeganAtEnd => true,
-        Code::IdleMembers => reader.positions.is_empty(),
+        DiagnosticCode::OpenTransaction => reader.read_committed,
+        DiagnosticCode::Paused | DiagnosticCode::BeganAtEnd => true,
+        DiagnosticCode::IdleMembers => reader.positions.is_empty(),
         code => finding.severity == DiagnosticSeverity::Problem && PROBLEMS.contains(&code),
     }
 }

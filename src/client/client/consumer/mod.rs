@@ -45,12 +45,12 @@ use parking_lot::Mutex;
 use regex::Regex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::ConfigValues;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::{ConsumerConfig, NetworkConfig};
 use strandline_network::offsets::{self, CommittedOffset, EARLIEST, ListedOffset};
 use tokio::sync::Notify;
 
-use crate::{ClientError, Connector, Result};
+use crate::{ClientError, ConnectionFactory, Result};
 
 pub use batch::FetchedBatch;
 use commit::PreRevokeCommitTask;
@@ -83,7 +83,7 @@ pub struct PollResult {
 /// Reads partitions of a cluster.
 #[derive(Debug)]
 pub struct Consumer {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     config: Arc<ConsumerConfig>,
     assignment: Arc<Mutex<Assignment>>,
     arrived: Arc<Notify>,
@@ -115,10 +115,10 @@ impl Consumer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Consumer> {
+    pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Consumer> {
         let config = Arc::new(ConsumerConfig::new(values)?);
         let connections = NetworkConfig::new(&connector, values)?;
-        let network = Network::new(connector, connections);
+        let network = NetworkClient::new(connector, connections);
         let (assignment, arrived) = (Arc::new(Mutex::new(Assignment::default())), Arc::new(Notify::new()));
         let waiting_call = arrived.clone();
         network.supervisor().on_failure(move |_| waiting_call.notify_one());
@@ -155,7 +155,7 @@ impl Consumer {
     }
 
     /// Returns the connections to its cluster.
-    pub fn network(&self) -> &Arc<Network> {
+    pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
 
@@ -379,7 +379,7 @@ impl Consumer {
     /// Returns the partitions of a topic; waits up to `default.api.timeout.ms` until the topic exists.
     ///
     /// # Errors
-    /// The errors of [`Network::topic`].
+    /// The errors of [`NetworkClient::topic`].
     pub async fn partitions(&self, topic: &str) -> Result<Vec<TopicPartition>> {
         let view = self.network.topic(&topic.into(), self.config.allow_auto_create, self.config.api_timeout).await?;
         Ok((0..view.partitions.len()).map(|index| TopicPartition::new(topic, index as i32)).collect())

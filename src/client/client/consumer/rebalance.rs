@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 
 use super::group::SharedGroupState;
 use super::subscription::Subscription;
@@ -57,7 +57,7 @@ impl Consumer {
     }
 
     /// Keeps the metadata of the subscribed topics fresh.
-    fn refresh_metadata(&self, view: &ClusterView, topics: &BTreeSet<String>) {
+    fn refresh_metadata(&self, view: &MetadataSnapshot, topics: &BTreeSet<String>) {
         let missing = view.brokers.is_empty() || topics.iter().any(|topic| !view.topics.contains_key(topic.as_str()));
         for topic in topics.iter().filter(|_| missing) {
             let what = format!("topic {topic}");

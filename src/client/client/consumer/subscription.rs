@@ -11,7 +11,7 @@ use std::time::Duration;
 use regex::Regex;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::config::OffsetResetStrategy;
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::batch::{FetchedBatch, FetchedPartition};
@@ -38,7 +38,7 @@ pub(super) enum Subscription {
 
 impl Subscription {
     /// Returns the matching topics of this cluster.
-    pub(super) fn topics(&self, view: &ClusterView, exclude_internal: bool) -> BTreeSet<String> {
+    pub(super) fn topics(&self, view: &MetadataSnapshot, exclude_internal: bool) -> BTreeSet<String> {
         match self {
             Subscription::None | Subscription::Assigned => BTreeSet::new(),
             Subscription::Topics(topics) => topics.clone(),

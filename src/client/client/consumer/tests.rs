@@ -228,7 +228,7 @@ pub(super) fn name(partition: i32) -> TopicPartition {
     TopicPartition::new("t", partition)
 }
 
-fn consumer(connector: &Connector, pairs: &[(&str, &str)]) -> Consumer {
+fn consumer(connector: &ConnectionFactory, pairs: &[(&str, &str)]) -> Consumer {
     Consumer::new(connector.clone(), &values(ConfigScope::Consumer, pairs)).unwrap()
 }
 

@@ -12,16 +12,16 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::config::ProducerConfig;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, Codec};
 use tokio::sync::Notify;
 
 use super::ProducerRecord;
 use super::coordinator::TransactionManager;
-use super::delivery::{BatchDelivery, Delivery};
+use super::delivery::{BatchDeliveryHandle, RecordDeliveryFuture};
 use super::failures::UnreportedSendFailures;
-use super::partition_queue::{CompressionRatio, PartitionQueue, UnsentBatch};
+use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
 use super::partitioner::{StickyPartitioner, draw, partition_of_key};
 use crate::ClientError;
 
@@ -47,7 +47,7 @@ pub struct RecordAccumulator {
     /// `batch.size`, or the larger size that the batches of a table have had.
     largest_batch: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
-    listed: Mutex<Vec<Arc<PartitionQueue>>>,
+    listed: Mutex<Vec<Arc<UnsentBatchQueue>>>,
     /// Wakes the sender.
     pub(crate) wake: Notify,
     /// If this is not 0, batches are sent without waiting for `linger.ms`.
@@ -60,7 +60,7 @@ pub struct RecordAccumulator {
     /// Begins when the producer has shut down, so that no send keeps waiting for metadata.
     pub(crate) stopped: Shutdown,
     /// Every batch that is not done; a flush waits for them.
-    incomplete: Mutex<HashMap<usize, Arc<BatchDelivery>>>,
+    incomplete: Mutex<HashMap<usize, Arc<BatchDeliveryHandle>>>,
     pub(super) failures: Mutex<UnreportedSendFailures>,
     /// Set if the producer has a transactional id.
     pub transactions: Option<Arc<TransactionManager>>,
@@ -74,7 +74,7 @@ pub(crate) struct TopicBatchQueues {
     count: usize,
     /// A queue is never removed. A second queue of a partition would repeat the sequence numbers of the first one, and
     /// the broker would acknowledge its batches as duplicates without writing them.
-    partitions: Vec<Arc<PartitionQueue>>,
+    partitions: Vec<Arc<UnsentBatchQueue>>,
     sticky: StickyPartitioner,
     ratio: Arc<CompressionRatio>,
 }
@@ -117,8 +117,8 @@ impl RecordAccumulator {
     pub fn append(
         &self,
         record: &ProducerRecord<'_>,
-        view: impl Fn() -> Option<Arc<TopicView>>,
-    ) -> Result<Delivery, RecordAppendRejection> {
+        view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
+    ) -> Result<RecordDeliveryFuture, RecordAppendRejection> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown())?;
         let batch_size = self.config.batch_size;
@@ -153,8 +153,8 @@ impl RecordAccumulator {
         topic: &TopicBatchQueues,
         record: &ProducerRecord<'_>,
         batch_size: usize,
-        view: impl Fn() -> Option<Arc<TopicView>>,
-        taken: impl FnOnce(&Arc<BatchDelivery>, u32, Timestamp) -> T,
+        view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
+        taken: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
     ) -> Result<T, RecordAppendRejection> {
         if self.closed.load(Ordering::Acquire) {
             return Err(RecordAppendRejection::Never(self.closed_error()));
@@ -231,7 +231,7 @@ impl RecordAccumulator {
     fn begin(
         &self,
         topic: &TopicBatchQueues,
-        queue: &PartitionQueue,
+        queue: &UnsentBatchQueue,
         bound: usize,
         batch_size: usize,
     ) -> Result<UnsentBatch, RecordAppendRejection> {
@@ -251,7 +251,7 @@ impl RecordAccumulator {
         if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
             builder.set_expected_ratio(topic.ratio.get());
         }
-        let delivery = BatchDelivery::new(queue.topic.clone(), queue.partition);
+        let delivery = BatchDeliveryHandle::new(queue.topic.clone(), queue.partition);
         self.track(&delivery);
         Ok(UnsentBatch { builder, delivery, created: self.clock.monotonic(), reserved: size, batch_size })
     }
@@ -281,7 +281,7 @@ impl RecordAccumulator {
             queue.is_deleted.store(at >= count, Ordering::Release);
         }
         for partition in partitions.len()..count {
-            partitions.push(Arc::new(PartitionQueue::new(name.clone(), partition as i32, ratio.clone())));
+            partitions.push(Arc::new(UnsentBatchQueue::new(name.clone(), partition as i32, ratio.clone())));
         }
         let queues = TopicBatchQueues { id, count, partitions, sticky: StickyPartitioner::default(), ratio };
         topics.insert(name.clone(), Arc::new(queues));
@@ -318,7 +318,7 @@ impl RecordAccumulator {
     }
 
     /// Keeps a failed batch for the next report.
-    pub(crate) fn note_failed(&self, batch: Arc<BatchDelivery>) {
+    pub(crate) fn note_failed(&self, batch: Arc<BatchDeliveryHandle>) {
         let mut failures = self.failures.lock();
         if failures.is_empty() {
             // The sender has to schedule the report.
@@ -342,7 +342,7 @@ impl RecordAccumulator {
     }
 
     /// Returns the partitions that got unsent batches since the last call.
-    pub(crate) fn take_listed(&self) -> Vec<Arc<PartitionQueue>> {
+    pub(crate) fn take_listed(&self) -> Vec<Arc<UnsentBatchQueue>> {
         std::mem::take(&mut *self.listed.lock())
     }
 
@@ -359,10 +359,10 @@ impl RecordAccumulator {
     }
 
     /// Lets all batches be sent without waiting for `linger.ms` until the guard is dropped.
-    pub(crate) fn hurry(&self) -> FlushGuard<'_> {
+    pub(crate) fn hurry(&self) -> FlushInProgressGuard<'_> {
         self.hurry.fetch_add(1, Ordering::AcqRel);
         self.wake.notify_one();
-        FlushGuard(self)
+        FlushInProgressGuard(self)
     }
 
     /// Lets batches outlive `delivery.timeout.ms` while a quota delays them, until the guard is dropped.
@@ -377,16 +377,16 @@ impl RecordAccumulator {
     }
 
     /// Returns every batch that is not done.
-    pub fn incomplete(&self) -> Vec<Delivery> {
+    pub fn incomplete(&self) -> Vec<RecordDeliveryFuture> {
         self.incomplete.lock().values().map(|batch| batch.delivery(0, -1)).collect()
     }
 
-    pub(crate) fn track(&self, batch: &Arc<BatchDelivery>) {
+    pub(crate) fn track(&self, batch: &Arc<BatchDeliveryHandle>) {
         self.incomplete.lock().insert(Arc::as_ptr(batch) as usize, batch.clone());
     }
 
     /// Removes a batch that is done, and releases its memory.
-    pub(crate) fn release(&self, batch: &Arc<BatchDelivery>, reserved: usize) {
+    pub(crate) fn release(&self, batch: &Arc<BatchDeliveryHandle>, reserved: usize) {
         self.incomplete.lock().remove(&(Arc::as_ptr(batch) as usize));
         self.memory.used.fetch_sub(reserved, Ordering::AcqRel);
         self.memory.freed.notify_waiters();
@@ -401,9 +401,9 @@ impl RecordAccumulator {
 }
 
 /// The guard of [`RecordAccumulator::hurry`].
-pub(crate) struct FlushGuard<'a>(&'a RecordAccumulator);
+pub(crate) struct FlushInProgressGuard<'a>(&'a RecordAccumulator);
 
-impl Drop for FlushGuard<'_> {
+impl Drop for FlushInProgressGuard<'_> {
     fn drop(&mut self) {
         self.0.hurry.fetch_sub(1, Ordering::AcqRel);
     }

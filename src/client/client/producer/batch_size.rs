@@ -13,9 +13,9 @@ use futures_util::future::{join, join_all};
 use strandline_admin::Admin;
 use strandline_admin::configs::ConfigResource;
 use strandline_common::ids::NodeId;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::ProducerConfig;
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use tokio::task::JoinHandle;
 
 use super::Producer;
@@ -88,7 +88,7 @@ impl Drop for AdaptiveBatchSize {
 }
 
 /// Returns the size before compression up to which the batches of a topic may be joined; 0 if its limits cannot be read.
-pub(super) async fn largest_joined(network: Arc<Network>, config: ProducerConfig, topic: Arc<str>) -> usize {
+pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: ProducerConfig, topic: Arc<str>) -> usize {
     let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
     match limits(Admin::with_network(network, config.request_timeout), topic, brokers).await {
         // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
@@ -100,7 +100,7 @@ pub(super) async fn largest_joined(network: Arc<Network>, config: ProducerConfig
 }
 
 /// Returns the brokers that lead a partition of a topic, or may come to; `None` if one is down, and cannot be asked.
-fn brokers(view: &ClusterView, topic: &str) -> Option<BTreeSet<NodeId>> {
+fn brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<NodeId>> {
     let replicas = view.topics.get(topic)?.partitions.iter().flat_map(|partition| &partition.replicas);
     replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }

@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use strandline_common::ids::Offset;
 
-use super::accumulator::{FlushGuard, LingerGuard, RecordAppendRejection, TopicBatchQueues};
+use super::accumulator::{FlushInProgressGuard, LingerGuard, RecordAppendRejection, TopicBatchQueues};
 use super::batch_size::AdaptiveBatchSize;
-use super::delivery::BatchDelivery;
-use super::failures::{FailedRecords, is_same_kind};
-use super::{Delivery, Producer, ProducerRecord};
+use super::delivery::BatchDeliveryHandle;
+use super::failures::{TopicSendFailureSummary, is_same_kind};
+use super::{Producer, ProducerRecord, RecordDeliveryFuture};
 use crate::{ClientError, Result};
 
 /// Sends many records to one topic; see the module.
-pub struct BulkSender<'a> {
+pub struct BulkProducer<'a> {
     producer: &'a Producer,
     topic: Arc<str>,
     queues: Arc<TopicBatchQueues>,
@@ -31,8 +31,8 @@ pub struct BulkSender<'a> {
     learnt: bool,
     /// Since when `buffer.memory` has been used up, on the monotonic clock.
     full_since: Option<Duration>,
-    /// Set from the first [`BulkSender::finish`] on, also between its steps.
-    hurry: Option<FlushGuard<'a>>,
+    /// Set from the first [`BulkProducer::finish`] on, also between its steps.
+    hurry: Option<FlushInProgressGuard<'a>>,
     /// A quota makes the sending slower, and does not fail records.
     _patience: LingerGuard<'a>,
     runs: BulkDeliveryTracker,
@@ -47,7 +47,7 @@ pub struct BulkSendReport {
     /// The numbers of the failed records, in order, each with the reason.
     pub failed: Vec<(u64, ClientError)>,
     /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
-    deliveries: Vec<Delivery>,
+    deliveries: Vec<RecordDeliveryFuture>,
 }
 
 impl BulkSendReport {
@@ -68,7 +68,7 @@ impl BulkSendReport {
                 None => others.push((*row, error, 1)),
             }
         }
-        let total = FailedRecords { topic, count: self.failed.len() as u64, error: first_error.clone() };
+        let total = TopicSendFailureSummary { topic, count: self.failed.len() as u64, error: first_error.clone() };
         let mut parts = vec![format!("{total} (row {first_row})")];
         parts.extend(others.iter().map(|(row, error, count)| format!("{count} of them: {error} (row {row})")));
         Some(parts.join("; "))
@@ -96,8 +96,8 @@ pub struct PartitionWriteSummary {
 #[derive(Default)]
 struct BulkDeliveryTracker {
     /// The newest batch of each partition.
-    open: Vec<Option<BulkBatchRecords>>,
-    closed: Vec<BulkBatchRecords>,
+    open: Vec<Option<BulkProducerBatchRecords>>,
+    closed: Vec<BulkProducerBatchRecords>,
     /// The number of batches so far.
     begun: usize,
     /// Empty lists for reuse.
@@ -106,20 +106,20 @@ struct BulkDeliveryTracker {
 }
 
 /// Records of one batch.
-struct BulkBatchRecords {
-    batch: Arc<BatchDelivery>,
+struct BulkProducerBatchRecords {
+    batch: Arc<BatchDeliveryHandle>,
     /// The number of the first record.
     first: u64,
     /// For each record its index in the batch, and the distance of its number from the first.
     records: Vec<(u32, u32)>,
 }
 
-impl<'a> BulkSender<'a> {
+impl<'a> BulkProducer<'a> {
     /// Creates a sender for `topic`, which must be known from [`Producer::partitions`].
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an unknown topic, or if the producer needs a transaction and none is open.
-    pub fn new(producer: &'a Producer, topic: &Arc<str>) -> Result<BulkSender<'a>> {
+    pub fn new(producer: &'a Producer, topic: &Arc<str>) -> Result<BulkProducer<'a>> {
         let queues = producer.accumulator.queues(topic);
         let queues = queues.ok_or_else(|| ClientError::invalid(format!("topic {topic} is not known yet")))?;
         if let Some(transactions) = &producer.accumulator.transactions {
@@ -127,7 +127,7 @@ impl<'a> BulkSender<'a> {
         }
         let (runs, _patience) = (BulkDeliveryTracker::default(), producer.accumulator.patience());
         let (topic, batch_size) = (topic.clone(), AdaptiveBatchSize::new(&producer.config));
-        Ok(BulkSender {
+        Ok(BulkProducer {
             producer,
             topic,
             queues,
@@ -180,9 +180,9 @@ impl<'a> BulkSender<'a> {
 
     #[inline]
     fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
-        let BulkSender { producer, topic, queues, runs, batch_size, .. } = self;
+        let BulkProducer { producer, topic, queues, runs, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
-        let taken = |batch: &Arc<BatchDelivery>, index, _| runs.note(batch, index, number);
+        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| runs.note(batch, index, number);
         producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
     }
 
@@ -320,22 +320,22 @@ impl<'a> BulkSender<'a> {
         }
     }
 
-    /// Returns the results: of all records if [`BulkSender::finish`] has returned `true`.
+    /// Returns the results: of all records if [`BulkProducer::finish`] has returned `true`.
     pub fn into_report(self) -> BulkSendReport {
         self.runs.report
     }
 }
 
-impl std::fmt::Debug for BulkSender<'_> {
+impl std::fmt::Debug for BulkProducer<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BulkSender").field("topic", &self.topic).finish_non_exhaustive()
+        f.debug_struct("BulkProducer").field("topic", &self.topic).finish_non_exhaustive()
     }
 }
 
 impl BulkDeliveryTracker {
     /// Notes that the record `number` is in `batch`.
     #[inline]
-    fn note(&mut self, batch: &Arc<BatchDelivery>, index: u32, number: u64) {
+    fn note(&mut self, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
         // The partition of an accepted record exists.
         let at = batch.partition() as usize;
         if let Some(Some(run)) = self.open.get_mut(at)
@@ -348,14 +348,14 @@ impl BulkDeliveryTracker {
     }
 
     #[cold]
-    fn begin(&mut self, at: usize, batch: &Arc<BatchDelivery>, index: u32, number: u64) {
+    fn begin(&mut self, at: usize, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
         if self.open.len() <= at {
             self.open.resize_with(at + 1, || None);
         }
         self.begun += 1;
         let mut records = self.spare.pop().unwrap_or_default();
         records.push((index, 0));
-        let before = self.open[at].replace(BulkBatchRecords { batch: batch.clone(), first: number, records });
+        let before = self.open[at].replace(BulkProducerBatchRecords { batch: batch.clone(), first: number, records });
         self.closed.extend(before);
     }
 
@@ -375,7 +375,7 @@ impl BulkDeliveryTracker {
     }
 
     /// Collects the results of a batch that is done.
-    fn settle(&mut self, mut run: BulkBatchRecords) {
+    fn settle(&mut self, mut run: BulkProducerBatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
         match (run.batch.written(), &run.records[..]) {
             (Some(base), [(first, _), ..]) => {

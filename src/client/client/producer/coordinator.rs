@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_connection::Connection;
 use strandline_network::config::ProducerConfig;
-use strandline_network::{ConnectionKind, MetadataRequestScope, Network};
+use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 use strandline_protocol::{ErrorCode, Str};
 use tokio::sync::oneshot;
 
@@ -95,7 +95,7 @@ impl TransactionManager {
     }
 
     /// Sends a request of the state machine, and returns the answer.
-    pub(crate) async fn send(&self, network: &Network, mut call: VersionedTxnRequest) -> Result<TxnResponse> {
+    pub(crate) async fn send(&self, network: &NetworkClient, mut call: VersionedTxnRequest) -> Result<TxnResponse> {
         let (request, timeout) = (&mut call.request, network.config().request_timeout);
         if let TxnRequest::Features(request) = request {
             return network.call_any(request).await.map(TxnResponse::Features);
@@ -135,11 +135,11 @@ impl TransactionManager {
     }
 
     /// Returns a connection to the coordinator of the transactional id, or of the group for its offsets.
-    async fn connection(&self, network: &Network, request: &TxnRequest) -> Result<Arc<Connection>> {
+    async fn connection(&self, network: &NetworkClient, request: &TxnRequest) -> Result<Arc<Connection>> {
         if let TxnRequest::CommitOffsets(commit) = request {
             let node = network.coordinator(&commit.group_id).await?;
             return network
-                .connection_for(node, ConnectionKind::Group)
+                .connection_for(node, BrokerConnectionPurpose::Group)
                 .await
                 .inspect_err(|_| self.forget(network, request));
         }
@@ -158,7 +158,7 @@ impl TransactionManager {
         network.connection(node).await.inspect_err(|_| self.forget(network, request))
     }
 
-    fn forget(&self, network: &Network, request: &TxnRequest) {
+    fn forget(&self, network: &NetworkClient, request: &TxnRequest) {
         match request {
             TxnRequest::CommitOffsets(commit) => network.forget_coordinator(&commit.group_id),
             _ => *self.coordinator.lock() = None,

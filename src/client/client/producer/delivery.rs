@@ -1,6 +1,6 @@
 //! The results of records: one state for a batch, and a handle for each record.
 //!
-//! A [`Delivery`] consists of the batch's state and the record's index in it; a record needs no allocation. A batch
+//! A [`RecordDeliveryFuture`] consists of the batch's state and the record's index in it; a record needs no allocation. A batch
 //! that is too large or contains invalid records is split, and its state then points to the states of its two parts. The state
 //! of a batch that was joined to an earlier batch points to that batch's state.
 
@@ -21,7 +21,7 @@ use crate::{ClientError, Result};
 type DeliveryCallback = Box<dyn FnOnce() + Send>;
 
 /// The invalid records of a batch with their errors, sorted by index.
-pub(crate) type InvalidRecords = Arc<[(u32, ClientError)]>;
+pub(crate) type BatchRecordErrors = Arc<[(u32, ClientError)]>;
 
 /// The position of a written record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,8 +38,8 @@ pub struct DeliveredRecord {
 
 /// The pending or final result of a record. A future; cheap to clone and to drop.
 #[derive(Clone)]
-pub struct Delivery {
-    batch: Arc<BatchDelivery>,
+pub struct RecordDeliveryFuture {
+    batch: Arc<BatchDeliveryHandle>,
     index: u32,
     timestamp: Timestamp,
 }
@@ -59,7 +59,7 @@ pub(crate) enum BatchDeliveryOutcome {
         /// The reason.
         error: ClientError,
         /// The records that caused the error, if the broker identified them.
-        culprits: InvalidRecords,
+        culprits: BatchRecordErrors,
     },
 }
 
@@ -70,7 +70,7 @@ impl BatchDeliveryOutcome {
 }
 
 /// The state that all records of a batch share.
-pub(crate) struct BatchDelivery {
+pub(crate) struct BatchDeliveryHandle {
     topic: Arc<str>,
     partition: i32,
     /// The number of its records.
@@ -115,15 +115,15 @@ enum BatchDeliveryState {
     },
     /// The result, and the indexes of the failed records whose errors the program has observed.
     Done(BatchDeliveryOutcome, BTreeSet<u32>),
-    Split(BatchSplitPoint, [Arc<BatchDelivery>; 2]),
+    Split(BatchSplitPoint, [Arc<BatchDeliveryHandle>; 2]),
     /// The batch that has its records, and the index of the first one there.
-    Joined(Arc<BatchDelivery>, u32),
+    Joined(Arc<BatchDeliveryHandle>, u32),
 }
 
-impl BatchDelivery {
-    pub(crate) fn new(topic: Arc<str>, partition: i32) -> Arc<BatchDelivery> {
+impl BatchDeliveryHandle {
+    pub(crate) fn new(topic: Arc<str>, partition: i32) -> Arc<BatchDeliveryHandle> {
         let state = BatchDeliveryState::Waiting { wakers: Vec::new(), callbacks: Vec::new() };
-        Arc::new(BatchDelivery { topic, partition, records: AtomicU32::new(0), state: Mutex::new(state) })
+        Arc::new(BatchDeliveryHandle { topic, partition, records: AtomicU32::new(0), state: Mutex::new(state) })
     }
 
     /// Sets the current number of records in the batch. Called under the partition's lock.
@@ -147,8 +147,8 @@ impl BatchDelivery {
 
     /// Returns the handle of the record `index`.
     #[inline]
-    pub(crate) fn delivery(self: &Arc<Self>, index: u32, timestamp: Timestamp) -> Delivery {
-        Delivery { batch: self.clone(), index, timestamp }
+    pub(crate) fn delivery(self: &Arc<Self>, index: u32, timestamp: Timestamp) -> RecordDeliveryFuture {
+        RecordDeliveryFuture { batch: self.clone(), index, timestamp }
     }
 
     pub(crate) fn topic(&self) -> &str {
@@ -191,10 +191,10 @@ impl BatchDelivery {
     }
 
     /// Splits the batch in two, and returns the states of the parts.
-    pub(crate) fn split(&self, cut: BatchSplitPoint) -> [Arc<BatchDelivery>; 2] {
+    pub(crate) fn split(&self, cut: BatchSplitPoint) -> [Arc<BatchDeliveryHandle>; 2] {
         let rest = self.records.load(Ordering::Relaxed).saturating_sub(cut.count());
         let parts = [cut.count(), rest].map(|records| {
-            let part = BatchDelivery::new(self.topic.clone(), self.partition);
+            let part = BatchDeliveryHandle::new(self.topic.clone(), self.partition);
             part.set_records(records);
             part
         });
@@ -206,7 +206,7 @@ impl BatchDelivery {
     }
 
     /// Notes that its records are those of `whole` from the index `start` on.
-    pub(crate) fn join(&self, whole: &Arc<BatchDelivery>, start: u32) {
+    pub(crate) fn join(&self, whole: &Arc<BatchDeliveryHandle>, start: u32) {
         let callbacks = self.settle(BatchDeliveryState::Joined(whole.clone(), start));
         callbacks.into_iter().for_each(|callback| whole.on_done(callback));
     }
@@ -251,12 +251,12 @@ impl BatchDelivery {
     }
 }
 
-fn own_error(culprits: &InvalidRecords, index: u32) -> Option<&ClientError> {
+fn own_error(culprits: &BatchRecordErrors, index: u32) -> Option<&ClientError> {
     let position = culprits.binary_search_by_key(&index, |(culprit, _)| *culprit).ok()?;
     Some(&culprits[position].1)
 }
 
-impl Delivery {
+impl RecordDeliveryFuture {
     /// Returns the topic of the record.
     pub fn topic(&self) -> &Arc<str> {
         &self.batch.topic
@@ -284,13 +284,13 @@ impl Delivery {
 
     /// Runs `callback` once the record's whole batch is done: at once if it is done already, otherwise on the
     /// producer's own task, which it must not block. Records of one batch need only one callback: see
-    /// [`Delivery::same_batch`].
+    /// [`RecordDeliveryFuture::same_batch`].
     pub fn on_batch_done(&self, callback: impl FnOnce() + Send + 'static) {
         self.batch.on_done(Box::new(callback));
     }
 
     /// Returns whether both records were appended to the same batch. Their results may still differ.
-    pub fn same_batch(&self, other: &Delivery) -> bool {
+    pub fn same_batch(&self, other: &RecordDeliveryFuture) -> bool {
         Arc::ptr_eq(&self.batch, &other.batch)
     }
 
@@ -343,7 +343,7 @@ impl Delivery {
     }
 }
 
-impl Future for Delivery {
+impl Future for RecordDeliveryFuture {
     type Output = Result<DeliveredRecord>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -357,15 +357,15 @@ impl Future for Delivery {
     }
 }
 
-impl fmt::Debug for BatchDelivery {
+impl fmt::Debug for BatchDeliveryHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a batch of {}-{}", self.topic, self.partition)
     }
 }
 
-impl fmt::Debug for Delivery {
+impl fmt::Debug for RecordDeliveryFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = f.debug_struct("Delivery");
+        let mut text = f.debug_struct("RecordDeliveryFuture");
         text.field("topic", &self.batch.topic).field("partition", &self.batch.partition);
         text.field("result", &self.peek()).finish()
     }
@@ -383,7 +383,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_record_gets_its_own_offset() {
-        let batch = BatchDelivery::new("t".into(), 3);
+        let batch = BatchDeliveryHandle::new("t".into(), 3);
         let deliveries = [batch.delivery(0, 7), batch.delivery(1, 8)];
         assert!(!deliveries[0].is_done() && deliveries[0].same_batch(&deliveries[1]));
         let waiting = tokio::spawn(deliveries[1].clone());
@@ -396,10 +396,10 @@ mod tests {
 
     #[test]
     fn records_of_a_split_batch_complete_with_their_part() {
-        let batch = BatchDelivery::new("t".into(), 0);
+        let batch = BatchDeliveryHandle::new("t".into(), 0);
         let deliveries: Vec<_> = (0..5).map(|index| batch.delivery(index, 0)).collect();
         let ran = Arc::new(AtomicUsize::new(0));
-        let count = |delivery: &Delivery| {
+        let count = |delivery: &RecordDeliveryFuture| {
             let ran = ran.clone();
             delivery.on_batch_done(move || {
                 ran.fetch_add(1, Ordering::SeqCst);
@@ -421,7 +421,7 @@ mod tests {
 
     #[test]
     fn only_the_refused_records_are_reported() {
-        let batch = BatchDelivery::new("t".into(), 0);
+        let batch = BatchDeliveryHandle::new("t".into(), 0);
         let culprits = [(1, ClientError::Invalid("no key".into()))].into();
         batch.complete(BatchDeliveryOutcome::Failed {
             error: ClientError::Invalid("another record was wrong".into()),

@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delivery::BatchDelivery;
+use super::delivery::BatchDeliveryHandle;
 use crate::ClientError;
 
 /// How long the program has to observe an error before it is logged.
@@ -24,7 +24,7 @@ const SUMMARY_WINDOW: Duration = Duration::from_secs(60);
 
 /// Records of one topic that failed with the same kind of error.
 #[derive(Debug, Clone)]
-pub struct FailedRecords {
+pub struct TopicSendFailureSummary {
     /// The topic.
     pub topic: Arc<str>,
     /// The number of records.
@@ -33,9 +33,9 @@ pub struct FailedRecords {
     pub error: ClientError,
 }
 
-impl fmt::Display for FailedRecords {
+impl fmt::Display for TopicSendFailureSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FailedRecords { topic, count, error } = self;
+        let TopicSendFailureSummary { topic, count, error } = self;
         match count {
             1 => write!(f, "topic {topic:?}: 1 record was not written: {error}"),
             _ => write!(f, "topic {topic:?}: {count} records were not written; the first: {error}"),
@@ -47,14 +47,14 @@ impl fmt::Display for FailedRecords {
 #[derive(Debug, Default)]
 pub struct UnreportedSendFailures {
     /// Each batch with the time of its failure, oldest first.
-    batches: Vec<(Duration, Arc<BatchDelivery>)>,
+    batches: Vec<(Duration, Arc<BatchDeliveryHandle>)>,
     not_before: Duration,
     /// When recent summaries were logged.
     summaries: Vec<Duration>,
 }
 
 impl UnreportedSendFailures {
-    pub(super) fn push(&mut self, now: Duration, batch: Arc<BatchDelivery>) {
+    pub(super) fn push(&mut self, now: Duration, batch: Arc<BatchDeliveryHandle>) {
         self.batches.push((now, batch));
     }
 
@@ -70,7 +70,7 @@ impl UnreportedSendFailures {
     }
 
     /// Takes the periodic report, which is empty unless it is due.
-    pub(super) fn take_due(&mut self, now: Duration) -> Vec<FailedRecords> {
+    pub(super) fn take_due(&mut self, now: Duration) -> Vec<TopicSendFailureSummary> {
         if self.due_at().is_none_or(|due| now < due) {
             return Vec::new();
         }
@@ -89,17 +89,17 @@ impl UnreportedSendFailures {
     }
 
     /// Takes all unobserved failures.
-    pub fn take_all(&mut self) -> Vec<FailedRecords> {
+    pub fn take_all(&mut self) -> Vec<TopicSendFailureSummary> {
         self.take(|_, _| true)
     }
 
     /// Takes the failures that the program can never observe, because it has dropped their deliveries.
-    pub fn take_abandoned(&mut self) -> Vec<FailedRecords> {
+    pub fn take_abandoned(&mut self) -> Vec<TopicSendFailureSummary> {
         self.take(|_, batch| Arc::strong_count(batch) == 1)
     }
 
-    fn take(&mut self, select: impl Fn(Duration, &Arc<BatchDelivery>) -> bool) -> Vec<FailedRecords> {
-        let mut by_topic: BTreeMap<Arc<str>, Vec<FailedRecords>> = BTreeMap::new();
+    fn take(&mut self, select: impl Fn(Duration, &Arc<BatchDeliveryHandle>) -> bool) -> Vec<TopicSendFailureSummary> {
+        let mut by_topic: BTreeMap<Arc<str>, Vec<TopicSendFailureSummary>> = BTreeMap::new();
         // A batch is pushed just before its result is set, so it may not be done yet.
         let selected = self.batches.extract_if(.., |(failed_at, batch)| select(*failed_at, batch) && batch.is_done());
         for (_, batch) in selected {
@@ -108,7 +108,9 @@ impl UnreportedSendFailures {
                 let groups = by_topic.entry(topic.clone()).or_default();
                 match groups.iter_mut().find(|group| is_same_kind(&group.error, error)) {
                     Some(group) => group.count += 1,
-                    None => groups.push(FailedRecords { topic: topic.clone(), count: 1, error: error.clone() }),
+                    None => {
+                        groups.push(TopicSendFailureSummary { topic: topic.clone(), count: 1, error: error.clone() })
+                    }
                 }
             });
         }
@@ -122,7 +124,7 @@ impl Drop for UnreportedSendFailures {
     }
 }
 
-pub(super) fn log(report: Vec<FailedRecords>) {
+pub(super) fn log(report: Vec<TopicSendFailureSummary>) {
     for failed in report {
         tracing::error!("{failed}");
     }
@@ -139,14 +141,14 @@ mod tests {
     use super::super::delivery::BatchDeliveryOutcome;
     use super::*;
 
-    fn failed_batch(topic: &str, records: u32, code: ErrorCode) -> Arc<BatchDelivery> {
-        let batch = BatchDelivery::new(topic.into(), 0);
+    fn failed_batch(topic: &str, records: u32, code: ErrorCode) -> Arc<BatchDeliveryHandle> {
+        let batch = BatchDeliveryHandle::new(topic.into(), 0);
         batch.set_records(records);
         batch.complete(BatchDeliveryOutcome::failed(ClientError::kafka(code, "produce")));
         batch
     }
 
-    fn counts(report: &[FailedRecords]) -> Vec<(&str, u64)> {
+    fn counts(report: &[TopicSendFailureSummary]) -> Vec<(&str, u64)> {
         report.iter().map(|failed| (&*failed.topic, failed.count)).collect()
     }
 

@@ -18,15 +18,15 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::config::ProducerConfig;
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 
 use super::accumulator::RecordAccumulator;
 use super::coordinator::TransactionManager;
 use super::delivery::BatchDeliveryOutcome;
-use super::partition_queue::PartitionQueue;
-use super::partitions::{CompletedBatch, InFlightBatch, ProducerPartitions, ProducerSendContext};
+use super::partition_queue::UnsentBatchQueue;
+use super::partitions::{CompletedBatch, InFlightBatch, ProduceBatchScheduler, ProducerSendContext};
 use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
@@ -34,7 +34,7 @@ use crate::{ClientError, Result};
 const OLD_TRANSACTIONS: i16 = 11;
 
 /// Batches for one broker.
-pub struct OutgoingBatches {
+pub struct OutgoingProduceRequest {
     pub node: NodeId,
     pub request: ProduceRequest,
     /// The highest version in which it can be sent.
@@ -45,7 +45,7 @@ pub struct OutgoingBatches {
 
 /// What the sender should know.
 #[derive(Default)]
-pub struct SenderEffects {
+pub struct ProducerStateMachineOutput {
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
     /// The topics for which [`ProducerStateMachine::set_largest_batch`] is wanted.
@@ -57,8 +57,8 @@ pub struct SenderEffects {
 /// A producer without connections.
 pub struct ProducerStateMachine {
     accumulator: Arc<RecordAccumulator>,
-    partitions: ProducerPartitions,
-    news: SenderEffects,
+    partitions: ProduceBatchScheduler,
+    news: ProducerStateMachineOutput,
     /// Whether a record of a transaction has failed in this turn.
     has_failed: bool,
     /// A rule that a simulation breaks on purpose: the transaction does not learn of failed records.
@@ -69,11 +69,11 @@ pub struct ProducerStateMachine {
 impl ProducerStateMachine {
     /// Creates a producer that sends the records of `accumulator`. The same `seed` leads to the same backoffs.
     pub fn new(accumulator: Arc<RecordAccumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
-        let partitions = ProducerPartitions::new(config, seed);
+        let partitions = ProduceBatchScheduler::new(config, seed);
         ProducerStateMachine {
             accumulator,
             partitions,
-            news: SenderEffects::default(),
+            news: ProducerStateMachineOutput::default(),
             has_failed: false,
             #[cfg(any(test, feature = "test-util"))]
             forgets_failures: false,
@@ -86,7 +86,7 @@ impl ProducerStateMachine {
     }
 
     /// Returns what has happened since the last call.
-    pub fn take_news(&mut self) -> SenderEffects {
+    pub fn take_news(&mut self) -> ProducerStateMachineOutput {
         std::mem::take(&mut self.news)
     }
 
@@ -105,7 +105,7 @@ impl ProducerStateMachine {
     pub fn turn(
         &mut self,
         now: Duration,
-        cause: impl Fn(&PartitionQueue, Option<&ClientError>) -> Option<ClientError>,
+        cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
     ) {
         self.partitions.collect(self.accumulator.take_listed());
         self.partitions.expire(now, cause);
@@ -127,9 +127,9 @@ impl ProducerStateMachine {
     pub fn requests(
         &mut self,
         now: Duration,
-        view: &ClusterView,
+        view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
-    ) -> Vec<OutgoingBatches> {
+    ) -> Vec<OutgoingProduceRequest> {
         let turn = ProducerSendContext { now, view, hurry: self.accumulator.in_a_hurry() };
         let Some(transactions) = &self.accumulator.transactions else {
             let requests = self.partitions.requests(&turn, may_send, |_, _| true);
@@ -149,12 +149,12 @@ impl ProducerStateMachine {
         }
         let most = if raises_epoch { i16::MAX } else { OLD_TRANSACTIONS };
         let requests = requests.into_iter().map(|(node, sent)| self.outgoing(node, sent));
-        requests.map(|request| OutgoingBatches { most: request.most.min(most), ..request }).collect()
+        requests.map(|request| OutgoingProduceRequest { most: request.most.min(most), ..request }).collect()
     }
 
-    fn outgoing(&self, node: NodeId, sent: Vec<InFlightBatch>) -> OutgoingBatches {
+    fn outgoing(&self, node: NodeId, sent: Vec<InFlightBatch>) -> OutgoingProduceRequest {
         let (request, most) = self.partitions.message(&sent);
-        OutgoingBatches { node, request, most, sent }
+        OutgoingProduceRequest { node, request, most, sent }
     }
 
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 the answer is empty.

@@ -47,19 +47,19 @@ use strandline_config::ConfigValues;
 use strandline_record::Header;
 use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::{ClientError, Connector, Result};
+use crate::{ClientError, ConnectionFactory, Result};
 use accumulator::{RecordAccumulator, RecordAppendRejection};
-pub use bulk::BulkSender;
+pub use bulk::BulkProducer;
 use coordinator::TransactionManager;
-use delivery::{BatchDelivery, BatchDeliveryOutcome};
-pub use delivery::{DeliveredRecord, Delivery};
+use delivery::{BatchDeliveryHandle, BatchDeliveryOutcome};
+pub use delivery::{DeliveredRecord, RecordDeliveryFuture};
 use failures::UnreportedSendFailures;
-pub use record_queue::RecordQueue;
+pub use record_queue::ProducerBacklog;
 use sender::ProducerSender;
 use strandline_network::config::{NetworkConfig, ProducerConfig};
-use strandline_network::metadata::TopicView;
-use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
-use strandline_network::{MetadataRequestScope, Network};
+use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
+use strandline_network::{MetadataRequestScope, NetworkClient};
 use transaction::{TxnOperationId, TxnStateMachine};
 
 /// A record to send. Its bytes are copied into the batch.
@@ -81,7 +81,7 @@ pub struct ProducerRecord<'a> {
 
 /// Why [`Producer::try_send`] did not accept a record.
 #[derive(Debug, Clone)]
-pub enum RecordNotAccepted {
+pub enum ProducerTrySendError {
     /// It would have to wait for metadata or memory.
     WouldBlock,
     /// Retrying will not help.
@@ -92,13 +92,13 @@ pub enum RecordNotAccepted {
 #[derive(Debug)]
 pub struct Producer {
     accumulator: Arc<RecordAccumulator>,
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     config: ProducerConfig,
     sender: Mutex<Option<JoinHandle<()>>>,
     /// Ends the sender, also while another call of `close` waits for it.
     stop: AbortHandle,
     /// The records of the open transaction that could not be encoded.
-    encoding_failures: Mutex<Vec<Arc<BatchDelivery>>>,
+    encoding_failures: Mutex<Vec<Arc<BatchDeliveryHandle>>>,
 }
 
 impl Producer {
@@ -107,10 +107,10 @@ impl Producer {
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
-    pub fn new(connector: Connector, values: &ConfigValues) -> Result<Producer> {
+    pub fn new(connector: ConnectionFactory, values: &ConfigValues) -> Result<Producer> {
         let config = ProducerConfig::new(values)?;
         let connections = NetworkConfig::new(&connector, values)?;
-        let network = Network::new(connector.clone(), connections);
+        let network = NetworkClient::new(connector.clone(), connections);
         let accumulator = Arc::new(RecordAccumulator::new(config.clone(), connector.clock.clone(), rand::random()));
 
         let weak = Arc::downgrade(&accumulator);
@@ -140,19 +140,22 @@ impl Producer {
     }
 
     /// Returns the connections to its cluster.
-    pub fn network(&self) -> &Arc<Network> {
+    pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
 
     /// Accepts a record if that is possible at once.
     ///
     /// # Errors
-    /// [`RecordNotAccepted::WouldBlock`] while the topic is not known or `buffer.memory` is used up.
+    /// [`ProducerTrySendError::WouldBlock`] while the topic is not known or `buffer.memory` is used up.
     #[inline]
-    pub fn try_send(&self, record: &ProducerRecord<'_>) -> std::result::Result<Delivery, RecordNotAccepted> {
+    pub fn try_send(
+        &self,
+        record: &ProducerRecord<'_>,
+    ) -> std::result::Result<RecordDeliveryFuture, ProducerTrySendError> {
         self.append(record).map_err(|refused| match refused {
-            RecordAppendRejection::Never(error) => RecordNotAccepted::Failed(self.refused(error)),
-            RecordAppendRejection::Topic | RecordAppendRejection::Memory => RecordNotAccepted::WouldBlock,
+            RecordAppendRejection::Never(error) => ProducerTrySendError::Failed(self.refused(error)),
+            RecordAppendRejection::Topic | RecordAppendRejection::Memory => ProducerTrySendError::WouldBlock,
         })
     }
 
@@ -163,7 +166,7 @@ impl Producer {
     /// [`ClientError::BufferFull`], the topic's error, MESSAGE_TOO_LARGE for a record over `max.request.size`, and
     /// [`ClientError::Invalid`] for an invalid record or if it would have to wait on a task.
     #[inline]
-    pub fn send(&self, record: &ProducerRecord<'_>) -> Result<Delivery> {
+    pub fn send(&self, record: &ProducerRecord<'_>) -> Result<RecordDeliveryFuture> {
         match self.append(record) {
             Ok(delivery) => Ok(delivery),
             Err(RecordAppendRejection::Never(error)) => Err(self.refused(error)),
@@ -178,7 +181,7 @@ impl Producer {
     ///
     /// # Errors
     /// The errors of [`Producer::send`].
-    pub fn send_async<'a>(&'a self, record: &'a ProducerRecord<'a>) -> BoxFuture<'a, Result<Delivery>> {
+    pub fn send_async<'a>(&'a self, record: &'a ProducerRecord<'a>) -> BoxFuture<'a, Result<RecordDeliveryFuture>> {
         Box::pin(async move {
             let deadline = self.network.connector().clock.monotonic() + self.config.max_block;
             self.send_by(record, deadline).await.map_err(|error| self.refused(error))
@@ -186,7 +189,7 @@ impl Producer {
     }
 
     /// Like [`Producer::send_async`], with a deadline on the monotonic clock instead of `max.block.ms`.
-    async fn send_by(&self, record: &ProducerRecord<'_>, deadline: Duration) -> Result<Delivery> {
+    async fn send_by(&self, record: &ProducerRecord<'_>, deadline: Duration) -> Result<RecordDeliveryFuture> {
         let clock = &self.network.connector().clock;
         loop {
             // Registered before the attempt, so that memory freed in between is not missed.
@@ -211,7 +214,7 @@ impl Producer {
     }
 
     #[inline]
-    fn append(&self, record: &ProducerRecord<'_>) -> std::result::Result<Delivery, RecordAppendRejection> {
+    fn append(&self, record: &ProducerRecord<'_>) -> std::result::Result<RecordDeliveryFuture, RecordAppendRejection> {
         self.accumulator.append(record, || self.network.view().topics.get(record.topic).cloned())
     }
 
@@ -244,8 +247,8 @@ impl Producer {
     /// Returns a topic's partitions; waits up to `within` until the topic exists.
     ///
     /// # Errors
-    /// The errors of [`Network::topic`].
-    pub async fn partitions(&self, topic: &str, within: Duration) -> Result<Arc<TopicView>> {
+    /// The errors of [`NetworkClient::topic`].
+    pub async fn partitions(&self, topic: &str, within: Duration) -> Result<Arc<CachedTopicMetadata>> {
         let name = topic.into();
         let topic = tokio::select! {
             biased;
@@ -305,7 +308,7 @@ impl Producer {
     /// The error of the coordinator, or of the group. The transaction can then only be aborted.
     pub fn send_offsets<'a>(
         &'a self,
-        committer: &'a OffsetCommitIdentity,
+        committer: &'a ConsumerGroupMetadata,
         offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
@@ -380,14 +383,14 @@ impl Producer {
     }
 
     /// Returns the delivery of a record that was never accepted.
-    fn failed(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Delivery {
+    fn failed(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
         self.note_refused(&error);
         self.failed_batch(topic, partition, error).delivery(0, -1)
     }
 
     /// Returns the delivery of a record that could not be encoded. Like an invalid argument, the error does not affect the
     /// transaction, provided that the program observes it before the commit.
-    fn failed_to_encode(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Delivery {
+    fn failed_to_encode(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
         let batch = self.failed_batch(topic, partition, error);
         if self.transactions().is_ok_and(|transactions| transactions.check_accepts().is_ok()) {
             self.encoding_failures.lock().push(batch.clone());
@@ -407,8 +410,8 @@ impl Producer {
         }
     }
 
-    fn failed_batch(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Arc<BatchDelivery> {
-        let batch = BatchDelivery::new(topic.into(), partition.unwrap_or(-1));
+    fn failed_batch(&self, topic: &str, partition: Option<i32>, error: ClientError) -> Arc<BatchDeliveryHandle> {
+        let batch = BatchDeliveryHandle::new(topic.into(), partition.unwrap_or(-1));
         batch.set_records(1);
         batch.complete(BatchDeliveryOutcome::failed(error));
         self.accumulator.note_failed(batch.clone());

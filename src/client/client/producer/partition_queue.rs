@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_record::BatchBuilder;
 
-use super::delivery::BatchDelivery;
+use super::delivery::BatchDeliveryHandle;
 
 /// The recent compression ratio of a topic's batches; the bits of an f32.
 #[derive(Debug)]
@@ -16,10 +16,10 @@ pub(super) struct CompressionRatio(AtomicU32);
 
 /// The unsent batches of one partition.
 #[derive(Debug)]
-pub struct PartitionQueue {
+pub struct UnsentBatchQueue {
     pub(crate) topic: Arc<str>,
     pub(crate) partition: i32,
-    pub(super) inner: Mutex<QueuedBatches>,
+    pub(super) inner: Mutex<UnsentBatchQueueState>,
     /// The index of the sender's state for this partition.
     pub(crate) slot: OnceLock<usize>,
     /// Whether the topic was created again without this partition.
@@ -30,7 +30,7 @@ pub struct PartitionQueue {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct QueuedBatches {
+pub(super) struct UnsentBatchQueueState {
     pub(super) open: Option<UnsentBatch>,
     pub(super) full: VecDeque<UnsentBatch>,
     pub(super) listed: bool,
@@ -39,7 +39,7 @@ pub(super) struct QueuedBatches {
 /// A batch that was not sent yet.
 pub(crate) struct UnsentBatch {
     pub(crate) builder: BatchBuilder,
-    pub(crate) delivery: Arc<BatchDelivery>,
+    pub(crate) delivery: Arc<BatchDeliveryHandle>,
     /// When it was created, on the monotonic clock.
     pub(crate) created: Duration,
     /// The memory that is reserved for it, in bytes.
@@ -72,10 +72,10 @@ impl CompressionRatio {
     }
 }
 
-impl PartitionQueue {
-    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<CompressionRatio>) -> PartitionQueue {
+impl UnsentBatchQueue {
+    pub(super) fn new(topic: Arc<str>, partition: i32, ratio: Arc<CompressionRatio>) -> UnsentBatchQueue {
         let (inner, slot, is_deleted, busy_batch_size) = Default::default();
-        PartitionQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
+        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, ratio }
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or `hurry` is
@@ -90,7 +90,7 @@ impl PartitionQueue {
 
     /// Moves the records of the next full batches into `first`, as long as it stays within `size` bytes. Returns the states of
     /// those batches, which refer to that of `first` then.
-    pub(crate) fn join(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDelivery>> {
+    pub(crate) fn join(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDeliveryHandle>> {
         let mut joined = Vec::new();
         loop {
             // The records are copied without the lock. Only the sender removes batches.
@@ -112,7 +112,7 @@ impl PartitionQueue {
         self.inner.lock().full.len() > 1
     }
 
-    /// Returns when [`PartitionQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
+    /// Returns when [`UnsentBatchQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
     /// list.
     pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {
         let mut inner = self.inner.lock();

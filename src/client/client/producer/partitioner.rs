@@ -3,7 +3,7 @@
 
 use parking_lot::Mutex;
 
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 
 /// Kafka's murmur2 (32 bits, seed 0x9747b28c).
 pub fn murmur2(data: &[u8]) -> u32 {
@@ -56,7 +56,7 @@ impl StickyPartitioner {
 }
 
 /// Returns a random partition, if possible one with a leader.
-pub(super) fn draw(topic: Option<&TopicView>, count: usize) -> i32 {
+pub(super) fn draw(topic: Option<&CachedTopicMetadata>, count: usize) -> i32 {
     let with_leader: Vec<i32> = topic
         .map(|topic| {
             let partitions = topic.partitions.iter().take(count).enumerate();

@@ -33,15 +33,15 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_network::config::{BackoffJitter, ProducerConfig};
-use strandline_network::metadata::ClusterView;
+use strandline_network::metadata::MetadataSnapshot;
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Str};
 
-use super::delivery::{BatchDelivery, BatchDeliveryOutcome};
-use super::partition_queue::PartitionQueue;
+use super::delivery::{BatchDeliveryHandle, BatchDeliveryOutcome};
+use super::partition_queue::UnsentBatchQueue;
 use crate::{ClientError, Result};
-use partition::{BatchDrainContext, PartitionBatches, PartitionSendAction, ProducerIdAndEpoch, SealedBatch};
+use partition::{BatchDrainContext, PartitionProduceState, PartitionSendAction, ProducerIdAndEpoch, SealedBatch};
 
 /// The first version of Produce that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -59,7 +59,7 @@ pub struct InFlightBatch {
 
 /// The final result of a batch.
 pub(crate) struct CompletedBatch {
-    pub(crate) delivery: Arc<BatchDelivery>,
+    pub(crate) delivery: Arc<BatchDeliveryHandle>,
     /// The memory that was reserved for it.
     pub(crate) reserved: usize,
     pub(crate) outcome: BatchDeliveryOutcome,
@@ -67,15 +67,15 @@ pub(crate) struct CompletedBatch {
     pub(crate) was_sent: bool,
 }
 
-/// What has happened since the last call of [`ProducerPartitions::take_results`].
+/// What has happened since the last call of [`ProduceBatchScheduler::take_results`].
 #[derive(Default)]
-pub(crate) struct SendResults {
+pub(crate) struct BatchSchedulerOutput {
     pub(crate) done: Vec<CompletedBatch>,
     /// Batches that were split, and their parts.
-    pub(crate) split: Vec<(Arc<BatchDelivery>, Vec<Arc<BatchDelivery>>)>,
+    pub(crate) split: Vec<(Arc<BatchDeliveryHandle>, Vec<Arc<BatchDeliveryHandle>>)>,
     /// Batches whose records were moved into an earlier one, with their memory.
-    pub(crate) joined: Vec<Arc<BatchDelivery>>,
-    /// The topics for which [`ProducerPartitions::set_largest_batch`] is wanted.
+    pub(crate) joined: Vec<Arc<BatchDeliveryHandle>>,
+    /// The topics for which [`ProduceBatchScheduler::set_largest_batch`] is wanted.
     pub(crate) wants_limits: Vec<Arc<str>>,
     /// Partitions that cannot be written, each with the reason; `None` if one works again.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
@@ -89,16 +89,16 @@ pub(crate) struct ProducerSendContext<'a> {
     /// The time on the monotonic clock.
     pub(crate) now: Duration,
     /// The cluster's metadata.
-    pub(crate) view: &'a ClusterView,
+    pub(crate) view: &'a MetadataSnapshot,
     /// Whether batches are sent without waiting for `linger.ms`.
     pub(crate) hurry: bool,
 }
 
 /// The partitions of a producer.
-pub(crate) struct ProducerPartitions {
+pub(crate) struct ProduceBatchScheduler {
     config: ProducerConfig,
     jitter: BackoffJitter,
-    all: Vec<PartitionBatches>,
+    all: Vec<PartitionProduceState>,
     /// The partitions with batches.
     active: Vec<usize>,
     /// Which partition is served first; it rotates.
@@ -110,7 +110,7 @@ pub(crate) struct ProducerPartitions {
     wake_at: Option<Duration>,
     /// Until when a quota keeps the producer still, if that time does not count for `delivery.timeout.ms`.
     muted_until: Duration,
-    results: SendResults,
+    results: BatchSchedulerOutput,
 }
 
 /// The request for a producer id.
@@ -122,10 +122,10 @@ struct ProducerIdRequest {
     not_before: Duration,
 }
 
-impl ProducerPartitions {
+impl ProduceBatchScheduler {
     /// Creates the state of a producer without batches. The same `seed` leads to the same backoffs.
-    pub(crate) fn new(config: ProducerConfig, seed: u64) -> ProducerPartitions {
-        ProducerPartitions {
+    pub(crate) fn new(config: ProducerConfig, seed: u64) -> ProduceBatchScheduler {
+        ProduceBatchScheduler {
             config,
             jitter: BackoffJitter::new(seed),
             all: Vec::new(),
@@ -136,12 +136,12 @@ impl ProducerPartitions {
             has_gaps: false,
             wake_at: None,
             muted_until: Duration::ZERO,
-            results: SendResults::default(),
+            results: BatchSchedulerOutput::default(),
         }
     }
 
     /// Returns what has happened since the last call.
-    pub(crate) fn take_results(&mut self) -> SendResults {
+    pub(crate) fn take_results(&mut self) -> BatchSchedulerOutput {
         std::mem::take(&mut self.results)
     }
 
@@ -161,10 +161,10 @@ impl ProducerPartitions {
     }
 
     /// Adds partitions that got new batches.
-    pub(crate) fn collect(&mut self, queues: Vec<Arc<PartitionQueue>>) {
+    pub(crate) fn collect(&mut self, queues: Vec<Arc<UnsentBatchQueue>>) {
         for queue in queues {
             let slot = *queue.slot.get_or_init(|| {
-                self.all.push(PartitionBatches::new(queue.clone()));
+                self.all.push(PartitionProduceState::new(queue.clone()));
                 self.all.len() - 1
             });
             self.activate(slot);
@@ -186,7 +186,7 @@ impl ProducerPartitions {
     pub(crate) fn expire(
         &mut self,
         now: Duration,
-        cause: impl Fn(&PartitionQueue, Option<&ClientError>) -> Option<ClientError>,
+        cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
     ) {
         let Some(oldest) = now.checked_sub(self.config.delivery_timeout).filter(|oldest| self.muted_until <= *oldest)
         else {
@@ -242,9 +242,9 @@ impl ProducerPartitions {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
-        self.all.iter_mut().for_each(PartitionBatches::set_aside_behind_hole);
+        self.all.iter_mut().for_each(PartitionProduceState::set_aside_behind_hole);
         let ended: Vec<usize> = (0..self.all.len()).filter(|slot| self.all[*slot].needs_epoch()).collect();
-        self.has_gaps = self.all.iter().any(PartitionBatches::has_gap);
+        self.has_gaps = self.all.iter().any(PartitionProduceState::has_gap);
         let Some(mut identity) = self.identity else {
             self.identifying.is_needed |= may_raise && !ended.is_empty();
             return;
@@ -327,7 +327,7 @@ impl ProducerPartitions {
         partitions.for_each(|partition| partition.joining.set_limit(size));
     }
 
-    fn note_leaderless(&mut self, slot: usize, view: &ClusterView) {
+    fn note_leaderless(&mut self, slot: usize, view: &MetadataSnapshot) {
         let partition = &mut self.all[slot];
         if partition.oldest().is_none() {
             return;
@@ -413,7 +413,7 @@ impl ProducerPartitions {
         Some(InitProducerIdRequest { transaction_timeout_ms: i32::MAX, ..InitProducerIdRequest::default() })
     }
 
-    /// Handles the answer to [`ProducerPartitions::identity_request`].
+    /// Handles the answer to [`ProduceBatchScheduler::identity_request`].
     pub(crate) fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.identifying.is_sent = false;
         let answer = answer.and_then(|response| match response.error_code {
@@ -438,8 +438,8 @@ impl ProducerPartitions {
     }
 }
 
-impl SendResults {
-    fn fail(&mut self, delivery: Arc<BatchDelivery>, reserved: usize, error: ClientError, was_sent: bool) {
+impl BatchSchedulerOutput {
+    fn fail(&mut self, delivery: Arc<BatchDeliveryHandle>, reserved: usize, error: ClientError, was_sent: bool) {
         self.done.push(CompletedBatch { delivery, reserved, outcome: BatchDeliveryOutcome::failed(error), was_sent });
     }
 }

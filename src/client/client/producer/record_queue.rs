@@ -1,6 +1,6 @@
 //! Queues records that cannot be accepted at once, in order and without blocking the caller.
 //!
-//! A caller that must not wait, such as an event loop, passes its records to [`RecordQueue::send`]. Usually a record is
+//! A caller that must not wait, such as an event loop, passes its records to [`ProducerBacklog::send`]. Usually a record is
 //! accepted at once. While its topic's metadata is unknown, or `buffer.memory` is used up, a copy of the record is
 //! queued in its topic's line. All later records to that topic are queued too, so that the order is kept. A task sends
 //! the queued records as memory becomes free. A record waits at most `max.block.ms` from the call of `send`. Topics do
@@ -21,18 +21,18 @@ use strandline_common::ids::Timestamp;
 use strandline_record::Header;
 use tokio::sync::{Notify, watch};
 
-use super::{Delivery, Producer, ProducerRecord, RecordNotAccepted};
+use super::{Producer, ProducerRecord, ProducerTrySendError, RecordDeliveryFuture};
 use crate::{ClientError, Result};
 
 /// Called with the delivery of a queued record, once it was accepted or has failed permanently.
-pub type RecordAcceptedCallback = Box<dyn FnOnce(Delivery) + Send>;
+pub type RecordAcceptedCallback = Box<dyn FnOnce(RecordDeliveryFuture) + Send>;
 
 /// The size that a record counts for until it is encoded, in bytes.
 const DEFERRED_SIZE: usize = 128;
 
 /// An encoded key and value.
 #[derive(Debug)]
-pub struct Payload {
+pub struct SerializedKeyValue {
     /// The key.
     pub key: Option<Vec<u8>>,
     /// The value.
@@ -40,51 +40,51 @@ pub struct Payload {
 }
 
 /// Encodes a record. It is first polled when the record reaches the front of its queue.
-pub type DeferredPayload = BoxFuture<'static, Result<Payload>>;
+pub type SerializedKeyValueFuture = BoxFuture<'static, Result<SerializedKeyValue>>;
 
 /// A producer, and the records that wait for memory or metadata; see the module.
-pub struct RecordQueue {
+pub struct ProducerBacklog {
     producer: Producer,
-    lines: Mutex<QueuedRecords>,
+    lines: Mutex<ProducerBacklogState>,
     emptied: Notify,
     /// Set when closing ends: records that are still queued then fail.
     ended: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct QueuedRecords {
+struct ProducerBacklogState {
     /// A topic is removed after the last record of its line was accepted.
-    by_topic: HashMap<String, VecDeque<QueuedRecord>>,
+    by_topic: HashMap<String, VecDeque<BackloggedProducerRecord>>,
     bytes: usize,
 }
 
 /// A queued record.
-struct QueuedRecord {
+struct BackloggedProducerRecord {
     partition: Option<i32>,
     timestamp: Option<Timestamp>,
     key: Option<Vec<u8>>,
     value: Option<Vec<u8>>,
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Provides `key` and `value`, if the record is not encoded yet.
-    deferred: Option<DeferredPayload>,
+    deferred: Option<SerializedKeyValueFuture>,
     /// On the monotonic clock.
     deadline: Duration,
     taken: RecordAcceptedCallback,
 }
 
-impl QueuedRecord {
+impl BackloggedProducerRecord {
     fn size(&self) -> usize {
         let of = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
         let headers: usize = self.headers.iter().map(|(key, value)| key.len() + of(value)).sum();
         let payload = if self.deferred.is_some() { DEFERRED_SIZE } else { of(&self.key) + of(&self.value) };
-        size_of::<QueuedRecord>() + payload + headers
+        size_of::<BackloggedProducerRecord>() + payload + headers
     }
 }
 
-impl RecordQueue {
+impl ProducerBacklog {
     /// Creates the queues for `producer`.
-    pub fn new(producer: Producer) -> Arc<RecordQueue> {
-        Arc::new(RecordQueue {
+    pub fn new(producer: Producer) -> Arc<ProducerBacklog> {
+        Arc::new(ProducerBacklog {
             producer,
             lines: Mutex::default(),
             emptied: Notify::new(),
@@ -107,7 +107,7 @@ impl RecordQueue {
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
         taken: impl FnOnce() -> RecordAcceptedCallback,
-    ) -> Result<Option<Delivery>> {
+    ) -> Result<Option<RecordDeliveryFuture>> {
         let waits = {
             let lines = self.lines.lock();
             !lines.by_topic.is_empty() && lines.by_topic.contains_key(record.topic)
@@ -115,8 +115,8 @@ impl RecordQueue {
         if !waits {
             match self.producer.try_send(record) {
                 Ok(delivery) => return Ok(Some(delivery)),
-                Err(RecordNotAccepted::Failed(error)) => return Err(error),
-                Err(RecordNotAccepted::WouldBlock) => {}
+                Err(ProducerTrySendError::Failed(error)) => return Err(error),
+                Err(ProducerTrySendError::WouldBlock) => {}
             }
         }
         self.hold(record, None, taken).map(|()| None)
@@ -129,7 +129,7 @@ impl RecordQueue {
     pub fn send_deferred(
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
-        payload: DeferredPayload,
+        payload: SerializedKeyValueFuture,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         self.hold(record, Some(payload), taken)
@@ -139,11 +139,11 @@ impl RecordQueue {
     fn hold(
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
-        deferred: Option<DeferredPayload>,
+        deferred: Option<SerializedKeyValueFuture>,
         taken: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
-        let held = QueuedRecord {
+        let held = BackloggedProducerRecord {
             partition: record.partition,
             timestamp: record.timestamp,
             key: record.key.map(<[u8]>::to_vec),
@@ -201,7 +201,7 @@ impl RecordQueue {
     }
 
     /// Encodes a queued record if necessary, and waits until the producer accepts it.
-    async fn send_queued(&self, topic: &str, held: &mut QueuedRecord) -> Result<Delivery> {
+    async fn send_queued(&self, topic: &str, held: &mut BackloggedProducerRecord) -> Result<RecordDeliveryFuture> {
         if let Some(deferred) = held.deferred.take() {
             let Producer { config, network, .. } = &self.producer;
             let clock = &network.connector().clock;

@@ -14,19 +14,19 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_connection::PendingResponse;
 use strandline_network::config::ProducerConfig;
-use strandline_network::metadata::{BrokerView, ClusterView};
-use strandline_network::{MetadataRequestScope, Network};
+use strandline_network::metadata::{CachedBrokerMetadata, MetadataSnapshot};
+use strandline_network::{MetadataRequestScope, NetworkClient};
 use strandline_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use strandline_protocol::messages::produce::{ProduceRequest, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::RecordAccumulator;
-use super::machine::{OutgoingBatches, ProducerStateMachine};
+use super::machine::{OutgoingProduceRequest, ProducerStateMachine};
 use super::partitions::InFlightBatch;
 use super::transaction::TxnResponse;
 use super::{batch_size, failures};
 use crate::{ClientError, Result};
-use brokers::BrokerSendStates;
+use brokers::ProducerConnectionStates;
 
 type SenderEventFuture = Pin<Box<dyn Future<Output = SenderEvent> + Send>>;
 
@@ -40,7 +40,7 @@ enum SenderEvent {
         node: NodeId,
         result: Result<()>,
     },
-    Refreshed(Result<Arc<ClusterView>>),
+    Refreshed(Result<Arc<MetadataSnapshot>>),
     Identified(Result<InitProducerIdResponse>),
     /// The size up to which the batches of a topic may be joined.
     Limited(Arc<str>, usize),
@@ -59,10 +59,10 @@ struct MetadataRefresh {
 
 pub(super) struct ProducerSender {
     accumulator: Arc<RecordAccumulator>,
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     config: ProducerConfig,
     machine: ProducerStateMachine,
-    brokers: BrokerSendStates,
+    brokers: ProducerConnectionStates,
     refreshing: MetadataRefresh,
     tasks: FuturesUnordered<SenderEventFuture>,
 }
@@ -70,14 +70,14 @@ pub(super) struct ProducerSender {
 impl ProducerSender {
     pub(super) fn new(
         accumulator: Arc<RecordAccumulator>,
-        network: Arc<Network>,
+        network: Arc<NetworkClient>,
         config: ProducerConfig,
     ) -> ProducerSender {
         ProducerSender {
             machine: ProducerStateMachine::new(accumulator.clone(), config.clone(), rand::random()),
             accumulator,
             network,
-            brokers: BrokerSendStates::new(&config),
+            brokers: ProducerConnectionStates::new(&config),
             refreshing: MetadataRefresh::default(),
             tasks: FuturesUnordered::new(),
             config,
@@ -181,7 +181,7 @@ impl ProducerSender {
         due_at
     }
 
-    fn send(&mut self, now: Duration, outgoing: OutgoingBatches) {
+    fn send(&mut self, now: Duration, outgoing: OutgoingProduceRequest) {
         let node = outgoing.node;
         self.brokers.sent(node, now);
         let posted = self.post(&outgoing);
@@ -199,8 +199,8 @@ impl ProducerSender {
     }
 
     /// Queues a request to a broker's connection.
-    fn post(&self, outgoing: &OutgoingBatches) -> Result<PendingResponse<ProduceRequest>> {
-        let OutgoingBatches { node, request, most, .. } = outgoing;
+    fn post(&self, outgoing: &OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
+        let OutgoingProduceRequest { node, request, most, .. } = outgoing;
         let connection = self.network.ready(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
@@ -281,7 +281,7 @@ impl ProducerSender {
                 let endpoint = response.node_endpoints.iter().find(|node| node.node_id == leader.leader_id);
                 let endpoint = endpoint.and_then(|node| {
                     let port = u16::try_from(node.port).ok()?;
-                    Some(BrokerView { id: node.node_id, host: node.host.to_string(), port, rack: None })
+                    Some(CachedBrokerMetadata { id: node.node_id, host: node.host.to_string(), port, rack: None })
                 });
                 self.network.note_leader(name, result.index, leader.leader_id, leader.leader_epoch, endpoint);
             }
@@ -340,7 +340,7 @@ impl Drop for ProducerSender {
 
 /// Requests the id of an idempotent producer that writes to `topics`.
 async fn identify(
-    network: &Network,
+    network: &NetworkClient,
     request: &InitProducerIdRequest,
     topics: &[Arc<str>],
 ) -> Result<InitProducerIdResponse> {

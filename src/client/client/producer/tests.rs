@@ -98,11 +98,11 @@ impl Log {
     }
 }
 
-fn producer(connector: &Connector, pairs: &[(&str, &str)]) -> Producer {
+fn producer(connector: &ConnectionFactory, pairs: &[(&str, &str)]) -> Producer {
     Producer::new(connector.clone(), &values(ConfigScope::Producer, pairs)).unwrap()
 }
 
-async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Result<Delivery> {
+async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Result<RecordDeliveryFuture> {
     producer
         .send_async(&ProducerRecord {
             topic: "t",
@@ -113,7 +113,7 @@ async fn send(producer: &Producer, value: &str, partition: Option<i32>) -> Resul
         .await
 }
 
-async fn send_many(clock: &ManualClock, producer: &Producer, count: usize) -> Vec<Delivery> {
+async fn send_many(clock: &ManualClock, producer: &Producer, count: usize) -> Vec<RecordDeliveryFuture> {
     let mut deliveries = Vec::new();
     for n in 0..count {
         deliveries.push(while_time_passes(clock, send(producer, &n.to_string(), Some(0))).await.unwrap());

@@ -49,7 +49,7 @@ use super::partitions::partition::ProducerIdAndEpoch;
 use crate::{ClientError, Result};
 pub use requests::{TxnOffsets, TxnRequest, TxnResponse, VersionedTxnRequest};
 use strandline_network::config::{Backoff, BackoffJitter, ProducerConfig};
-use strandline_network::offsets::OffsetCommitIdentity;
+use strandline_network::offsets::ConsumerGroupMetadata;
 
 /// The first delay while the coordinator completes the last transaction.
 const SOON: Duration = Duration::from_millis(20);
@@ -123,7 +123,7 @@ struct CurrentTransaction {
 #[derive(Debug)]
 struct PendingTxnOffsetCommit {
     waiting: PendingTxnOperation,
-    committer: OffsetCommitIdentity,
+    committer: ConsumerGroupMetadata,
     offsets: TxnOffsets,
     /// Whether the group was added.
     is_added: bool,
@@ -263,7 +263,7 @@ impl TxnStateMachine {
     /// Adds the offsets of a group to the transaction. They take effect together with its records.
     pub fn send_offsets(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         offsets: &TxnOffsets,
         now: Duration,
     ) -> TxnOperationId {

@@ -32,7 +32,7 @@ pub(super) struct ShareFetchDemand {
 
 /// What a broker is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ShareFetchAmount {
+pub(super) struct ShareFetchRequestLimits {
     pub(super) records: usize,
     /// Whether it waits for a record if it has none.
     pub(super) waits: bool,
@@ -77,7 +77,13 @@ impl ShareFetchDemand {
 
     /// Returns what to ask a broker for, when `ready` records are left and `most` may be locked ahead; `None` if there are
     /// enough, or if it is another broker's turn.
-    pub(super) fn ask(&mut self, node: NodeId, ready: usize, most: usize, now: Duration) -> Option<ShareFetchAmount> {
+    pub(super) fn ask(
+        &mut self,
+        node: NodeId,
+        ready: usize,
+        most: usize,
+        now: Duration,
+    ) -> Option<ShareFetchRequestLimits> {
         while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > AHEAD) {
             self.taken.pop_front();
         }
@@ -103,7 +109,7 @@ impl ShareFetchDemand {
                 waits = false;
             }
         }
-        Some(ShareFetchAmount { records, waits })
+        Some(ShareFetchRequestLimits { records, waits })
     }
 
     /// Notes the answer of a broker.
@@ -128,8 +134,8 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn want(records: usize, waits: bool) -> Option<ShareFetchAmount> {
-        Some(ShareFetchAmount { records, waits })
+    fn want(records: usize, waits: bool) -> Option<ShareFetchRequestLimits> {
+        Some(ShareFetchRequestLimits { records, waits })
     }
 
     #[test]
@@ -150,7 +156,7 @@ mod tests {
     fn fast_callers_get_as_much_as_they_take_in_a_moment() {
         let mut demand = ShareFetchDemand::default();
         (0..1000).for_each(|n| demand.taken(ms(n)));
-        let Some(ShareFetchAmount { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
+        let Some(ShareFetchRequestLimits { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
             panic!("nothing is asked for")
         };
         assert!((240..=260).contains(&records), "{records}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::runs::OffsetRangeMap;
 
-use super::{PartitionId, QueueJobOutcome};
+use super::{PartitionId, ShareRecordOutcome};
 
 /// How long before its end a lock is renewed, as a part of its duration.
 const EARLY: u32 = 2;
@@ -37,14 +37,14 @@ impl AcknowledgeType {
     }
 }
 
-impl From<QueueJobOutcome> for AcknowledgeType {
-    fn from(decision: QueueJobOutcome) -> AcknowledgeType {
+impl From<ShareRecordOutcome> for AcknowledgeType {
+    fn from(decision: ShareRecordOutcome) -> AcknowledgeType {
         match decision {
-            QueueJobOutcome::Accept => AcknowledgeType::Accept,
-            QueueJobOutcome::Release => AcknowledgeType::Release,
-            QueueJobOutcome::Reject => AcknowledgeType::Reject,
-            QueueJobOutcome::HandBack => AcknowledgeType::HandBack,
-            QueueJobOutcome::DeadLetter => AcknowledgeType::DeadLetter,
+            ShareRecordOutcome::Accept => AcknowledgeType::Accept,
+            ShareRecordOutcome::Release => AcknowledgeType::Release,
+            ShareRecordOutcome::Reject => AcknowledgeType::Reject,
+            ShareRecordOutcome::HandBack => AcknowledgeType::HandBack,
+            ShareRecordOutcome::DeadLetter => AcknowledgeType::DeadLetter,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_network::{ConnectionKind, MetadataRequestScope};
+use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use strandline_protocol::{ErrorCode, Str};
 use tokio::task::JoinHandle;
@@ -151,7 +151,7 @@ impl ShareConsumerInner {
         };
         let coordinator = self.network.coordinator(&self.config.group_id).await?;
         let exchange = async {
-            let connection = self.network.connection_for(coordinator, ConnectionKind::Group).await?;
+            let connection = self.network.connection_for(coordinator, BrokerConnectionPurpose::Group).await?;
             connection.call(&request).await
         };
         let response = exchange.await.inspect_err(|error| {
@@ -232,7 +232,7 @@ impl ShareConsumerInner {
         };
         let leaving = async {
             let coordinator = self.network.coordinator(&self.config.group_id).await?;
-            self.network.connection_for(coordinator, ConnectionKind::Group).await?.call(&request).await
+            self.network.connection_for(coordinator, BrokerConnectionPurpose::Group).await?.call(&request).await
         };
         tokio::select! {
             left = leaving => if let Err(error) = left {

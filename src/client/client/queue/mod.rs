@@ -32,13 +32,13 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_config::ConfigValues;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use super::consumer::FetchedBatch;
-use crate::{ClientError, Connector, Result};
+use crate::{ClientError, ConnectionFactory, Result};
 use state::ShareConsumerState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.
@@ -81,7 +81,7 @@ impl ShareConsumerConfig {
 
 /// What became of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueueJobOutcome {
+pub enum ShareRecordOutcome {
     /// It is done.
     Accept,
     /// It may be tried again, by any member.
@@ -96,7 +96,7 @@ pub enum QueueJobOutcome {
 
 /// A record that is locked for this member.
 #[derive(Debug, Clone)]
-pub struct QueueJob {
+pub struct ShareConsumerRecord {
     /// The record: the only one of this part of its batch.
     pub record: FetchedBatch,
     /// How often it was delivered, this time included.
@@ -106,19 +106,19 @@ pub struct QueueJob {
     /// Whether this is its last delivery: if it is released, or its member crashes, the group gives it up.
     pub is_last: bool,
     /// Its id in this queue.
-    pub id: QueueJobId,
+    pub id: ShareConsumerRecordId,
 }
 
 /// The id of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct QueueJobId {
+pub struct ShareConsumerRecordId {
     partition: PartitionId,
     offset: Offset,
 }
 
 /// What a wait for a job has ended with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueueReceiveResult {
+pub enum ShareConsumerPollStatus {
     /// A job has arrived.
     Job,
     /// No job has arrived for some time.
@@ -129,7 +129,7 @@ pub enum QueueReceiveResult {
 
 /// How many jobs were decided.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QueueJobOutcomeCounts {
+pub struct ShareRecordOutcomeCounts {
     /// Accepted ones.
     pub accepted: u64,
     /// Released ones.
@@ -148,7 +148,7 @@ pub struct ShareConsumer {
 
 #[derive(Debug)]
 struct ShareConsumerInner {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     config: ShareConsumerConfig,
     member_id: String,
     state: Mutex<ShareConsumerState>,
@@ -163,20 +163,24 @@ struct ShareConsumerInner {
 }
 
 /// Counts a caller that waits for a job.
-struct QueueWaiterGuard<'a>(&'a ShareConsumerInner);
+struct ShareConsumerPollGuard<'a>(&'a ShareConsumerInner);
 
 impl ShareConsumer {
     /// Creates a queue, with a configuration that all clients have. It joins its group when the first job is asked for.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
-    pub fn new(connector: Connector, values: &ConfigValues, config: ShareConsumerConfig) -> Result<ShareConsumer> {
+    pub fn new(
+        connector: ConnectionFactory,
+        values: &ConfigValues,
+        config: ShareConsumerConfig,
+    ) -> Result<ShareConsumer> {
         let connections = NetworkConfig::new(&connector, values)?;
         if config.group_id.is_empty() || config.topics.is_empty() {
             return Err(ClientError::invalid("a queue needs a group_id and at least one topic"));
         }
         let inner = ShareConsumerInner {
-            network: Network::new(connector, connections),
+            network: NetworkClient::new(connector, connections),
             config,
             member_id: Uuid::random().to_string(),
             state: Mutex::default(),
@@ -199,7 +203,7 @@ impl ShareConsumer {
     }
 
     /// Returns the connections to its cluster.
-    pub fn network(&self) -> &Arc<Network> {
+    pub fn network(&self) -> &Arc<NetworkClient> {
         &self.inner.network
     }
 
@@ -207,19 +211,19 @@ impl ShareConsumer {
     ///
     /// # Errors
     /// The errors of [`ShareConsumer::wait`].
-    pub async fn next(&self) -> Result<Option<QueueJob>> {
+    pub async fn next(&self) -> Result<Option<ShareConsumerRecord>> {
         loop {
             if let Some(job) = self.take() {
                 return Ok(Some(job));
             }
-            if self.wait(None).await? == QueueReceiveResult::Closed {
+            if self.wait(None).await? == ShareConsumerPollStatus::Closed {
                 return Ok(None);
             }
         }
     }
 
     /// Returns the next job, if one has arrived.
-    pub fn take(&self) -> Option<QueueJob> {
+    pub fn take(&self) -> Option<ShareConsumerRecord> {
         let mut state = self.inner.state.lock();
         if state.is_stopped {
             return None;
@@ -237,7 +241,7 @@ impl ShareConsumer {
     }
 
     /// Returns a job that has arrived with its last delivery, also after [`ShareConsumer::stop`].
-    pub fn take_last(&self) -> Option<QueueJob> {
+    pub fn take_last(&self) -> Option<ShareConsumerRecord> {
         self.inner.state.lock().take_last()
     }
 
@@ -257,7 +261,7 @@ impl ShareConsumer {
     ///
     /// # Errors
     /// The group or its topics cannot be read. The queue has ended then.
-    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<QueueReceiveResult>> {
+    pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ShareConsumerPollStatus>> {
         Box::pin(async move {
             let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
             let began = clock.monotonic();
@@ -272,17 +276,17 @@ impl ShareConsumer {
                         return Err(error.clone());
                     }
                     if state.is_closing || state.is_stopped {
-                        return Ok(QueueReceiveResult::Closed);
+                        return Ok(ShareConsumerPollStatus::Closed);
                     }
                     if state.heartbeats.is_none() {
                         state.heartbeats = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
-                        return Ok(QueueReceiveResult::Job);
+                        return Ok(ShareConsumerPollStatus::Job);
                     }
                     if waiting.is_none() {
                         state.demand.begin();
-                        waiting = Some(QueueWaiterGuard(inner));
+                        waiting = Some(ShareConsumerPollGuard(inner));
                     }
                     // Joining the group takes a moment, in which no job can arrive.
                     let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
@@ -299,7 +303,7 @@ impl ShareConsumer {
                 tokio::select! {
                     () = arrived => {}
                     () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
-                        return Ok(QueueReceiveResult::Nothing);
+                        return Ok(ShareConsumerPollStatus::Nothing);
                     }
                 }
             }
@@ -307,13 +311,14 @@ impl ShareConsumer {
     }
 
     /// Reports what became of a job. Returns `false` if it was not locked any more: another member gets it, or has got it.
-    pub fn decide(&self, job: QueueJobId, decision: QueueJobOutcome) -> bool {
+    pub fn decide(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
             let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
             state.suspects.remove(&job);
             // A closed queue has released the job.
-            state.counts.late += u64::from(!is_in_time && !state.is_closing && decision != QueueJobOutcome::HandBack);
+            state.counts.late +=
+                u64::from(!is_in_time && !state.is_closing && decision != ShareRecordOutcome::HandBack);
             is_in_time
         };
         self.inner.wake_tasks();
@@ -321,13 +326,13 @@ impl ShareConsumer {
     }
 
     /// Renews the lock of a job now. Without this call, it is renewed in time.
-    pub fn renew(&self, job: QueueJobId) {
+    pub fn renew(&self, job: ShareConsumerRecordId) {
         self.inner.state.lock().locks.renew_soon(job.partition, job.offset);
         self.inner.wake_tasks();
     }
 
     /// Returns how many jobs were decided so far, as the brokers have confirmed it.
-    pub fn counts(&self) -> QueueJobOutcomeCounts {
+    pub fn counts(&self) -> ShareRecordOutcomeCounts {
         self.inner.state.lock().counts
     }
 
@@ -395,7 +400,7 @@ impl ShareConsumerInner {
     }
 }
 
-impl Drop for QueueWaiterGuard<'_> {
+impl Drop for ShareConsumerPollGuard<'_> {
     fn drop(&mut self) {
         let now = self.0.network.connector().clock.monotonic();
         self.0.state.lock().demand.end(now);

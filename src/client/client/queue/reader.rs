@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_network::metadata::{BrokerView, ClusterView};
-use strandline_network::{ConnectionKind, Network};
+use strandline_network::metadata::{CachedBrokerMetadata, MetadataSnapshot};
+use strandline_network::{BrokerConnectionPurpose, NetworkClient};
 use strandline_protocol::messages::share_acknowledge::ShareAcknowledgeResponse;
 use strandline_protocol::messages::share_fetch::{NodeEndpoint, PartitionData, ShareFetchResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::locks::{AcknowledgeType, AcknowledgedRange};
 use super::session::{ShareSession, delivered};
-use super::state::BufferedRecords;
+use super::state::PrefetchedShareRecords;
 use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
 
@@ -71,12 +71,12 @@ fn is_lost(code: ErrorCode) -> bool {
 
 /// The partitions of a broker, as long as neither the assignment nor the leaders change.
 #[derive(Default)]
-struct BrokerPartitions {
-    known: Option<(Arc<BTreeSet<PartitionId>>, Arc<ClusterView>)>,
+struct ShareFetchPartitionCache {
+    known: Option<(Arc<BTreeSet<PartitionId>>, Arc<MetadataSnapshot>)>,
     own: BTreeSet<PartitionId>,
 }
 
-impl BrokerPartitions {
+impl ShareFetchPartitionCache {
     fn update(&mut self, inner: &ShareConsumerInner, node: NodeId) -> &BTreeSet<PartitionId> {
         let (assigned, view) = (inner.state.lock().assigned.clone(), inner.network.view());
         let is_same = |(known, seen): &(Arc<_>, Arc<_>)| Arc::ptr_eq(known, &assigned) && Arc::ptr_eq(seen, &view);
@@ -93,7 +93,7 @@ impl BrokerPartitions {
 async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     let Some(inner) = weak.upgrade() else { return Ok(()) };
     let network = inner.network.clone();
-    let connection = network.connection_for(node, ConnectionKind::Fetch).await?;
+    let connection = network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
     let fetch_version = connection.version(ApiKey::ShareFetch)?;
     let version = connection.version(ApiKey::ShareAcknowledge)?;
     let timeout = network.config().request_timeout + inner.config.max_wait;
@@ -104,7 +104,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         InFlightShareRequest<ShareFetchResponse>,
         InFlightShareRequest<ShareAcknowledgeResponse>,
     ) = (None, None);
-    let (mut reported, mut partitions) = (Vec::new(), BrokerPartitions::default());
+    let (mut reported, mut partitions) = (Vec::new(), ShareFetchPartitionCache::default());
     // Whether a request has followed the current fetch, which ends its wait on Strandline's brokers.
     let mut is_overtaken = false;
     loop {
@@ -202,7 +202,7 @@ async fn answered<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
     }
 }
 
-async fn sleep(network: &Network, rest: Option<Duration>) {
+async fn sleep(network: &NetworkClient, rest: Option<Duration>) {
     match rest {
         Some(rest) => network.connector().clock.sleep(rest).await,
         None => std::future::pending().await,
@@ -274,7 +274,7 @@ impl ShareConsumerInner {
             state.locks.decide_all(id, (first, last), AcknowledgeType::Reject);
         }
         let has_records = !found.jobs.is_empty();
-        let ready = found.jobs.into_iter().map(|(records, deliveries)| BufferedRecords {
+        let ready = found.jobs.into_iter().map(|(records, deliveries)| PrefetchedShareRecords {
             records,
             deliveries,
             topic: id.0,
@@ -290,7 +290,7 @@ impl ShareConsumerInner {
         let endpoint = endpoints.iter().find(|broker| broker.node_id == leader.leader_id).and_then(|broker| {
             let port = u16::try_from(broker.port).ok()?;
             let rack = broker.rack.clone().map(String::from);
-            Some(BrokerView { id: broker.node_id, host: broker.host.to_string(), port, rack })
+            Some(CachedBrokerMetadata { id: broker.node_id, host: broker.host.to_string(), port, rack })
         });
         if leader.leader_id >= 0 {
             self.network.note_leader(topic, data.partition_index, leader.leader_id, leader.leader_epoch, endpoint);

@@ -15,7 +15,7 @@ use strandline_protocol::messages::share_fetch::{
 };
 use strandline_record::{BatchError, batches};
 
-use super::demand::ShareFetchAmount;
+use super::demand::ShareFetchRequestLimits;
 use super::locks::{AcknowledgeType, AcknowledgedRange};
 use super::{PartitionId, ShareConsumerConfig};
 use crate::consumer::FetchedBatch;
@@ -50,7 +50,7 @@ impl ShareSession {
     pub(super) fn fetch(
         &mut self,
         partitions: &BTreeSet<PartitionId>,
-        want: ShareFetchAmount,
+        want: ShareFetchRequestLimits,
         config: &ShareConsumerConfig,
     ) -> ShareFetchRequest {
         let new = by_topic(partitions.difference(&self.partitions).map(|partition| (*partition, ())));
@@ -210,10 +210,11 @@ mod tests {
         let config = ShareConsumerConfig::new("g", ["t".to_owned()]);
         let mut session = ShareSession::new("g", "m");
         let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
-        let first = session.fetch(&both, ShareFetchAmount { records: 5, waits: true }, &config);
+        let first = session.fetch(&both, ShareFetchRequestLimits { records: 5, waits: true }, &config);
         assert_eq!((first.share_session_epoch, first.topics[0].partitions.len()), (0, 2));
         assert_eq!((first.max_records, first.max_wait_ms), (5, 500));
-        let next = session.fetch(&BTreeSet::from([(TOPIC, 0)]), ShareFetchAmount { records: 5, waits: false }, &config);
+        let next =
+            session.fetch(&BTreeSet::from([(TOPIC, 0)]), ShareFetchRequestLimits { records: 5, waits: false }, &config);
         assert_eq!((next.share_session_epoch, next.topics.len(), next.max_wait_ms), (1, 0, 0));
         assert_eq!(next.forgotten_topics_data[0].partitions, [1]);
         let renewal = AcknowledgedRange { partition: (TOPIC, 1), first: 3, last: 4, kind: AcknowledgeType::Renew };

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use strandline_admin::Admin;
 use strandline_admin::configs::{ConfigChange, ConfigEntry, ConfigResource};
 use strandline_common::ids::NodeId;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 
 use super::ShareConsumerConfig;
@@ -30,7 +30,7 @@ const SPREADING: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sets the start of the group, unless it has one. Returns how often the group delivers a record at most; 0 if that is unknown.
-pub(super) async fn prepare(network: &Arc<Network>, config: &ShareConsumerConfig) -> Result<i16> {
+pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let mut limit = 0;
     match set(&admin, config, &mut limit).await {
@@ -71,7 +71,7 @@ async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Re
 }
 
 /// Waits until the brokers know the new value that use it: the leaders of the topics and the coordinator of the group.
-async fn spread(network: &Network, config: &ShareConsumerConfig) {
+async fn spread(network: &NetworkClient, config: &ShareConsumerConfig) {
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + SPREADING;
     let request = DescribeConfigsRequest {

@@ -16,9 +16,9 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Uuid};
 use tokio::task::JoinHandle;
 
-use super::demand::{ShareFetchAmount, ShareFetchDemand};
+use super::demand::{ShareFetchDemand, ShareFetchRequestLimits};
 use super::locks::{AcknowledgeType, AcquisitionLocks};
-use super::{PartitionId, QueueJob, QueueJobId, QueueJobOutcomeCounts};
+use super::{PartitionId, ShareConsumerRecord, ShareConsumerRecordId, ShareRecordOutcomeCounts};
 use crate::ClientError;
 use crate::consumer::FetchedBatch;
 
@@ -37,9 +37,9 @@ pub(super) struct ShareConsumerState {
     pub(super) is_stale: bool,
     pub(super) locks: AcquisitionLocks,
     /// The records that no caller has taken yet. Suspects are in front, and the most delivered one is first.
-    pub(super) ready: VecDeque<BufferedRecords>,
+    pub(super) ready: VecDeque<PrefetchedShareRecords>,
     /// The suspects that callers have taken.
-    pub(super) suspects: HashSet<QueueJobId>,
+    pub(super) suspects: HashSet<ShareConsumerRecordId>,
     /// Whether the last record that was taken is a suspect. Then its neighbours probably are too.
     was_suspect: bool,
     pub(super) demand: ShareFetchDemand,
@@ -55,7 +55,7 @@ pub(super) struct ShareConsumerState {
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
-    pub(super) counts: QueueJobOutcomeCounts,
+    pub(super) counts: ShareRecordOutcomeCounts,
     /// The error with which the queue has ended.
     pub(super) failed: Option<ClientError>,
     pub(super) is_stopped: bool,
@@ -64,7 +64,7 @@ pub(super) struct ShareConsumerState {
 
 /// Neighbouring records that no caller has taken yet.
 #[derive(Debug)]
-pub(super) struct BufferedRecords {
+pub(super) struct PrefetchedShareRecords {
     pub(super) records: FetchedBatch,
     pub(super) deliveries: i16,
     pub(super) topic: Uuid,
@@ -102,7 +102,7 @@ impl ShareConsumerState {
     }
 
     /// Adds the records of a response.
-    pub(super) fn add(&mut self, records: impl IntoIterator<Item = BufferedRecords>) {
+    pub(super) fn add(&mut self, records: impl IntoIterator<Item = PrefetchedShareRecords>) {
         for ready in records {
             let position = match self.is_suspect(ready.deliveries) {
                 true => self.ready.iter().take_while(|known| known.deliveries >= ready.deliveries).count(),
@@ -122,7 +122,7 @@ impl ShareConsumerState {
     }
 
     /// Returns what to request from a broker, if anything. `most` records may be locked ahead.
-    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<ShareFetchAmount> {
+    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<ShareFetchRequestLimits> {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
@@ -142,7 +142,7 @@ impl ShareConsumerState {
     }
 
     /// Returns the next job.
-    pub(super) fn take(&mut self, now: Duration) -> Option<QueueJob> {
+    pub(super) fn take(&mut self, now: Duration) -> Option<ShareConsumerRecord> {
         while !self.is_closing && self.has_job(now) {
             if let Some(job) = self.pop() {
                 self.demand.taken(now);
@@ -153,7 +153,7 @@ impl ShareConsumerState {
     }
 
     /// Returns the next job if this is its last delivery.
-    pub(super) fn take_last(&mut self) -> Option<QueueJob> {
+    pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
         while self.ready.front()?.deliveries >= self.limit() {
             if let Some(job) = self.pop() {
                 return Some(job);
@@ -163,9 +163,9 @@ impl ShareConsumerState {
     }
 
     /// Removes the next record.
-    fn split_first(&mut self) -> Option<BufferedRecords> {
+    fn split_first(&mut self) -> Option<PrefetchedShareRecords> {
         let ready = self.ready.front_mut()?;
-        let first = BufferedRecords { records: ready.records.split_to(1), ..*ready };
+        let first = PrefetchedShareRecords { records: ready.records.split_to(1), ..*ready };
         if ready.records.is_empty() {
             self.ready.pop_front();
         }
@@ -173,10 +173,12 @@ impl ShareConsumerState {
     }
 
     /// Removes the next record, and returns its job; `None` if its broker has taken the lock back.
-    fn pop(&mut self) -> Option<QueueJob> {
-        let BufferedRecords { records: record, deliveries, topic, .. } = self.split_first()?;
-        let id =
-            QueueJobId { partition: (topic, record.partition().partition), offset: record.records().next()?.offset };
+    fn pop(&mut self) -> Option<ShareConsumerRecord> {
+        let PrefetchedShareRecords { records: record, deliveries, topic, .. } = self.split_first()?;
+        let id = ShareConsumerRecordId {
+            partition: (topic, record.partition().partition),
+            offset: record.records().next()?.offset,
+        };
         if !self.locks.is_locked(id.partition, id.offset) {
             return None;
         }
@@ -185,7 +187,7 @@ impl ShareConsumerState {
         if is_suspect {
             self.suspects.insert(id);
         }
-        Some(QueueJob { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
+        Some(ShareConsumerRecord { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
     }
 
     /// Hands back the records that no caller has taken for a while. One that Apache Kafka would give up then stays. Returns when
@@ -197,7 +199,7 @@ impl ShareConsumerState {
     }
 
     /// Hands back some of the records that no caller has taken.
-    pub(super) fn hand_back(&mut self, which: impl Fn(&BufferedRecords) -> bool) {
+    pub(super) fn hand_back(&mut self, which: impl Fn(&PrefetchedShareRecords) -> bool) {
         let ShareConsumerState { ready, locks, .. } = self;
         ready.retain(|ready| {
             if !which(ready) {

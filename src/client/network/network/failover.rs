@@ -6,7 +6,7 @@
 //! | suspect | meaning |
 //! |---|---|
 //! | silent | it owes a response, or a connection to it is still being opened |
-//! | idle | it responded, but returned no new records and acknowledged none ([`Network::note_response`]) |
+//! | idle | it responded, but returned no new records and acknowledged none ([`NetworkClient::note_response`]) |
 //!
 //! Only higher leader epochs are taken from the answer. If the suspect is missing from the answer and leads nothing, its
 //! connections are closed, so that its pending requests are retried elsewhere. A broker that is merely slow keeps them.
@@ -24,8 +24,8 @@ use strandline_protocol::ApiKey;
 use strandline_protocol::messages::metadata::MetadataResponse;
 use tokio::task::JoinHandle;
 
-use super::{BrokerConnectionSlot, MetadataRequestScope, Network, metadata_request};
-use crate::metadata::ClusterView;
+use super::{BrokerConnectionSlot, MetadataRequestScope, NetworkClient, metadata_request};
+use crate::metadata::MetadataSnapshot;
 
 /// The time between two checks, which is also the timeout of a check.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -38,8 +38,8 @@ pub(super) const REPLACED: &str = "the broker made no progress, and the cluster 
 
 /// The state of a network's watchdog. Its task starts once the cluster has several brokers.
 #[derive(Debug)]
-pub(super) struct FailoverWatchdog {
-    network: Weak<Network>,
+pub(super) struct UnresponsiveBrokerDetector {
+    network: Weak<NetworkClient>,
     task: Mutex<Option<JoinHandle<()>>>,
     /// The broker at each address, including brokers that have left the metadata.
     nodes: Mutex<HashMap<(String, u16), NodeId>>,
@@ -47,13 +47,18 @@ pub(super) struct FailoverWatchdog {
     progress: Mutex<HashMap<NodeId, bool>>,
 }
 
-impl FailoverWatchdog {
-    pub(super) fn new(network: Weak<Network>) -> FailoverWatchdog {
-        FailoverWatchdog { network, task: Mutex::default(), nodes: Mutex::default(), progress: Mutex::default() }
+impl UnresponsiveBrokerDetector {
+    pub(super) fn new(network: Weak<NetworkClient>) -> UnresponsiveBrokerDetector {
+        UnresponsiveBrokerDetector {
+            network,
+            task: Mutex::default(),
+            nodes: Mutex::default(),
+            progress: Mutex::default(),
+        }
     }
 
     /// Watches the brokers in `view`.
-    pub(super) fn watch(&self, view: &ClusterView, network: &Network) {
+    pub(super) fn watch(&self, view: &MetadataSnapshot, network: &NetworkClient) {
         self.remember_addresses(view);
         if view.brokers.len() > 1 {
             let clock = &network.connector().clock;
@@ -67,18 +72,18 @@ impl FailoverWatchdog {
         }
     }
 
-    fn remember_addresses(&self, view: &ClusterView) {
+    fn remember_addresses(&self, view: &MetadataSnapshot) {
         self.nodes.lock().extend(view.brokers.values().map(|broker| ((broker.host.clone(), broker.port), broker.id)));
     }
 }
 
-impl Drop for FailoverWatchdog {
+impl Drop for UnresponsiveBrokerDetector {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
-async fn run(network: Weak<Network>, clock: SharedClock) {
+async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
     clock.sleep(INTERVAL).await;
     // A random start spreads the checks of many clients over the brokers.
     let mut round = usize::from(rand::random::<u16>());
@@ -94,7 +99,7 @@ async fn run(network: Weak<Network>, clock: SharedClock) {
     }
 }
 
-impl Network {
+impl NetworkClient {
     /// Records a leader's response, and whether it returned or acknowledged new records. If a leader makes no progress
     /// for a few seconds, another broker is asked whether it still leads.
     pub fn note_response(&self, node: NodeId, made_progress: bool) {
@@ -185,7 +190,7 @@ impl BrokerConnectionSlot {
 /// Returns at most two brokers to ask, so that each suspect is checked by a broker other than itself. Successive rounds
 /// choose different brokers, because a witness can be cut off too.
 fn choose_witnesses(
-    view: &ClusterView,
+    view: &MetadataSnapshot,
     suspects: &BTreeSet<NodeId>,
     silent: &BTreeSet<NodeId>,
     round: usize,

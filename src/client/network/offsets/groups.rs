@@ -16,8 +16,8 @@ use strandline_protocol::messages::offset_fetch::{
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::retrying;
-use crate::metadata::ClusterView;
-use crate::network::{ConnectionKind, MetadataRequestScope, Network};
+use crate::metadata::MetadataSnapshot;
+use crate::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 
 /// Later versions commit and fetch offsets by topic id instead of by name.
 const COMMIT_BY_NAME: i16 = 9;
@@ -46,7 +46,7 @@ impl CommittedOffset {
 
 /// The identity of a commit: a member of a group, or a client outside the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OffsetCommitIdentity {
+pub struct ConsumerGroupMetadata {
     /// The group.
     pub group: String,
     /// Its generation; -1 without a membership.
@@ -57,10 +57,10 @@ pub struct OffsetCommitIdentity {
     pub instance_id: Option<String>,
 }
 
-impl OffsetCommitIdentity {
+impl ConsumerGroupMetadata {
     /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
-    pub fn anyone(group: impl Into<String>) -> OffsetCommitIdentity {
-        OffsetCommitIdentity { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
+    pub fn anyone(group: impl Into<String>) -> ConsumerGroupMetadata {
+        ConsumerGroupMetadata { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
 
@@ -70,7 +70,7 @@ impl OffsetCommitIdentity {
 /// # Errors
 /// The error of the group, or of the first partition.
 pub fn committed<'a>(
-    network: &'a Network,
+    network: &'a NetworkClient,
     group: &'a str,
     partitions: Option<&'a [TopicPartition]>,
     stable: bool,
@@ -80,14 +80,14 @@ pub fn committed<'a>(
 }
 
 async fn committed_once(
-    network: &Network,
+    network: &NetworkClient,
     group: &str,
     partitions: Option<&[TopicPartition]>,
     stable: bool,
 ) -> Result<HashMap<TopicPartition, CommittedOffset>> {
     let coordinator = network.coordinator(group).await?;
     let connection = network
-        .connection_for(coordinator, ConnectionKind::Group)
+        .connection_for(coordinator, BrokerConnectionPurpose::Group)
         .await
         .inspect_err(|_| network.forget_coordinator(group))?;
     let version = connection.version_up_to(ApiKey::OffsetFetch, COMMIT_BY_NAME)?;
@@ -172,7 +172,7 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
 
 /// Returns the offsets without those of topics that were created again. They would skip records of the new topics.
 pub fn of_current_topics(
-    view: &ClusterView,
+    view: &MetadataSnapshot,
     mut offsets: HashMap<TopicPartition, CommittedOffset>,
 ) -> HashMap<TopicPartition, CommittedOffset> {
     let differ = |own: Uuid, current: Uuid| own != current && !own.is_zero() && !current.is_zero();
@@ -189,8 +189,8 @@ pub fn of_current_topics(
 /// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
 /// [`ErrorCode::UNKNOWN_MEMBER_ID`] the member no longer owns these partitions.
 pub fn commit_once<'a>(
-    network: &'a Network,
-    committer: &'a OffsetCommitIdentity,
+    network: &'a NetworkClient,
+    committer: &'a ConsumerGroupMetadata,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
@@ -202,7 +202,7 @@ pub fn commit_once<'a>(
         let group = committer.group.as_str();
         let coordinator = network.coordinator(group).await?;
         let connection = network
-            .connection_for(coordinator, ConnectionKind::Group)
+            .connection_for(coordinator, BrokerConnectionPurpose::Group)
             .await
             .inspect_err(|_| network.forget_coordinator(group))?;
         let read = offsets.iter().filter(|(_, offset)| !offset.topic_id.is_zero());
@@ -226,7 +226,7 @@ pub fn commit_once<'a>(
 
 /// Returns the request to commit offsets.
 pub fn commit_request(
-    committer: &OffsetCommitIdentity,
+    committer: &ConsumerGroupMetadata,
     offsets: &HashMap<TopicPartition, CommittedOffset>,
     version: i16,
 ) -> OffsetCommitRequest {
@@ -278,8 +278,8 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
 /// # Errors
 /// The errors of [`commit_once`].
 pub fn commit<'a>(
-    network: &'a Network,
-    committer: &'a OffsetCommitIdentity,
+    network: &'a NetworkClient,
+    committer: &'a ConsumerGroupMetadata,
     offsets: &'a HashMap<TopicPartition, CommittedOffset>,
     within: Duration,
 ) -> BoxFuture<'a, Result<()>> {
@@ -330,7 +330,12 @@ pub fn explained(error: ClientError) -> ClientError {
 
 /// Converts a coordinator's error code to an error, and removes the coordinator from the cache if the broker is not the
 /// coordinator.
-pub fn group_error(network: &Network, group: &str, code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+pub fn group_error(
+    network: &NetworkClient,
+    group: &str,
+    code: ErrorCode,
+    context: impl FnOnce() -> String,
+) -> Result<()> {
     check(code, context).inspect_err(|error| forget_if_moved(network, group, error))
 }
 
@@ -338,7 +343,7 @@ fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
     if code == ErrorCode::NONE { Ok(()) } else { Err(ClientError::kafka(code, context())) }
 }
 
-fn forget_if_moved(network: &Network, group: &str, error: &ClientError) {
+fn forget_if_moved(network: &NetworkClient, group: &str, error: &ClientError) {
     if matches!(error.code(), Some(ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE)) {
         network.forget_coordinator(group);
     }

@@ -16,7 +16,7 @@ use strandline_client::consumer::member::{
 };
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{self, CommittedOffset, OffsetCommitIdentity};
+use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::network::{Line, Purpose};
@@ -78,7 +78,7 @@ pub(super) struct Consumer {
 
 /// A commit in progress.
 struct Commit {
-    committer: OffsetCommitIdentity,
+    committer: ConsumerGroupMetadata,
     offsets: Offsets,
     began: Duration,
     within: Duration,
@@ -388,11 +388,11 @@ impl Simulation {
     }
 
     /// Returns the identity for commits.
-    pub(super) fn committer(&self, id: usize) -> OffsetCommitIdentity {
+    pub(super) fn committer(&self, id: usize) -> ConsumerGroupMetadata {
         let consumer = &self.consumers[&id];
         match self.wrong {
             Wrong::ForgetsWhoItWas if consumer.member.removal().is_some() => {
-                OffsetCommitIdentity::anyone(consumer.group)
+                ConsumerGroupMetadata::anyone(consumer.group)
             }
             _ => consumer.member.committer(),
         }
@@ -482,7 +482,7 @@ impl Simulation {
     fn commit_refused(
         &mut self,
         id: usize,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         offsets: &Offsets,
         error: ClientError,
     ) -> CommitErrorAction {
@@ -499,7 +499,7 @@ impl Simulation {
     fn commit_once(
         &mut self,
         id: usize,
-        committer: OffsetCommitIdentity,
+        committer: ConsumerGroupMetadata,
         offsets: Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {

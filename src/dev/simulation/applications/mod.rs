@@ -48,7 +48,9 @@ use std::time::Duration;
 
 use strandline_common::clock::Clock;
 use strandline_common::ids::NodeId;
-use strandline_network::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
+use strandline_network::metadata::{
+    CachedBrokerMetadata, CachedPartitionMetadata, CachedTopicMetadata, MetadataSnapshot,
+};
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use self::checks::{Groups, Seen};
@@ -118,7 +120,7 @@ struct Simulation {
     places: Vec<Location>,
     network: Network,
     /// The current metadata.
-    view: Arc<ClusterView>,
+    view: Arc<MetadataSnapshot>,
     events: BTreeMap<(Duration, u64), Event>,
     next_event: u64,
     next_member: u128,
@@ -236,10 +238,10 @@ impl Simulation {
 
     /// Publishes the current leaders.
     fn publish(&mut self) {
-        let mut topics: BTreeMap<&str, Vec<PartitionView>> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, Vec<CachedPartitionMetadata>> = BTreeMap::new();
         for (index, (topic, _)) in PARTITIONS.iter().enumerate() {
             let is_led = self.cluster.brokers[index].partition().is_some();
-            topics.entry(topic).or_default().push(PartitionView {
+            topics.entry(topic).or_default().push(CachedPartitionMetadata {
                 leader: is_led.then_some(self.places[index].node as NodeId),
                 leader_epoch: self.cluster.brokers[index].epoch(),
                 replicas: Vec::new(),
@@ -249,13 +251,14 @@ impl Simulation {
         }
         let topics = topics.into_iter().map(|(topic, partitions)| {
             let name: Arc<str> = topic.into();
-            (name.clone(), Arc::new(TopicView { name, id: topic_id(topic), internal: false, partitions }))
+            (name.clone(), Arc::new(CachedTopicMetadata { name, id: topic_id(topic), internal: false, partitions }))
         });
-        let broker = |id: usize| BrokerView { id: id as NodeId, host: format!("broker{id}"), port: 9092, rack: None };
-        self.view = Arc::new(ClusterView {
+        let broker =
+            |id: usize| CachedBrokerMetadata { id: id as NodeId, host: format!("broker{id}"), port: 9092, rack: None };
+        self.view = Arc::new(MetadataSnapshot {
             brokers: (0..NODES).map(|id| (id as NodeId, broker(id))).collect(),
             topics: topics.collect(),
-            ..ClusterView::default()
+            ..MetadataSnapshot::default()
         });
     }
 

@@ -8,14 +8,14 @@ use std::time::Duration;
 use strandline_client::producer::ProducerRecord;
 use strandline_client::producer::accumulator::{RecordAccumulator, RecordAppendRejection};
 use strandline_client::producer::coordinator::TransactionManager;
-use strandline_client::producer::delivery::Delivery;
-use strandline_client::producer::machine::{OutgoingBatches, ProducerStateMachine};
+use strandline_client::producer::delivery::RecordDeliveryFuture;
+use strandline_client::producer::machine::{OutgoingProduceRequest, ProducerStateMachine};
 use strandline_client::producer::transaction::{TxnRequest, TxnResponse, TxnStateMachine, VersionedTxnRequest};
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
 use strandline_network::config::ProducerConfig;
-use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::OffsetCommitIdentity;
+use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::offsets::ConsumerGroupMetadata;
 use strandline_protocol::ErrorCode;
 use tokio::sync::oneshot;
 
@@ -30,7 +30,7 @@ type Then = Box<dyn FnOnce(&mut Simulation, Result<()>)>;
 pub(super) struct Producer {
     accumulator: Arc<RecordAccumulator>,
     machine: ProducerStateMachine,
-    view: Arc<ClusterView>,
+    view: Arc<MetadataSnapshot>,
     max_in_flight: usize,
     /// The number of produce requests without an answer, by broker.
     in_flight: BTreeMap<i32, usize>,
@@ -109,7 +109,7 @@ impl Simulation {
     }
 
     /// Sends a record.
-    pub(super) fn send(&mut self, id: usize, topic: &str, partition: i32, value: &str) -> Result<Delivery> {
+    pub(super) fn send(&mut self, id: usize, topic: &str, partition: i32, value: &str) -> Result<RecordDeliveryFuture> {
         let count = self.count(topic);
         let Some(producer) = self.producers.get(&id) else { return Err(ClientError::Closed("producer")) };
         producer.accumulator.set_partitions(&topic.into(), Uuid::ZERO, count);
@@ -209,7 +209,11 @@ impl Simulation {
         }
     }
 
-    fn send_batches(&mut self, id: usize, OutgoingBatches { node, request, most, sent }: OutgoingBatches) {
+    fn send_batches(
+        &mut self,
+        id: usize,
+        OutgoingProduceRequest { node, request, most, sent }: OutgoingProduceRequest,
+    ) {
         let line = Line { client: id, node: node as usize, purpose: Purpose::Main };
         self.call(line, (&request, most), REQUEST_TIMEOUT, move |simulation, answer| {
             let (now, wrong) = (simulation.now(), simulation.wrong);
@@ -325,7 +329,7 @@ impl Simulation {
     pub(super) fn send_offsets(
         &mut self,
         id: usize,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         offsets: &Offsets,
         then: impl FnOnce(&mut Simulation, Result<()>) + 'static,
     ) {

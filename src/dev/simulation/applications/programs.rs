@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use strandline_client::consumer::RebalanceEvent;
 use strandline_client::consumer::member::GroupMemberConfig;
-use strandline_client::producer::delivery::Delivery;
+use strandline_client::producer::delivery::RecordDeliveryFuture;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::Uuid;
 use strandline_config::{ConfigScope, ConfigValues};
@@ -46,7 +46,7 @@ pub(super) struct Sent {
     pub(super) topic: &'static str,
     pub(super) partition: i32,
     pub(super) transaction: Option<usize>,
-    pub(super) delivery: Delivery,
+    pub(super) delivery: RecordDeliveryFuture,
 }
 
 /// What a program knows of the outcome of a transaction.

@@ -17,7 +17,7 @@ use strandline_coordinator::transactions::end::{EndTransactionReply, EndTransact
 use strandline_coordinator::transactions::init::{InitTxnProducerReply, InitTxnProducerRequest};
 use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply as Joined, AddTxnPartitionsRequest};
 use strandline_coordinator::{
-    self as coordinator, CoordinatorResultOf, GroupCoordinatorShard, ProducerIdAndEpoch, ReplyToken,
+    self as coordinator, CoordinatorResultOf, GroupCoordinatorShard, PendingRequestId, ProducerIdAndEpoch,
     TxnCoordinatorShard,
 };
 use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
@@ -158,7 +158,7 @@ impl Simulation {
     fn ask_groups<T: TryFrom<coordinator::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut GroupCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
+        ask: impl FnOnce(&mut GroupCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<GroupCoordinatorShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.group_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_groups(ask)))
@@ -174,7 +174,7 @@ impl Simulation {
     fn ask_transactions<T: TryFrom<coordinator::transactions::Reply>>(
         &mut self,
         node: usize,
-        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
     ) -> Later<Result<T, ErrorCode>> {
         let is_here = self.check_coordinator(node, self.cluster.transaction_coordinator());
         reply(is_here.and_then(|()| self.cluster.ask_transactions(ask)))

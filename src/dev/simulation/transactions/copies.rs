@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use strandline_broker::{BrokerSnapshot, UnrecoveredSnapshot, settle};
+use strandline_broker::{BrokerSnapshot, SnapshotRecoveryInput, settle};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigValues;
 use strandline_log::fs::memory::MemoryFs;
@@ -40,7 +40,7 @@ impl Simulation {
         let now = self.cluster.now();
         let values = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).unwrap().0;
         let unsettled =
-            UnrecoveredSnapshot { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
+            SnapshotRecoveryInput { root: Path::new(COPY), image: &image, ends: &ends, unchecked: &open, as_of: None };
         settle(copy.clone(), &unsettled, &values, now).unwrap();
         let seen = DATA.map(|broker| transactions(&copy, self.cluster.brokers[broker].id(), now));
         for (number, written) in self.written.iter().enumerate() {

@@ -10,7 +10,7 @@ use strandline_coordinator::transactions::end::{EndTransactionReply, EndTransact
 use strandline_coordinator::transactions::init::{InitTxnProducerReply, InitTxnProducerRequest};
 use strandline_coordinator::transactions::partitions::{AddTxnPartitionsReply, AddTxnPartitionsRequest};
 use strandline_coordinator::transactions::{Reply, TxnCoordinatorShard};
-use strandline_coordinator::{CoordinatorResultOf, ProducerIdAndEpoch, ReplyToken};
+use strandline_coordinator::{CoordinatorResultOf, PendingRequestId, ProducerIdAndEpoch};
 use strandline_log::{AppendOptions, AppendOrigin, FirstTxnBatch, TxnVerificationGuard};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
@@ -111,7 +111,7 @@ impl Simulation {
     /// Sends a request to the transaction coordinator. Returns an error if it does not run, or if the response is lost.
     fn ask<T: TryFrom<Reply>>(
         &mut self,
-        ask: impl FnOnce(&mut TxnCoordinatorShard, ReplyToken, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
+        ask: impl FnOnce(&mut TxnCoordinatorShard, PendingRequestId, i64) -> CoordinatorResultOf<TxnCoordinatorShard>,
     ) -> Result<T, ErrorCode> {
         let mut reply = self.cluster.ask_transactions(ask)?;
         // The coordinator may be killed after the change is in its log, and before the client has the response.

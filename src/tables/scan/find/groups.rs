@@ -14,7 +14,7 @@ use strandline_protocol::ErrorCode;
 
 use super::SearchHit;
 use crate::ScanError;
-use crate::scan::{Scan, ScanOptions};
+use crate::scan::{ScanOptions, TopicScan};
 use crate::schema::{ScanColumn, ScanSchema};
 use crate::source::SharedScanSource;
 
@@ -60,7 +60,7 @@ impl GroupOffsetsByTopic {
     /// The errors of a scan.
     pub fn of_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
         let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
-        let mut reader = Scan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
+        let mut reader = TopicScan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
             for (key, value) in batch.column(0).as_binary_view().iter().zip(batch.column(1).as_binary_view()) {

@@ -28,7 +28,7 @@ pub use self::groups::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 pub use self::matcher::{SchemaToJsonDecoder, TextMatcher};
 use crate::ScanError;
 use crate::formats::SchemaLookup;
-use crate::scan::{Scan, ScanBound, ScanOptions};
+use crate::scan::{ScanBound, ScanOptions, TopicScan};
 use crate::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
 use crate::time_range::TimeRange;
 
@@ -80,7 +80,7 @@ impl SearchResult {
 }
 
 /// A topic that is searched.
-struct SearchedTopic {
+struct TopicSearchInput {
     source: SharedScanSource,
     decoder: SchemaToJsonDecoder,
     times: TimeRange,
@@ -88,7 +88,7 @@ struct SearchedTopic {
 
 /// What is left to search of a partition.
 struct UnsearchedOffsetRange {
-    topic: Arc<SearchedTopic>,
+    topic: Arc<TopicSearchInput>,
     range: PartitionOffsetRange,
     /// The end of the log, up to which markers are looked for.
     log_end: Offset,
@@ -129,7 +129,7 @@ impl TopicSearcher {
     /// Adds a topic, and fixes its offsets.
     ///
     /// # Errors
-    /// The errors of [`Scan::new`], unless the client may not read the topic or it was deleted.
+    /// The errors of [`TopicScan::new`], unless the client may not read the topic or it was deleted.
     pub fn add(
         &mut self,
         source: SharedScanSource,
@@ -141,13 +141,13 @@ impl TopicSearcher {
         let end = if times.end.is_some() { ScanBound::Latest } else { end };
         let has_early_end = end != ScanBound::Latest;
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
-        let fixed = Scan::new(source.clone(), options)
+        let fixed = TopicScan::new(source.clone(), options)
             .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
         let (scan, bounds) = match fixed {
             Ok(fixed) => fixed,
             Err(error) => return self.leave_out(source.topic(), error),
         };
-        let topic = Arc::new(SearchedTopic {
+        let topic = Arc::new(TopicSearchInput {
             decoder: SchemaToJsonDecoder::new(source.topic(), catalog.clone()),
             source,
             times,
@@ -266,7 +266,7 @@ impl TopicSearcher {
         part: &UnsearchedOffsetRange,
         batch: &Batch<'_>,
     ) -> Result<(), BatchError> {
-        let SearchedTopic { decoder, times, .. } = &*part.topic;
+        let TopicSearchInput { decoder, times, .. } = &*part.topic;
         if batch.is_control() {
             if let Some(marker) = EndTxnMarker::read(batch)? {
                 let transaction = Some(if marker.committed { "committed" } else { "aborted" });

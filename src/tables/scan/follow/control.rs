@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use strandline_client::ClientError;
 use strandline_client::consumer::RebalanceEvent;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::offsets::{CommittedOffset, LATEST, OffsetCommitIdentity, of_current_topics};
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, LATEST, of_current_topics};
 
-use super::TopicStream;
+use super::TopicTailReader;
 
-impl TopicStream {
-    /// Makes [`TopicStream::next`] return at each rebalance, which the caller then takes by [`TopicStream::next_rebalance`].
+impl TopicTailReader {
+    /// Makes [`TopicTailReader::next`] return at each rebalance, which the caller then takes by [`TopicTailReader::next_rebalance`].
     pub fn report_rebalances(&mut self) {
         self.events = Some(VecDeque::new());
     }
@@ -85,7 +85,7 @@ impl TopicStream {
     /// [`ClientError::Invalid`] without a group, and if the stream commits by itself.
     pub fn offsets_to_send(
         &self,
-    ) -> Result<(OffsetCommitIdentity, HashMap<TopicPartition, CommittedOffset>), ClientError> {
+    ) -> Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>), ClientError> {
         let no_group = || ClientError::invalid("the stream has no group: create it with group_id");
         let committer = self.consumer.committer().ok_or_else(no_group)?;
         if self.commits {

@@ -1,6 +1,6 @@
 //! Follows a topic: returns its records as record batches, as they arrive, without an end.
 //!
-//! A [`TopicStream`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
+//! A [`TopicTailReader`] reads all partitions at once, through a [`Consumer`]. Rows are in the order of their offsets within a
 //! partition, and in the order of arrival between partitions. A record batch is returned when it has `batch_rows` rows
 //! or is large, or `max_wait` after its first row arrived; it is never empty.
 //!
@@ -30,10 +30,10 @@ use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 use strandline_protocol::ErrorCode;
 
-use self::row_buffer::{RowBatchLimits, RowBuffer};
+use self::row_buffer::{FetchedBatchBuffer, RowBatchLimits};
 use super::ScanError;
 use super::decode_failures::DecodeWarnings;
-use super::parts::ScanDescriptor;
+use super::parts::TopicScanSpec;
 use super::paths::FieldPath;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::schema::{ScanColumn, ScanSchema};
@@ -45,7 +45,7 @@ pub const MAX_WAIT: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_secs(10);
 
 /// A followed topic; see the module.
-pub struct TopicStream {
+pub struct TopicTailReader {
     consumer: Consumer,
     topic: Arc<str>,
     topic_id: Uuid,
@@ -62,7 +62,7 @@ pub struct TopicStream {
     limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
     commits: bool,
-    gathered: RowBuffer,
+    gathered: FetchedBatchBuffer,
     /// The offsets after returned rows that are not committed yet.
     given: HashMap<TopicPartition, CommittedOffset>,
     /// Partitions that the group has assigned, and that have no position yet.
@@ -82,7 +82,7 @@ pub struct TopicStream {
     columns: Option<Vec<(String, String)>>,
 }
 
-impl TopicStream {
+impl TopicTailReader {
     /// Follows the topic of `parts`, each partition from the first offset of its range on, with its shape and
     /// `batch_rows`; with `all`, also partitions that are added later. If `consumer` has a group, it joins the group,
     /// and `parts` must have all partitions. The consumer must not have auto-commit enabled.
@@ -91,11 +91,11 @@ impl TopicStream {
     /// [`ScanError::Client`] for an error of the consumer.
     pub fn new(
         mut consumer: Consumer,
-        parts: &ScanDescriptor,
+        parts: &TopicScanSpec,
         all: bool,
         max_wait: Duration,
         commits: bool,
-    ) -> Result<TopicStream, ScanError> {
+    ) -> Result<TopicTailReader, ScanError> {
         let begins: BTreeMap<i32, Offset> = parts.ranges.iter().map(|range| (range.partition, range.start)).collect();
         if consumer.config().group_id.is_some() {
             consumer.subscribe([parts.topic.as_str()])?;
@@ -103,7 +103,7 @@ impl TopicStream {
             let name = |partition| TopicPartition::new(parts.topic.as_str(), partition);
             consumer.assign_from(begins.iter().map(|(partition, offset)| (name(*partition), Some(*offset))))?;
         }
-        Ok(TopicStream {
+        Ok(TopicTailReader {
             positions: if consumer.config().group_id.is_some() { BTreeMap::new() } else { begins.clone() },
             infers: false,
             columns: None,
@@ -118,7 +118,7 @@ impl TopicStream {
             schema: parts.shape.schema(),
             shape: parts.shape.clone(),
             limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
-            gathered: RowBuffer::default(),
+            gathered: FetchedBatchBuffer::default(),
             given: HashMap::new(),
             unplaced: Vec::new(),
             going: Vec::new(),

@@ -11,7 +11,7 @@ const BATCH_BYTES: usize = 32 << 20;
 
 /// Rows that wait for more rows. Times are on the monotonic clock.
 #[derive(Default)]
-pub(super) struct RowBuffer {
+pub(super) struct FetchedBatchBuffer {
     pub(super) batches: Vec<FetchedBatch>,
     pub(super) rows: usize,
     bytes: usize,
@@ -19,7 +19,7 @@ pub(super) struct RowBuffer {
     since: Duration,
 }
 
-impl RowBuffer {
+impl FetchedBatchBuffer {
     pub(super) fn push(&mut self, batch: FetchedBatch, now: Duration) {
         if self.batches.is_empty() {
             self.since = now;
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_due_at_its_row_limit_or_after_max_wait() {
-        let mut gathered = RowBuffer::default();
+        let mut gathered = FetchedBatchBuffer::default();
         assert_eq!(gathered.waits(LIMITS, at(3)), None);
         gathered.push(batch(0, 2), at(5));
         gathered.push(batch(1, 2), at(9));
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn rows_fetched_before_the_start_offset_is_known_are_not_returned_twice() {
-        let mut gathered = RowBuffer::default();
+        let mut gathered = FetchedBatchBuffer::default();
         [(0, 2), (1, 2)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
         // With a committed offset: the consumer continues after them.
         assert!(gathered.stays(&TopicPartition::new("t", 1), true));
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn rows_are_taken_in_the_order_of_their_arrival() {
-        let mut gathered = RowBuffer::default();
+        let mut gathered = FetchedBatchBuffer::default();
         [(0, 2), (1, 3), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
         let taken = gathered.take(3);
         assert_eq!(taken.iter().map(|batch| (batch.len(), batch.next_offset())).collect::<Vec<_>>(), [(2, 2), (1, 1)]);
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn rows_of_lost_partitions_are_dropped() {
-        let mut gathered = RowBuffer::default();
+        let mut gathered = FetchedBatchBuffer::default();
         [(0, 2), (1, 2), (0, 1)].into_iter().for_each(|(partition, rows)| gathered.push(batch(partition, rows), at(5)));
         gathered.forget(&[TopicPartition::new("t", 0)]);
         assert_eq!((gathered.rows, gathered.batches.len()), (2, 1));

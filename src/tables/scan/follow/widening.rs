@@ -15,11 +15,11 @@ use strandline_codecs::json_schema::{is_inferred, settles};
 use strandline_columns::join::joined;
 use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
 
-use super::TopicStream;
+use super::TopicTailReader;
 use crate::rows::DecodedArrowRows;
 use crate::schema::DecodeErrorPolicy;
 
-impl TopicStream {
+impl TopicTailReader {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
     pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
         let mut inferred = self.shape.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));

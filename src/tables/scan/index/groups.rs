@@ -9,7 +9,7 @@ use ahash::RandomState;
 
 use super::{NONE, RowId};
 
-struct GroupByEntry {
+struct GroupByHashEntry {
     hash: u64,
     first_row: RowId,
     size: u32,
@@ -17,7 +17,7 @@ struct GroupByEntry {
 }
 
 #[derive(Clone, Copy)]
-struct GroupByRowLink {
+struct GroupByRowListNode {
     /// The row's group, or `NONE` if it is unassigned or removed.
     group: u32,
     next_row: RowId,
@@ -26,9 +26,9 @@ struct GroupByRowLink {
 #[derive(Default)]
 pub(super) struct GroupByIndex {
     ids: HashMap<u64, u32, RandomState>,
-    groups: Vec<GroupByEntry>,
+    groups: Vec<GroupByHashEntry>,
     /// Indexed by row.
-    links: Vec<GroupByRowLink>,
+    links: Vec<GroupByRowListNode>,
     touched: Vec<u32>,
 }
 
@@ -41,14 +41,14 @@ impl GroupByIndex {
     /// Adds a row that has never been in a group.
     pub(super) fn insert(&mut self, row: RowId, hash: u64) {
         let id = *self.ids.entry(hash).or_insert_with(|| {
-            self.groups.push(GroupByEntry { hash, first_row: NONE, size: 0, is_touched: false });
+            self.groups.push(GroupByHashEntry { hash, first_row: NONE, size: 0, is_touched: false });
             self.groups.len() as u32 - 1
         });
         if self.links.len() <= row as usize {
-            self.links.resize(row as usize + 1, GroupByRowLink { group: NONE, next_row: NONE });
+            self.links.resize(row as usize + 1, GroupByRowListNode { group: NONE, next_row: NONE });
         }
         let group = &mut self.groups[id as usize];
-        self.links[row as usize] = GroupByRowLink { group: id, next_row: group.first_row };
+        self.links[row as usize] = GroupByRowListNode { group: id, next_row: group.first_row };
         group.first_row = row;
         group.size += 1;
         self.touch(id);

@@ -11,7 +11,7 @@ use super::{NONE, RowId, chain};
 
 /// The position of a record, and the fields that decide whether it is current.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RecordVersion {
+pub(crate) struct UpsertRecordMetadata {
     pub(crate) partition: i32,
     pub(crate) offset: Offset,
     pub(crate) timestamp: Timestamp,
@@ -19,7 +19,7 @@ pub(crate) struct RecordVersion {
 }
 
 struct LatestKeyRecord {
-    record: RecordVersion,
+    record: UpsertRecordMetadata,
     /// The location of the key in [`KeyIndex::bytes`].
     key_start: usize,
     key_len: u32,
@@ -36,7 +36,7 @@ struct LatestKeyRecord {
 }
 
 /// A hash table entry. It stores the hash so that the table can grow without reading any key.
-struct KeyIndexSlot {
+struct KeyIndexHashEntry {
     hash: u32,
     first_head: u32,
 }
@@ -50,7 +50,7 @@ fn spread(hash: u32) -> u64 {
 #[derive(Default)]
 pub(crate) struct KeyIndex {
     hasher: RandomState,
-    table: HashTable<KeyIndexSlot>,
+    table: HashTable<KeyIndexHashEntry>,
     heads: Vec<LatestKeyRecord>,
     bytes: Vec<u8>,
     /// The first head of each key that has changed since the last commit.
@@ -78,7 +78,7 @@ impl KeyIndex {
     }
 
     fn first_head(&self, hash: u32, key: &[u8]) -> Option<u32> {
-        let matches = |slot: &KeyIndexSlot| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
+        let matches = |slot: &KeyIndexHashEntry| slot.hash == hash && self.key(self.head(slot.first_head)) == key;
         self.table.find(spread(hash), matches).map(|slot| slot.first_head)
     }
 
@@ -87,7 +87,7 @@ impl KeyIndex {
     }
 
     /// Adds a record and returns its head. The records of each partition must arrive in offset order.
-    pub(crate) fn add(&mut self, key: &[u8], record: RecordVersion) -> u32 {
+    pub(crate) fn add(&mut self, key: &[u8], record: UpsertRecordMetadata) -> u32 {
         let hash = self.hash(key);
         let Some(first) = self.first_head(hash, key) else { return self.add_key(hash, key, record) };
         self.mark_changed(first);
@@ -100,7 +100,7 @@ impl KeyIndex {
         id
     }
 
-    fn add_key(&mut self, hash: u32, key: &[u8], record: RecordVersion) -> u32 {
+    fn add_key(&mut self, hash: u32, key: &[u8], record: UpsertRecordMetadata) -> u32 {
         let id = self.heads.len() as u32;
         self.heads.push(LatestKeyRecord {
             record,
@@ -114,11 +114,11 @@ impl KeyIndex {
         });
         self.bytes.extend_from_slice(key);
         self.changed.push(id);
-        self.table.insert_unique(spread(hash), KeyIndexSlot { hash, first_head: id }, |slot| spread(slot.hash));
+        self.table.insert_unique(spread(hash), KeyIndexHashEntry { hash, first_head: id }, |slot| spread(slot.hash));
         id
     }
 
-    fn add_partition(&mut self, first: u32, record: RecordVersion) -> u32 {
+    fn add_partition(&mut self, first: u32, record: UpsertRecordMetadata) -> u32 {
         let id = self.heads.len() as u32;
         let head = LatestKeyRecord {
             record,
@@ -147,7 +147,7 @@ impl KeyIndex {
     }
 
     /// Forgets the records that match a predicate. This visits every key.
-    pub(super) fn expire(&mut self, is_expired: impl Fn(&RecordVersion) -> bool) {
+    pub(super) fn expire(&mut self, is_expired: impl Fn(&UpsertRecordMetadata) -> bool) {
         for first in 0..self.heads.len() as u32 {
             let mut id = if self.head(first).is_first { first } else { NONE };
             while id != NONE {
@@ -167,13 +167,13 @@ impl KeyIndex {
     }
 
     /// Returns the current record of each key.
-    pub(crate) fn current_records(&self) -> impl Iterator<Item = RecordVersion> {
+    pub(crate) fn current_records(&self) -> impl Iterator<Item = UpsertRecordMetadata> {
         let firsts = (0..self.heads.len() as u32).filter(|id| self.head(*id).is_first);
         firsts.filter_map(|first| self.current_head(first)).map(|id| self.head(id).record)
     }
 
     /// Returns the record of each head, including tombstones.
-    pub(super) fn head_records(&self) -> impl Iterator<Item = RecordVersion> {
+    pub(super) fn head_records(&self) -> impl Iterator<Item = UpsertRecordMetadata> {
         self.heads.iter().filter(|head| !head.is_expired).map(|head| head.record)
     }
 

@@ -1,9 +1,9 @@
 //! An index over the rows of a changing table: from key to current row, and from group to rows.
 //!
 //! The caller stores the rows in an append-only sequence, and the index tracks which row numbers are *live*. An update
-//! removes one row and appends another. [`RowIndex::compact`] closes the gaps and preserves the order.
+//! removes one row and appends another. [`UpsertRowIndex::compact`] closes the gaps and preserves the order.
 //!
-//! Keys are applied before values are read: [`RowIndex::apply`] any number of batches, then [`RowIndex::commit`] to learn
+//! Keys are applied before values are read: [`UpsertRowIndex::apply`] any number of batches, then [`UpsertRowIndex::commit`] to learn
 //! which records to append. Superseded records therefore never need decoding.
 
 mod groups;
@@ -18,7 +18,7 @@ use arrow_buffer::{BooleanBuffer, BooleanBufferBuilder};
 use strandline_common::ids::{Offset, Timestamp};
 
 use self::groups::GroupByIndex;
-use self::keys::{KeyIndex, RecordVersion};
+use self::keys::{KeyIndex, UpsertRecordMetadata};
 use crate::ScanError;
 
 /// A row number.
@@ -31,7 +31,7 @@ pub(crate) const NO_TIMESTAMP: Timestamp = -1;
 const MIN_GARBAGE: usize = 4096;
 
 /// The effect of a commit.
-pub struct RowChanges {
+pub struct UpsertRowChanges {
     /// The partitions of the records that the caller must append, in order.
     pub partitions: Int32Array,
     /// The offsets of those records.
@@ -42,7 +42,7 @@ pub struct RowChanges {
 
 /// The index; see the module documentation.
 #[derive(Default)]
-pub struct RowIndex {
+pub struct UpsertRowIndex {
     keys: KeyIndex,
     groups: GroupByIndex,
     is_live: Vec<bool>,
@@ -55,7 +55,7 @@ pub struct RowIndex {
     tombstones: usize,
 }
 
-impl RowIndex {
+impl UpsertRowIndex {
     /// Returns the number of live rows.
     pub fn live_count(&self) -> usize {
         self.live_count
@@ -87,7 +87,7 @@ impl RowIndex {
         check_capacity(self.is_live.len() + self.head_count() + keys.len())?;
         for (at, key) in keys.iter().enumerate() {
             let Some(key) = key else { continue };
-            let record = RecordVersion {
+            let record = UpsertRecordMetadata {
                 partition: partitions.map_or(0, |column| column.value(at)),
                 offset: offsets.map_or((self.uncommitted + at) as Offset, |column| column.value(at)),
                 timestamp: timestamps
@@ -108,14 +108,14 @@ impl RowIndex {
     }
 
     /// Appends a row for each record that has become current, and removes the rows of superseded records.
-    pub fn commit(&mut self) -> RowChanges {
+    pub fn commit(&mut self) -> UpsertRowChanges {
         let (partitions, offsets, removed) = self.keys.commit(self.is_live.len() as RowId);
         self.uncommitted = 0;
         self.grow(offsets.len());
         for row in &removed {
             self.remove_row(*row);
         }
-        RowChanges { partitions: partitions.into(), offsets: offsets.into(), removed: sorted(removed) }
+        UpsertRowChanges { partitions: partitions.into(), offsets: offsets.into(), removed: sorted(removed) }
     }
 
     /// Returns whether each offset since the last commit holds a current record, or with `all_heads`, the last record of
@@ -123,7 +123,7 @@ impl RowIndex {
     pub fn record_mask(&self, all_heads: bool) -> BooleanArray {
         let mut mask = BooleanBufferBuilder::new(self.uncommitted);
         mask.append_n(self.uncommitted, false);
-        let select = |record: RecordVersion| {
+        let select = |record: UpsertRecordMetadata| {
             if (record.offset as usize) < self.uncommitted {
                 mask.set_bit(record.offset as usize, true);
             }

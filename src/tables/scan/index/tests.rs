@@ -7,8 +7,8 @@ use arrow_array::{ArrayRef, BooleanArray, Int32Array, Int64Array, LargeBinaryArr
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::RowIndex;
-use super::keys::RecordVersion;
+use super::UpsertRowIndex;
+use super::keys::UpsertRecordMetadata;
 
 const KEYS: u8 = 8;
 const GROUPS: u64 = 5;
@@ -17,7 +17,7 @@ fn key_array(key: u8) -> LargeBinaryArray {
     LargeBinaryArray::from_iter_values([vec![0; usize::from(key)]])
 }
 
-fn batch(key: u8, record: RecordVersion) -> RecordBatch {
+fn batch(key: u8, record: UpsertRecordMetadata) -> RecordBatch {
     let columns: [(&str, ArrayRef); 5] = [
         ("key", Arc::new(key_array(key))),
         ("partition", Arc::new(Int32Array::from(vec![record.partition]))),
@@ -28,7 +28,7 @@ fn batch(key: u8, record: RecordVersion) -> RecordBatch {
     RecordBatch::try_from_iter(columns).unwrap()
 }
 
-fn current_offset(log: &[(u8, RecordVersion)], key: u8) -> Option<i64> {
+fn current_offset(log: &[(u8, UpsertRecordMetadata)], key: u8) -> Option<i64> {
     let records = log.iter().filter(|entry| entry.0 == key);
     let heads: BTreeMap<_, _> = records.map(|(_, record)| (record.partition, record)).collect();
     let winner = heads.into_values().max_by_key(|record| (record.timestamp, record.partition))?;
@@ -45,7 +45,7 @@ proptest! {
         partitions in 1..4i32,
         steps in vec((vec((0..KEYS, 0..3i32, 0..4i64, any::<bool>()), 0..8), 0..4u8), 1..12),
     ) {
-        let mut index = RowIndex::default();
+        let mut index = UpsertRowIndex::default();
         let mut log = Vec::new();
         // The offset stored in each row. Offsets are unique across partitions.
         let mut stored: Vec<i64> = Vec::new();
@@ -53,7 +53,7 @@ proptest! {
         let mut offset = 0;
         for (records, action) in steps {
             for (key, partition, timestamp, is_tombstone) in records {
-                let record = RecordVersion { partition: partition % partitions, offset, timestamp, is_tombstone };
+                let record = UpsertRecordMetadata { partition: partition % partitions, offset, timestamp, is_tombstone };
                 index.apply(&batch(key, record)).unwrap();
                 log.push((key, record));
                 offset += 1;
@@ -105,7 +105,7 @@ fn live_offsets(stored: &[i64], current: &BTreeSet<i64>) -> Vec<i64> {
 
 #[test]
 fn tombstones_for_unknown_keys_do_not_accumulate() {
-    let mut index = RowIndex::default();
+    let mut index = UpsertRowIndex::default();
     let keys: ArrayRef = Arc::new(LargeBinaryArray::from_iter_values((0..10_000u32).map(u32::to_le_bytes)));
     let tombstones: ArrayRef = Arc::new(BooleanArray::from(vec![true; keys.len()]));
     index.apply(&RecordBatch::try_from_iter([("key", keys), ("tombstone", tombstones)]).unwrap()).unwrap();

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 use super::ObjectStoreSource;
 use crate::ScanError;
-use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange};
+use crate::source::{PartitionCursor, PartitionOffsetRange, RawRecordBatches};
 
 /// How many bytes are requested at once.
 const PART: u64 = 8 << 20;
@@ -26,7 +26,7 @@ const AHEAD: usize = 4;
 const KEPT_BUFFERS: usize = 128 << 20;
 
 /// Bytes of a segment, or the request for them.
-pub(super) struct RemoteSegmentPart<B> {
+pub(super) struct RemoteSegmentRangeRead<B> {
     /// The index of the segment in the partition's state.
     segment: usize,
     /// Whether the scan needs no more of the segment. The bytes then end with a whole batch.
@@ -44,11 +44,11 @@ pub(super) struct ObjectStoreCursor {
     /// The segment that is being requested, with its remaining bytes.
     remaining: Option<(usize, Range<u64>)>,
     /// The requests in flight, in order.
-    pub(super) requests: VecDeque<RemoteSegmentPart<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
+    pub(super) requests: VecDeque<RemoteSegmentRangeRead<JoinHandle<Result<Bytes, RemoteStorageError>>>>,
     /// The first bytes of a batch whose end is in the next part.
     partial: Bytes,
     /// The bytes of a part after such a batch.
-    ready: Option<RemoteSegmentPart<Bytes>>,
+    ready: Option<RemoteSegmentRangeRead<Bytes>>,
     /// The offset after the last batch that was checked, with its segment.
     checked: Option<(usize, Offset)>,
 }
@@ -100,7 +100,7 @@ impl ObjectStoreCursor {
             let end = bytes.end.min(bytes.start + PART);
             let (files, object) = (self.source.files.clone(), self.segment(segment).object.clone());
             let request = self.source.runtime.spawn(async move { files.read(&object, bytes.start..end).await });
-            self.requests.push_back(RemoteSegmentPart { segment, is_last: end == bytes.end, bytes: request });
+            self.requests.push_back(RemoteSegmentRangeRead { segment, is_last: end == bytes.end, bytes: request });
             self.remaining = (end < bytes.end).then_some((segment, end..bytes.end));
         }
         Ok(())
@@ -118,25 +118,27 @@ impl ObjectStoreCursor {
     }
 
     /// Returns the next bytes, which begin with a batch.
-    fn next_part(&mut self) -> Result<Option<RemoteSegmentPart<Bytes>>, ScanError> {
+    fn next_part(&mut self) -> Result<Option<RemoteSegmentRangeRead<Bytes>>, ScanError> {
         if let Some(ready) = self.ready.take() {
             return Ok(Some(ready));
         }
         self.request()?;
-        let Some(RemoteSegmentPart { segment, is_last, bytes }) = self.requests.pop_front() else { return Ok(None) };
+        let Some(RemoteSegmentRangeRead { segment, is_last, bytes }) = self.requests.pop_front() else {
+            return Ok(None);
+        };
         let bytes = self.wait(bytes)?;
         if self.partial.is_empty() {
-            return Ok(Some(RemoteSegmentPart { segment, is_last, bytes }));
+            return Ok(Some(RemoteSegmentRangeRead { segment, is_last, bytes }));
         }
         // Only the batch between two parts is copied.
         let (batch, others) = completed(&self.partial, bytes);
-        self.ready = (!others.is_empty()).then_some(RemoteSegmentPart { segment, is_last, bytes: others });
-        Ok(Some(RemoteSegmentPart { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
+        self.ready = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
+        Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.ready.is_none(), bytes: batch }))
     }
 
     /// Checks the batches of a part, and keeps an incomplete one. Returns those that the scan needs, and the offset after
     /// them.
-    fn select(&mut self, part: &RemoteSegmentPart<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
+    fn select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.checked.filter(|(index, _)| *index == part.segment);
         let mut next = checked.map_or(segment.start, |(_, next)| next);
@@ -190,7 +192,7 @@ fn completed(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
 }
 
 impl PartitionCursor for ObjectStoreCursor {
-    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
         while self.range.start < self.range.end
             && let Some(part) = self.next_part()?
         {
@@ -199,7 +201,7 @@ impl PartitionCursor for ObjectStoreCursor {
             if !batches.is_empty() {
                 let aborted = if self.read_committed { self.aborted(self.range.start, end)? } else { Vec::new() };
                 self.range.start = end;
-                return Ok(Some(LogChunk { batches, aborted }));
+                return Ok(Some(RawRecordBatches { batches, aborted }));
             }
         }
         Ok(None)

@@ -21,7 +21,7 @@ use strandline_tiered::{RemotePartitionDir, RemoteSegmentStore};
 use tokio::runtime::Handle;
 
 use super::ObjectStoreSource;
-use super::tiered::{RemoteLogPrefix, TieredSource};
+use super::tiered::{RemoteOnlyLogRange, TieredLogScanSource};
 use crate::LocalLogSource;
 use crate::source::SharedScanSource;
 
@@ -30,8 +30,8 @@ const MAX_CHECKPOINT_BYTES: usize = 256 << 20;
 
 /// A topic in a data directory.
 #[derive(Debug)]
-pub struct OfflineTopic {
-    source: TieredSource,
+pub struct DataDirTopicSource {
+    source: TieredLogScanSource,
     /// A note for each damaged part.
     pub damage: Vec<String>,
     /// A note for each range of intact records that a scan does not return.
@@ -44,7 +44,7 @@ struct RemoteOffsetRange {
     offsets: Range<Offset>,
 }
 
-impl OfflineTopic {
+impl DataDirTopicSource {
     /// Opens a topic; `None` if the directory has no log for it. `options` apply if the directory is in an object store.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl OfflineTopic {
         topic: &str,
         options: &ObjectStoreOptions,
         runtime: &Handle,
-    ) -> Result<Option<OfflineTopic>, StorageError> {
+    ) -> Result<Option<DataDirTopicSource>, StorageError> {
         let logs = dir.open_topic(topic)?;
         let gaps = gaps(dir, topic, &logs)?;
         let Some((local, damage)) = LocalLogSource::from_logs(topic, logs) else { return Ok(None) };
@@ -70,12 +70,12 @@ impl OfflineTopic {
                 ));
             }
         }
-        Ok(Some(OfflineTopic { source: TieredSource { local, remote }, damage, omissions }))
+        Ok(Some(DataDirTopicSource { source: TieredLogScanSource { local, remote }, damage, omissions }))
     }
 
     /// Keeps a temporary directory until the last scan of the topic is dropped.
     #[must_use]
-    pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> OfflineTopic {
+    pub fn keeping(mut self, files: Arc<dyn Any + Send + Sync>) -> DataDirTopicSource {
         self.source.local = self.source.local.with_temp_dir(files);
         self
     }
@@ -93,7 +93,7 @@ impl OfflineTopic {
     /// Returns the size of its segments in bytes. A segment that is both local and remote counts once.
     pub fn size(&self) -> u64 {
         let local: u64 = self.source.local.partitions().values().map(|log| log.reader.size()).sum();
-        local + self.source.remote.values().map(RemoteLogPrefix::size).sum::<u64>()
+        local + self.source.remote.values().map(RemoteOnlyLogRange::size).sum::<u64>()
     }
 
     /// Returns the notes about damage and omissions.
@@ -133,7 +133,7 @@ fn remote_parts(
     gaps: &[RemoteOffsetRange],
     options: &ObjectStoreOptions,
     runtime: &Handle,
-) -> io::Result<BTreeMap<i32, RemoteLogPrefix>> {
+) -> io::Result<BTreeMap<i32, RemoteOnlyLogRange>> {
     let mut parts = BTreeMap::new();
     if gaps.is_empty() || dir.fs().remote().is_none() {
         return Ok(parts);
@@ -151,7 +151,7 @@ fn remote_parts(
         let offsets = state.log_start.clamp(offsets.start, offsets.end)..offsets.end;
         let states = BTreeMap::from([(name.partition, state)]);
         let store = ObjectStoreSource::new(files.clone(), runtime.clone(), &name.topic, name.topic_id, states);
-        parts.insert(name.partition, RemoteLogPrefix { name: name.clone(), offsets, store });
+        parts.insert(name.partition, RemoteOnlyLogRange { name: name.clone(), offsets, store });
     }
     Ok(parts)
 }
@@ -160,7 +160,7 @@ fn remote_parts(
 fn unreachable_records(
     dir: &ReadOnlyDataDir,
     gaps: &[RemoteOffsetRange],
-    found: &BTreeMap<i32, RemoteLogPrefix>,
+    found: &BTreeMap<i32, RemoteOnlyLogRange>,
 ) -> Result<Vec<String>, StorageError> {
     let mut notes = Vec::new();
     if gaps.len() == found.len() {

@@ -18,21 +18,23 @@ use strandline_tiered::names::RemotePartitionDir;
 use tokio::runtime::Handle;
 
 use super::ObjectStoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
+use crate::source::{
+    PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
+};
 use crate::{KafkaFetchSource, ScanError};
 
 /// The source; see the module.
 #[derive(Debug, Clone)]
-pub struct StoreAndBrokerSource {
+pub struct ObjectStoreThenBrokerSource {
     brokers: KafkaFetchSource,
     files: RemoteSegmentStore,
     runtime: Handle,
 }
 
-impl StoreAndBrokerSource {
+impl ObjectStoreThenBrokerSource {
     /// Creates the source of a topic from that of its brokers and their store. Sends no request.
-    pub fn new(brokers: KafkaFetchSource, files: RemoteSegmentStore, runtime: Handle) -> StoreAndBrokerSource {
-        StoreAndBrokerSource { brokers, files, runtime }
+    pub fn new(brokers: KafkaFetchSource, files: RemoteSegmentStore, runtime: Handle) -> ObjectStoreThenBrokerSource {
+        ObjectStoreThenBrokerSource { brokers, files, runtime }
     }
 
     /// Checks that the store has the remote records of the topic, if there are any.
@@ -79,7 +81,7 @@ impl StoreAndBrokerSource {
     }
 }
 
-impl ScanSource for StoreAndBrokerSource {
+impl ScanSource for ObjectStoreThenBrokerSource {
     fn topic(&self) -> &str {
         self.brokers.topic()
     }
@@ -93,7 +95,7 @@ impl ScanSource for StoreAndBrokerSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(StoreAndBrokerSource { brokers: self.brokers.unchecked(), ..self.clone() }))
+        Some(Arc::new(ObjectStoreThenBrokerSource { brokers: self.brokers.unchecked(), ..self.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
@@ -114,13 +116,13 @@ impl ScanSource for StoreAndBrokerSource {
                 Err(error) => self.warn(range.partition, &error),
             }
         }
-        Ok(Box::new(StoreAndBrokerCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
+        Ok(Box::new(ObjectStoreThenBrokerCursor { source: self.clone(), range, read_committed, stored, brokers: None }))
     }
 }
 
 /// Reads one partition.
-struct StoreAndBrokerCursor {
-    source: StoreAndBrokerSource,
+struct ObjectStoreThenBrokerCursor {
+    source: ObjectStoreThenBrokerSource,
     /// What is not read yet.
     range: PartitionOffsetRange,
     read_committed: bool,
@@ -130,8 +132,8 @@ struct StoreAndBrokerCursor {
     brokers: Option<Box<dyn PartitionCursor>>,
 }
 
-impl PartitionCursor for StoreAndBrokerCursor {
-    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
+impl PartitionCursor for ObjectStoreThenBrokerCursor {
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
         while let Some((cursor, end)) = &mut self.stored {
             match cursor.next() {
                 Ok(Some(chunk)) => {

@@ -10,11 +10,11 @@ use strandline_record::control::EndTxnMarker;
 use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 use strandline_store::Store;
 use strandline_tiered::RemotePartitionDir;
-use strandline_tiered::object::SegmentObject;
+use strandline_tiered::object::SegmentUploadPayload;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::scan::{Scan, ScanBound, ScanOptions};
+use crate::scan::{ScanBound, ScanOptions, TopicScan};
 
 const NOW: i64 = 1_700_000_000_000;
 
@@ -47,7 +47,7 @@ fn copied(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
     let mut state = RemoteLogState::default();
     while state.end().unwrap_or(0) < end {
         let closed = log.copy_job(state.end().unwrap_or(0)).unwrap().read().unwrap();
-        let object = SegmentObject::new(name.segment(closed.start, closed.end, 0), &closed).unwrap();
+        let object = SegmentUploadPayload::new(name.segment(closed.start, closed.end, 0), &closed).unwrap();
         runtime.block_on(files.upload(&object, |_| std::future::ready(()))).unwrap();
         state.segments.push(object.segment);
     }
@@ -56,7 +56,8 @@ fn copied(log: &Log, end: Offset, runtime: &Runtime) -> ObjectStoreSource {
 }
 
 fn offsets(source: &ObjectStoreSource, read_committed: bool) -> Vec<Offset> {
-    let scan = Scan::new(Arc::new(source.clone()), ScanOptions { read_committed, ..ScanOptions::default() }).unwrap();
+    let scan =
+        TopicScan::new(Arc::new(source.clone()), ScanOptions { read_committed, ..ScanOptions::default() }).unwrap();
     let batches = scan.reader().map(Result::unwrap);
     let offsets = |batch: arrow_array::RecordBatch| {
         batch.column_by_name("offset").unwrap().as_primitive::<Int64Type>().values().to_vec()
@@ -103,7 +104,7 @@ fn a_damaged_object_is_an_error_and_not_fewer_or_other_rows() {
         let mut damaged = whole.to_vec();
         damaged[at] ^= 0x10;
         runtime.block_on(objects.put(&path, damaged.into())).unwrap();
-        let scan = Scan::new(Arc::new(source.clone()), ScanOptions::default()).unwrap();
+        let scan = TopicScan::new(Arc::new(source.clone()), ScanOptions::default()).unwrap();
         let error = scan.reader().find_map(Result::err).unwrap_or_else(|| panic!("no error for byte {at}"));
         assert!(error.to_string().contains(&segment.object), "byte {at}: {error}");
     }
@@ -123,7 +124,7 @@ fn only_the_part_of_a_segment_between_start_and_end_is_requested() {
         assert!(requested >> 20 <= (end - start + 1) as usize, "{requested} bytes for offsets {start} to {end}");
         let options =
             ScanOptions { start: ScanBound::Offset(start), end: ScanBound::Offset(end), ..ScanOptions::default() };
-        let batches = Scan::new(Arc::new(source.clone()), options).unwrap().reader();
+        let batches = TopicScan::new(Arc::new(source.clone()), options).unwrap().reader();
         assert_eq!(batches.map(|batch| batch.unwrap().num_rows() as Offset).sum::<Offset>(), end - start);
     }
 }

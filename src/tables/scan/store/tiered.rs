@@ -8,25 +8,27 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_tiered::RemotePartitionDir;
 
 use super::ObjectStoreSource;
-use crate::source::{LogChunk, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource, last_batch_end};
+use crate::source::{
+    PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
+};
 use crate::{LocalLogSource, ScanError};
 
 /// The source; see the module.
 #[derive(Debug, Clone)]
-pub(super) struct TieredSource {
+pub(super) struct TieredLogScanSource {
     pub(super) local: LocalLogSource,
-    pub(super) remote: BTreeMap<i32, RemoteLogPrefix>,
+    pub(super) remote: BTreeMap<i32, RemoteOnlyLogRange>,
 }
 
 /// The records of a partition that precede its first local segment.
 #[derive(Debug, Clone)]
-pub(super) struct RemoteLogPrefix {
+pub(super) struct RemoteOnlyLogRange {
     pub(super) name: RemotePartitionDir,
     pub(super) offsets: Range<Offset>,
     pub(super) store: ObjectStoreSource,
 }
 
-impl RemoteLogPrefix {
+impl RemoteOnlyLogRange {
     pub(super) fn size(&self) -> u64 {
         let segments = self.store.partitions.values().flat_map(|state| &state.segments);
         let needed = segments.filter(|segment| segment.start < self.offsets.end && segment.end > self.offsets.start);
@@ -52,7 +54,7 @@ impl RemoteLogPrefix {
     }
 }
 
-impl ScanSource for TieredSource {
+impl ScanSource for TieredLogScanSource {
     fn topic(&self) -> &str {
         self.local.topic()
     }
@@ -66,7 +68,7 @@ impl ScanSource for TieredSource {
     }
 
     fn without_crc_checks(&self) -> Option<SharedScanSource> {
-        Some(Arc::new(TieredSource { local: self.local.unchecked(), remote: self.remote.clone() }))
+        Some(Arc::new(TieredLogScanSource { local: self.local.unchecked(), remote: self.remote.clone() }))
     }
 
     fn bounds(&self, read_committed: bool) -> Result<Vec<PartitionOffsetRange>, ScanError> {
@@ -97,7 +99,7 @@ impl ScanSource for TieredSource {
             return self.local.open(range, read_committed);
         };
         let boundary = part.offsets.end.min(range.end);
-        Ok(Box::new(TieredCursor {
+        Ok(Box::new(TieredLogCursor {
             part: part.clone(),
             next_offset: range.start,
             remote: Some(part.store.open(PartitionOffsetRange { end: boundary, ..range }, read_committed)?),
@@ -107,15 +109,15 @@ impl ScanSource for TieredSource {
 }
 
 /// Reads the remote part of a partition, and then the local part. Both are split at the same segment boundary.
-struct TieredCursor {
-    part: RemoteLogPrefix,
+struct TieredLogCursor {
+    part: RemoteOnlyLogRange,
     next_offset: Offset,
     remote: Option<Box<dyn PartitionCursor>>,
     local: Box<dyn PartitionCursor>,
 }
 
-impl PartitionCursor for TieredCursor {
-    fn next(&mut self) -> Result<Option<LogChunk>, ScanError> {
+impl PartitionCursor for TieredLogCursor {
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
         if let Some(remote) = &mut self.remote
             && let Some(chunk) = remote.next().map_err(|error| self.part.explain(error, self.next_offset))?
         {

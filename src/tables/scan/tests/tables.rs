@@ -11,7 +11,7 @@ use arrow_schema::Fields;
 
 use super::*;
 use crate::encode::RowEncoder;
-use crate::plan::{KeyOrValueSource, PartitioningStrategy};
+use crate::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 
 /// The headers of a record.
 type Pairs = Vec<(String, Option<Vec<u8>>)>;
@@ -20,13 +20,13 @@ fn table(columns: Vec<(&str, ArrayRef)>) -> RecordBatch {
     RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, true))).unwrap()
 }
 
-fn column(name: &str) -> KeyOrValueSource {
-    KeyOrValueSource::Column(name.to_owned())
+fn column(name: &str) -> KeyOrValueColumnMapping {
+    KeyOrValueColumnMapping::Column(name.to_owned())
 }
 
 /// Returns the record of each row, or the reason why it has none.
-fn records(batch: &RecordBatch, options: &TableSendOptions) -> Vec<Result<Row, String>> {
-    let plan = TableSendPlan::new(&batch.schema(), options).unwrap();
+fn records(batch: &RecordBatch, options: &ArrowProduceOptions) -> Vec<Result<Row, String>> {
+    let plan = ArrowProducePlan::new(&batch.schema(), options).unwrap();
     let rows = RowEncoder::new(&plan, batch, 0).unwrap();
     let mut made = Vec::new();
     let mut start = 0;
@@ -61,18 +61,18 @@ fn records(batch: &RecordBatch, options: &TableSendOptions) -> Vec<Result<Row, S
 
 /// Returns the record values of a column.
 fn values(array: ArrayRef) -> Vec<Option<Vec<u8>>> {
-    let options = TableSendOptions { value: column("v"), ..TableSendOptions::default() };
+    let options = ArrowProduceOptions { value: column("v"), ..ArrowProduceOptions::default() };
     records(&table(vec![("v", array)]), &options).into_iter().map(|row| row.unwrap().value).collect()
 }
 
 fn objects(batch: &RecordBatch) -> Vec<String> {
-    let options = TableSendOptions { value: KeyOrValueSource::Rest, ..TableSendOptions::default() };
+    let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let text = |row: Result<Row, String>| String::from_utf8(row.unwrap().value.unwrap()).unwrap();
     records(batch, &options).into_iter().map(text).collect()
 }
 
-fn refused(batch: &RecordBatch, options: TableSendOptions) -> String {
-    TableSendPlan::new(&batch.schema(), &options).unwrap_err().to_string()
+fn refused(batch: &RecordBatch, options: ArrowProduceOptions) -> String {
+    ArrowProducePlan::new(&batch.schema(), &options).unwrap_err().to_string()
 }
 
 proptest! {
@@ -91,13 +91,13 @@ proptest! {
             expected.extend(rows.into_iter().map(|row| Row { partition: 3, ..row }));
         }
         let logs = [log];
-        let options = TableSendOptions {
+        let options = ArrowProduceOptions {
             key: column("key"),
             value: column("value"),
             partition: PartitioningStrategy::Column("partition".to_owned()),
             timestamp: Some("timestamp".to_owned()),
             headers: Some("headers".to_owned()),
-            ..TableSendOptions::default()
+            ..ArrowProduceOptions::default()
         };
         for binary in [Binary::View, Binary::Large, Binary::Small] {
             let shape = ScanSchema { binary, ..ScanSchema::default() };
@@ -242,7 +242,7 @@ fn text_that_should_be_json_fails_only_its_row() {
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["{}", "{"]));
     let field = Field::new("v", DataType::Utf8, true).with_metadata([("ARROW:extension:name", "arrow.json")]);
     let schema = Arc::new(Schema::new(vec![field]));
-    let options = TableSendOptions { value: KeyOrValueSource::Rest, ..TableSendOptions::default() };
+    let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let rows = records(&RecordBatch::try_new(schema, vec![texts]).unwrap(), &options);
     assert!(rows[0].is_ok());
     assert!(rows[1].as_ref().unwrap_err().contains("is not valid JSON: it is incomplete"));
@@ -251,10 +251,10 @@ fn text_that_should_be_json_fails_only_its_row() {
 #[test]
 fn timestamps_of_each_unit_become_milliseconds() {
     let times = |array: ArrayRef| -> Vec<i64> {
-        let options = TableSendOptions {
-            value: KeyOrValueSource::Null,
+        let options = ArrowProduceOptions {
+            value: KeyOrValueColumnMapping::Null,
             timestamp: Some("at".to_owned()),
-            ..TableSendOptions::default()
+            ..ArrowProduceOptions::default()
         };
         records(&table(vec![("at", array)]), &options).into_iter().map(|row| row.unwrap().timestamp).collect()
     };
@@ -265,8 +265,8 @@ fn timestamps_of_each_unit_become_milliseconds() {
     assert_eq!(times(Arc::new(arrow_array::Date64Array::from(vec![86_400_000]))), [86_400_000]);
     assert_eq!(times(Arc::new(Int64Array::from(vec![5]))), [5]);
     let late = table(vec![("at", Arc::new(TimestampSecondArray::from(vec![i64::MAX])))]);
-    let options = TableSendOptions { timestamp: Some("at".to_owned()), ..TableSendOptions::default() };
-    let plan = TableSendPlan::new(&late.schema(), &options).unwrap();
+    let options = ArrowProduceOptions { timestamp: Some("at".to_owned()), ..ArrowProduceOptions::default() };
+    let plan = ArrowProducePlan::new(&late.schema(), &options).unwrap();
     let error = RowEncoder::new(&plan, &late, 0).err().unwrap().to_string();
     assert!(error.contains("is out of range"), "{error}");
 }
@@ -275,7 +275,7 @@ fn timestamps_of_each_unit_become_milliseconds() {
 fn partitions_come_from_any_integers() {
     let placed = |array: ArrayRef| -> Vec<Result<i32, String>> {
         let partition = PartitioningStrategy::Column("p".to_owned());
-        let options = TableSendOptions { partition, ..TableSendOptions::default() };
+        let options = ArrowProduceOptions { partition, ..ArrowProduceOptions::default() };
         records(&table(vec![("p", array)]), &options).into_iter().map(|row| row.map(|row| row.partition)).collect()
     };
     assert_eq!(placed(Arc::new(Int8Array::from(vec![Some(3), None]))), [Ok(3), Ok(-1)]);
@@ -295,7 +295,7 @@ fn headers_are_lists_or_maps_and_an_invalid_one_fails_only_its_row() {
     map.append(true).unwrap();
     map.append(false).unwrap();
     map.append(true).unwrap();
-    let options = TableSendOptions { headers: Some("h".to_owned()), ..TableSendOptions::default() };
+    let options = ArrowProduceOptions { headers: Some("h".to_owned()), ..ArrowProduceOptions::default() };
     let made = |array: ArrayRef| -> Vec<Result<Pairs, String>> {
         records(&table(vec![("h", array)]), &options).into_iter().map(|row| row.map(|row| row.headers)).collect()
     };
@@ -331,41 +331,43 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         ("gap", new_null_array(&DataType::Interval(arrow_schema::IntervalUnit::DayTime), 1)),
         ("numbers", new_null_array(&DataType::List(Arc::new(Field::new("item", DataType::Int8, true))), 1)),
     ]);
-    let default = TableSendOptions::default;
-    let names = |names: &[&str]| KeyOrValueSource::Object(names.iter().map(|name| (*name).to_owned()).collect());
+    let default = ArrowProduceOptions::default;
+    let names = |names: &[&str]| KeyOrValueColumnMapping::Object(names.iter().map(|name| (*name).to_owned()).collect());
     assert_eq!(
-        refused(&batch, TableSendOptions { key: column("b"), ..default() }),
+        refused(&batch, ArrowProduceOptions { key: column("b"), ..default() }),
         "key: there is no column \"b\": the columns are a, big, yes, gap, numbers"
     );
     assert!(
-        refused(&batch, TableSendOptions { key: column("big"), ..default() })
+        refused(&batch, ArrowProduceOptions { key: column("big"), ..default() })
             .starts_with("key: column \"big\" is UInt64: Kafka's serializers have no unsigned 64-bit numbers")
     );
     assert_eq!(
-        refused(&batch, TableSendOptions { value: column("yes"), ..default() }),
+        refused(&batch, ArrowProduceOptions { value: column("yes"), ..default() }),
         "value: column \"yes\" is Boolean: it must be bytes, text or numbers: cast it, or send it as JSON with value=[\"yes\"]"
     );
     assert_eq!(
-        refused(&batch, TableSendOptions { value: names(&["a", "a"]), ..default() }),
+        refused(&batch, ArrowProduceOptions { value: names(&["a", "a"]), ..default() }),
         "value has column \"a\" twice: name it once"
     );
-    assert!(refused(&batch, TableSendOptions { value: names(&[]), ..default() }).starts_with("value is an empty list"));
+    assert!(
+        refused(&batch, ArrowProduceOptions { value: names(&[]), ..default() }).starts_with("value is an empty list")
+    );
     let placed = PartitioningStrategy::Column("a".to_owned());
     assert_eq!(
-        refused(&batch, TableSendOptions { partition: placed, ..default() }),
+        refused(&batch, ArrowProduceOptions { partition: placed, ..default() }),
         "partition: column \"a\" is Utf8: it must contain integers"
     );
     assert!(
-        refused(&batch, TableSendOptions { timestamp: Some("yes".to_owned()), ..default() })
+        refused(&batch, ArrowProduceOptions { timestamp: Some("yes".to_owned()), ..default() })
             .starts_with("timestamp: column \"yes\" is Boolean: it must contain timestamps, dates")
     );
     assert!(
-        refused(&batch, TableSendOptions { headers: Some("numbers".to_owned()), ..default() })
+        refused(&batch, ArrowProduceOptions { headers: Some("numbers".to_owned()), ..default() })
             .contains("it must be list<struct<key: text, value: bytes>>")
     );
     let one = table(vec![("a", Arc::new(StringArray::from(vec!["x"])))]);
     assert_eq!(
-        refused(&one, TableSendOptions { key: column("a"), value: KeyOrValueSource::Rest, ..default() }),
+        refused(&one, ArrowProduceOptions { key: column("a"), value: KeyOrValueColumnMapping::Rest, ..default() }),
         "no column is left for the value, because the other options use all of them: name a column for the value"
     );
     let twice = RecordBatch::try_new(
@@ -373,7 +375,7 @@ fn invalid_options_are_refused_before_any_row_is_read() {
         vec![one.column(0).clone(), one.column(0).clone()],
     );
     assert_eq!(
-        refused(&twice.unwrap(), TableSendOptions { key: column("a"), ..default() }),
+        refused(&twice.unwrap(), ArrowProduceOptions { key: column("a"), ..default() }),
         "key: two columns are named \"a\": rename one of them"
     );
 }
@@ -386,7 +388,7 @@ fn a_time_out_of_range_fails_only_its_row() {
         times.clone(),
     )]));
     for column in [times, nested] {
-        let options = TableSendOptions { value: KeyOrValueSource::Rest, ..TableSendOptions::default() };
+        let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
         let rows = records(&table(vec![("v", column)]), &options);
         assert!(rows[0].is_ok() && rows[2].is_ok());
         let reason = rows[1].as_ref().unwrap_err();
@@ -406,10 +408,10 @@ fn repeated_values_of_dictionaries_and_runs_are_not_copied() {
     let dictionary = arrow_array::DictionaryArray::<Int8Type>::try_new(keys, words.clone()).unwrap();
     let ends = arrow_array::Int32Array::from(vec![ROWS as i32]);
     let runs = arrow_array::RunArray::<Int32Type>::try_new(&ends, &words).unwrap();
-    let options = TableSendOptions { value: column("v"), ..TableSendOptions::default() };
+    let options = ArrowProduceOptions { value: column("v"), ..ArrowProduceOptions::default() };
     for array in [Arc::new(dictionary) as ArrayRef, Arc::new(runs)] {
         let batch = table(vec![("v", array)]);
-        let plan = TableSendPlan::new(&batch.schema(), &options).unwrap();
+        let plan = ArrowProducePlan::new(&batch.schema(), &options).unwrap();
         let mut bytes = 0;
         plan.each_record(&batch, "t", |_, record| bytes += record.unwrap().value.unwrap().len()).unwrap();
         assert_eq!(bytes, ROWS << 20);

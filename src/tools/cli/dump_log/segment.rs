@@ -6,8 +6,8 @@ use std::path::Path;
 
 use strandline_common::ids::Offset;
 use strandline_record::{
-    Batch, BatchBody, BatchError, ControlRecordType, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView, TimestampType,
-    batch::increment_sequence,
+    Batch, BatchError, ControlRecordType, DecompressedBatch, EndTxnMarker, HEADER_LEN, LOG_OVERHEAD, RecordView,
+    TimestampType, batch::increment_sequence,
 };
 
 use super::super::Failure;
@@ -165,7 +165,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
 
 /// Prints and checks the records of a batch, and returns their number.
 fn dump_records(
-    body: &BatchBody<'_>,
+    body: &DecompressedBatch<'_>,
     position: u64,
     depth: Depth,
     check: &mut Check,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use strandline_admin::Admin;
 use strandline_admin::topics::NewTopic;
-use strandline_client::Connector;
+use strandline_client::ConnectionFactory;
 use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::SystemClock;
 use strandline_common::transport::TcpTransport;
@@ -45,10 +45,10 @@ async fn cluster(fs: SharedFs, brokers: i32) -> LocalCluster {
     LocalCluster::start(&settings, brokers, ("127.0.0.1", 0), Path::new("/data")).await.unwrap()
 }
 
-fn connector() -> Connector {
+fn connector() -> ConnectionFactory {
     let runtime = tokio::runtime::Handle::current();
     let (transport, clock) = (TcpTransport::shared(), SystemClock::shared());
-    Connector { transport, clock, runtime, tokens: None, security: ClientSecurity::default() }
+    ConnectionFactory { transport, clock, runtime, tokens: None, security: ClientSecurity::default() }
 }
 
 fn values(cluster: &LocalCluster, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {

@@ -17,7 +17,7 @@ use futures_util::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strandline_common::datetime;
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 
 use super::cursor::Cursor;
 use super::filter::Filter;
@@ -54,7 +54,7 @@ pub(crate) struct Selection {
 /// An export in progress.
 struct Export {
     console: Arc<Console>,
-    topic: Arc<TopicView>,
+    topic: Arc<CachedTopicMetadata>,
     search: Search,
     format: Format,
     is_decoded: bool,
@@ -94,7 +94,11 @@ pub(crate) async fn get(
 }
 
 impl Export {
-    async fn reader(console: &Console, topic: &TopicView, search: &Search) -> Result<(Reader, Option<i32>), Problem> {
+    async fn reader(
+        console: &Console,
+        topic: &CachedTopicMetadata,
+        search: &Search,
+    ) -> Result<(Reader, Option<i32>), Problem> {
         let plan = Plan::new(console, topic, search).await?;
         if let Some(partition) = plan.unavailable.first() {
             let sentence =

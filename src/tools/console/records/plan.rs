@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use strandline_client::producer::partitioner::partition_of_key;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
 use super::cursor::Cursor;
@@ -39,7 +39,7 @@ impl Plan {
     ///
     /// # Errors
     /// The partition does not exist, or a parameter is wrong.
-    pub(super) async fn new(console: &Console, topic: &TopicView, search: &Search) -> Result<Plan, Problem> {
+    pub(super) async fn new(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<Plan, Problem> {
         let cursor: Option<Cursor> =
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
         let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic)?;
@@ -107,7 +107,11 @@ impl Plan {
 }
 
 /// Returns the partitions of a search, and the partition of its key if that is the only one.
-fn partitions(search: &Search, cursor: Option<&Cursor>, topic: &TopicView) -> Result<(Vec<i32>, Option<i32>), Problem> {
+fn partitions(
+    search: &Search,
+    cursor: Option<&Cursor>,
+    topic: &CachedTopicMetadata,
+) -> Result<(Vec<i32>, Option<i32>), Problem> {
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let key_partition = match (&search.key, search.partition) {
         (Some(key), None) if !search.everywhere.unwrap_or(false) => {

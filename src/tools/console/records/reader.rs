@@ -14,9 +14,9 @@ use futures_util::future::try_join_all;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::fetch::{FetchBatchesRequest, FetchedBatches};
-use strandline_network::metadata::TopicView;
+use strandline_network::metadata::CachedTopicMetadata;
 use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
@@ -86,7 +86,7 @@ pub(super) struct Reader {
 /// What the lanes have in common.
 #[derive(Debug)]
 struct From {
-    network: Arc<Network>,
+    network: Arc<NetworkClient>,
     topic: Arc<str>,
     filter: Arc<Filter>,
     cut: Cut,
@@ -106,7 +106,7 @@ impl Reader {
     /// Creates a reader for these lanes of a topic.
     pub(super) fn new(
         console: &Console,
-        topic: &TopicView,
+        topic: &CachedTopicMetadata,
         order: Order,
         filter: Filter,
         cut: Cut,

@@ -13,7 +13,7 @@ use arrow_array::types::Int64Type;
 use strandline_admin::Admin;
 use strandline_common::ids::Offset;
 use strandline_scan::source::PartitionOffsetRange;
-use strandline_scan::{Binary, KafkaFetchSource, Scan, ScanError, ScanOptions, ScanReader, ScanSchema};
+use strandline_scan::{Binary, KafkaFetchSource, ScanError, ScanOptions, ScanReader, ScanSchema, TopicScan};
 
 use super::record::{OFFSET, Record};
 use super::{DiffError, DiffOptions, Difference};
@@ -42,10 +42,10 @@ pub(super) fn compare(
 /// they were read. The ends stay, so the attempts are finite. With `is_by_offset` the scans are of one partition, and both
 /// continue at the later start.
 fn despite_deletions(
-    new_scans: impl Fn() -> Result<[Scan; 2], DiffError>,
+    new_scans: impl Fn() -> Result<[TopicScan; 2], DiffError>,
     is_by_offset: bool,
     found: &mut Vec<Difference>,
-    compare: impl Fn(&[Scan; 2], &mut Vec<Difference>) -> Result<(), DiffError>,
+    compare: impl Fn(&[TopicScan; 2], &mut Vec<Difference>) -> Result<(), DiffError>,
 ) -> Result<(), DiffError> {
     let known = found.len();
     let mut scans = new_scans()?;
@@ -107,15 +107,15 @@ fn compare_keys(
 }
 
 /// Returns the committed records of a partition, or of all.
-fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<Scan, DiffError> {
+fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<TopicScan, DiffError> {
     let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
     let shape = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
     let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
-    Ok(Scan::new(Arc::new(source), options)?)
+    Ok(TopicScan::new(Arc::new(source), options)?)
 }
 
 /// Returns the readable offsets of a scan of one partition.
-fn bounds(scan: &Scan) -> Range<Offset> {
+fn bounds(scan: &TopicScan) -> Range<Offset> {
     scan.ranges().first().map_or(0..0, |range| range.start..range.end)
 }
 
@@ -174,7 +174,7 @@ struct Rows {
 }
 
 impl Rows {
-    fn of(scan: &Scan) -> Result<Rows, DiffError> {
+    fn of(scan: &TopicScan) -> Result<Rows, DiffError> {
         let mut rows = Rows { reader: scan.reader(), batch: None, at: 0 };
         rows.fill()?;
         Ok(rows)

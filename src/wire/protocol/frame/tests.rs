@@ -6,7 +6,7 @@ use super::*;
 use crate::ApiKey;
 use crate::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use crate::messages::fetch::{FetchRequest, FetchResponse};
-use crate::primitives::DecodeProblem;
+use crate::primitives::DecodeErrorKind;
 
 /// Returns the frame without its size field, after checking the size.
 fn body(mut frame: Frame) -> Bytes {
@@ -49,7 +49,7 @@ fn the_response_to_api_versions_has_no_tags_in_its_header() {
 #[test]
 fn an_unserved_api_is_reported_by_its_key() {
     let error = decode_request_header(Bytes::from_static(&[0, 4, 0, 0, 0, 0, 0, 0, 0, 0])).unwrap_err();
-    assert_eq!(error.problem, DecodeProblem::UnknownApi(4));
+    assert_eq!(error.problem, DecodeErrorKind::UnknownApi(4));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::primitives::{DecodeProblem, EncodeProblem, Encoder, SeededRng, Str, Wire};
+use crate::primitives::{DecodeErrorKind, EncodeErrorKind, Encoder, SeededRng, Str, WireCodec};
 
 message! {
     /// A message with one field of each kind.
@@ -40,9 +40,9 @@ fn tide() -> Tide {
 
 #[test]
 fn a_message_definition_sets_its_versions() {
-    assert_eq!((Tide::VERSIONS, Tide::FLEXIBLE), (Versions::new(1, 3), Versions::new(2, i16::MAX)));
-    assert_eq!((Wave::VERSIONS, Wave::FLEXIBLE), (Versions::new(0, 0), Versions::new(0, i16::MAX)));
-    assert_eq!((Foam::VERSIONS, Foam::FLEXIBLE), (Versions::new(4, i16::MAX), Versions::NONE));
+    assert_eq!((Tide::VERSIONS, Tide::FLEXIBLE), (ApiVersionRange::new(1, 3), ApiVersionRange::new(2, i16::MAX)));
+    assert_eq!((Wave::VERSIONS, Wave::FLEXIBLE), (ApiVersionRange::new(0, 0), ApiVersionRange::new(0, i16::MAX)));
+    assert_eq!((Foam::VERSIONS, Foam::FLEXIBLE), (ApiVersionRange::new(4, i16::MAX), ApiVersionRange::NONE));
     assert_eq!(Foam::NAME, "Foam");
 }
 
@@ -69,20 +69,20 @@ fn each_version_is_encoded_as_defined() {
 #[test]
 fn a_value_that_a_version_lacks_is_an_error_unless_ignorable() {
     let lost = Tide { lost: 1, ..tide() }.to_bytes(2).unwrap_err();
-    assert_eq!(lost.problem, EncodeProblem::NotInVersion(2));
+    assert_eq!(lost.problem, EncodeErrorKind::NotInVersion(2));
     assert_eq!(lost.to_string(), "Tide.lost: has a value that version 2 does not support");
     let dropped = Tide { dropped: 1, shells: vec![Moon::default()], ..tide() };
     assert_eq!(dropped.to_bytes(1), tide().to_bytes(1));
     let inner = Tide { moon: Some(Moon { phase: 0, full: false }), ..tide() }.to_bytes(2).unwrap_err();
     assert_eq!(inner.place.field, "full");
     let tagged = Tide { wind: 6, ..tide() }.to_bytes(1).unwrap_err();
-    assert_eq!((tagged.place.field, tagged.problem), ("wind", EncodeProblem::NotInVersion(1)));
+    assert_eq!((tagged.place.field, tagged.problem), ("wind", EncodeErrorKind::NotInVersion(1)));
 }
 
 #[test]
 fn null_is_encoded_only_in_versions_that_allow_it() {
     let error = Tide::default().to_bytes(1).unwrap_err();
-    assert_eq!((error.place.field, error.problem), ("name", EncodeProblem::UnexpectedNull(1)));
+    assert_eq!((error.place.field, error.problem), ("name", EncodeErrorKind::UnexpectedNull(1)));
     assert!(Tide::default().to_bytes(2).is_ok());
     let error = Tide::from_bytes(Bytes::from_static(b"\0\0\0\0\xff\xff"), 1).unwrap_err();
     assert_eq!(error.to_string(), "Tide.name at byte 6: is null, which version 1 does not allow");
@@ -98,7 +98,7 @@ fn a_version_that_does_not_exist_is_refused() {
 #[test]
 fn trailing_bytes_are_refused() {
     let error = Wave::from_bytes(Bytes::from_static(&[0, 0, 0, 1, 0, 9]), 0).unwrap_err();
-    assert_eq!(error.problem, DecodeProblem::TrailingBytes(1));
+    assert_eq!(error.problem, DecodeErrorKind::TrailingBytes(1));
     let mut decoder = Decoder::new(Bytes::from_static(&[0, 0, 0, 1, 0, 9]));
     assert_eq!(Wave::decode(&mut decoder, 0).unwrap(), Wave { length: 1 });
     assert_eq!(decoder.rest(), &[9][..]);

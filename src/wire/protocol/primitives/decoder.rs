@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
-use super::{FieldPath, Str, Version, Versions};
+use super::{ApiVersionRange, FieldPath, MessageVersion, Str};
 
 /// The maximum memory for decoded arrays, per byte of the frame.
 ///
@@ -26,12 +26,12 @@ pub struct DecodeError {
     /// The position in the frame, in bytes from its start.
     pub position: usize,
     /// The reason.
-    pub problem: DecodeProblem,
+    pub problem: DecodeErrorKind,
 }
 
 /// The reasons why bytes are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeProblem {
+pub enum DecodeErrorKind {
     /// The frame ends inside the value.
     #[error("needs {needed} bytes, but only {remaining} are left")]
     Truncated {
@@ -81,7 +81,7 @@ pub enum DecodeProblem {
         /// The requested version.
         version: i16,
         /// The supported versions.
-        supported: Versions,
+        supported: ApiVersionRange,
     },
     /// An API that is not in the table.
     #[error("there is no API with key {0}")]
@@ -130,7 +130,7 @@ impl Decoder {
 
     /// Returns the error `problem` at the current position.
     #[cold]
-    pub fn error(&self, problem: DecodeProblem) -> DecodeError {
+    pub fn error(&self, problem: DecodeErrorKind) -> DecodeError {
         DecodeError { place: self.place, position: self.position, problem }
     }
 
@@ -138,7 +138,7 @@ impl Decoder {
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
-            left => Err(self.error(DecodeProblem::TrailingBytes(left))),
+            left => Err(self.error(DecodeErrorKind::TrailingBytes(left))),
         }
     }
 
@@ -153,7 +153,7 @@ impl Decoder {
     fn take(&mut self, len: usize) -> Result<&[u8], DecodeError> {
         let remaining = self.remaining();
         if len > remaining {
-            return Err(self.error(DecodeProblem::Truncated { needed: len, remaining }));
+            return Err(self.error(DecodeErrorKind::Truncated { needed: len, remaining }));
         }
         let start = self.position;
         self.position += len;
@@ -235,7 +235,7 @@ impl Decoder {
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.array::<1>()?[0];
             if shift == 28 && byte > 0x0f {
-                return Err(self.error(DecodeProblem::VarintTooLong));
+                return Err(self.error(DecodeErrorKind::VarintTooLong));
             }
             value |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
@@ -258,7 +258,7 @@ impl Decoder {
     pub fn nullable_string(&mut self, flexible: bool) -> Result<Option<Str>, DecodeError> {
         let Some(len) = self.len(flexible, true)? else { return Ok(None) };
         if len > MAX_STRING {
-            return Err(self.error(DecodeProblem::StringTooLong(len)));
+            return Err(self.error(DecodeErrorKind::StringTooLong(len)));
         }
         self.slice(len).map(|bytes| Some(Str::from_utf8_lossy(bytes)))
     }
@@ -281,19 +281,19 @@ impl Decoder {
         let remaining = self.remaining();
         let most = remaining / min_len.max(1);
         if count > most {
-            return Err(self.error(DecodeProblem::CountTooHigh { count, remaining, most }));
+            return Err(self.error(DecodeErrorKind::CountTooHigh { count, remaining, most }));
         }
         match self.memory.checked_sub(count.saturating_mul(item_size)) {
             Some(memory) => self.memory = memory,
-            None => return Err(self.error(DecodeProblem::TooMuchMemory { count, frame: self.frame.len() })),
+            None => return Err(self.error(DecodeErrorKind::TooMuchMemory { count, frame: self.frame.len() })),
         }
         Ok(Some((count, count.min(TRUSTED_BYTES / item_size.max(1)))))
     }
 
     /// Returns the error for a null that `version` does not allow.
     #[cold]
-    pub(super) fn null(&self, version: Version) -> DecodeError {
-        self.error(DecodeProblem::UnexpectedNull(version.number))
+    pub(super) fn null(&self, version: MessageVersion) -> DecodeError {
+        self.error(DecodeErrorKind::UnexpectedNull(version.number))
     }
 
     /// Reads the tagged fields at the end of a struct. `known` is called with each tag. It reads the value if it knows
@@ -308,13 +308,13 @@ impl Decoder {
             let size = self.uvarint()? as usize;
             let remaining = self.remaining();
             if size > remaining {
-                return Err(self.error(DecodeProblem::Truncated { needed: size, remaining }));
+                return Err(self.error(DecodeErrorKind::Truncated { needed: size, remaining }));
             }
             let outer = std::mem::replace(&mut self.end, self.position + size);
             let end = self.end;
             if known(self, tag)? && self.position != end {
                 let left = end - self.position;
-                return Err(self.error(DecodeProblem::TaggedFieldTooLong { tag, left }));
+                return Err(self.error(DecodeErrorKind::TaggedFieldTooLong { tag, left }));
             }
             self.position = end;
             self.end = outer;

@@ -6,7 +6,7 @@ use std::io::IoSlice;
 use bytes::{Buf, Bytes};
 use strandline_common::ids::Uuid;
 
-use super::{FieldPath, Version, Versions, Wire};
+use super::{ApiVersionRange, FieldPath, MessageVersion, WireCodec};
 
 /// Bytes of at least this length are spliced in and not copied. Below it, a copy costs less than writing one more
 /// chunk.
@@ -23,12 +23,12 @@ pub struct EncodeError {
     /// The field that was being written.
     pub place: &'static FieldPath,
     /// The reason.
-    pub problem: EncodeProblem,
+    pub problem: EncodeErrorKind,
 }
 
 /// The reasons why a value cannot be encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum EncodeProblem {
+pub enum EncodeErrorKind {
     /// The field has a value that this version does not support.
     #[error("has a value that version {0} does not support")]
     NotInVersion(i16),
@@ -47,7 +47,7 @@ pub enum EncodeProblem {
         /// The requested version.
         version: i16,
         /// The supported versions.
-        supported: Versions,
+        supported: ApiVersionRange,
     },
 }
 
@@ -89,7 +89,7 @@ impl Encoder {
     /// Completes a frame that began with [`Encoder::begin_frame`]: fills in the number of bytes after the size field.
     pub(crate) fn finish_frame(mut self) -> Result<Frame, EncodeError> {
         let len = self.len() - 4;
-        let Ok(size) = i32::try_from(len) else { return Err(self.error(EncodeProblem::TooLong(len))) };
+        let Ok(size) = i32::try_from(len) else { return Err(self.error(EncodeErrorKind::TooLong(len))) };
         let start = if self.first.is_empty() { &mut self.head } else { &mut self.first };
         start[..4].copy_from_slice(&size.to_be_bytes());
         Ok(self.finish())
@@ -113,7 +113,7 @@ impl Encoder {
 
     /// Returns the error `problem` at the current field.
     #[cold]
-    pub fn error(&self, problem: EncodeProblem) -> EncodeError {
+    pub fn error(&self, problem: EncodeErrorKind) -> EncodeError {
         EncodeError { place: self.place, problem }
     }
 
@@ -217,10 +217,10 @@ impl Encoder {
     pub(super) fn put_len(&mut self, len: Option<usize>, flexible: bool, short: bool) -> Result<(), EncodeError> {
         if let Some(len) = len {
             if short && len > MAX_STRING {
-                return Err(self.error(EncodeProblem::StringTooLong(len)));
+                return Err(self.error(EncodeErrorKind::StringTooLong(len)));
             }
             if len >= i32::MAX as usize {
-                return Err(self.error(EncodeProblem::TooLong(len)));
+                return Err(self.error(EncodeErrorKind::TooLong(len)));
             }
         }
         match (flexible, short) {
@@ -249,31 +249,31 @@ impl Encoder {
 
     /// Returns the error for a null that `version` does not allow.
     #[cold]
-    pub(super) fn null(&self, version: Version) -> EncodeError {
-        self.error(EncodeProblem::UnexpectedNull(version.number))
+    pub(super) fn null(&self, version: MessageVersion) -> EncodeError {
+        self.error(EncodeErrorKind::UnexpectedNull(version.number))
     }
 }
 
 /// The tagged fields at the end of one struct. They are collected first, because each is preceded by its size.
 #[derive(Debug, Default)]
-pub struct Tags {
+pub struct TaggedFieldsEncoder {
     count: u32,
     fields: Encoder,
 }
 
-impl Tags {
+impl TaggedFieldsEncoder {
     /// Creates an empty list of fields. Nothing is allocated before the first one.
-    pub fn new() -> Tags {
-        Tags::default()
+    pub fn new() -> TaggedFieldsEncoder {
+        TaggedFieldsEncoder::default()
     }
 
     /// Adds `value` with `tag`. Tags must be added in increasing order.
-    pub fn put<T: Wire>(
+    pub fn put<T: WireCodec>(
         &mut self,
         place: &'static FieldPath,
         tag: u32,
         value: &T,
-        version: Version,
+        version: MessageVersion,
     ) -> Result<(), EncodeError> {
         let mut one = Encoder::new();
         one.at(place);

@@ -1,7 +1,7 @@
 //! The building blocks of messages: ints, strings, bytes, arrays, tagged fields.
 //!
 //! A [`Decoder`] reads one frame and never past its end. An [`Encoder`] writes a [`Frame`] of a few chunks. Types that
-//! can be part of a message implement [`Wire`]. The format of most of them depends on whether the message's [`Version`]
+//! can be part of a message implement [`WireCodec`]. The format of most of them depends on whether the message's [`MessageVersion`]
 //! is flexible (KIP-482):
 //!
 //! ```text
@@ -20,19 +20,19 @@ mod sample;
 mod string;
 mod types;
 
-pub use decoder::{DecodeError, DecodeProblem, Decoder};
-pub use encoder::{EncodeError, EncodeProblem, Encoder, Frame, Tags};
-pub use sample::{Entropy, SeededRng};
+pub use decoder::{DecodeError, DecodeErrorKind, Decoder};
+pub use encoder::{EncodeError, EncodeErrorKind, Encoder, Frame, TaggedFieldsEncoder};
+pub use sample::{RandomSource, SeededRng};
 pub use string::Str;
 pub use types::Records;
 
 use std::fmt;
 
-use super::fields::Value;
+use super::fields::FieldValueMut;
 
 /// The version of a message, and whether it is flexible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Version {
+pub struct MessageVersion {
     /// The version's number.
     pub number: i16,
     /// Whether lengths are compact and structs end with tagged fields.
@@ -41,22 +41,22 @@ pub struct Version {
 
 /// A range of versions, both ends inclusive.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Versions {
+pub struct ApiVersionRange {
     /// The lowest version.
     pub min: i16,
     /// The highest version; [`i16::MAX`] if there is no upper end.
     pub max: i16,
 }
 
-impl Versions {
+impl ApiVersionRange {
     /// Every version.
-    pub const ALL: Versions = Versions { min: 0, max: i16::MAX };
+    pub const ALL: ApiVersionRange = ApiVersionRange { min: 0, max: i16::MAX };
     /// No version.
-    pub const NONE: Versions = Versions { min: i16::MAX, max: i16::MIN };
+    pub const NONE: ApiVersionRange = ApiVersionRange { min: i16::MAX, max: i16::MIN };
 
     /// Returns the versions from `min` to `max`, both inclusive.
-    pub const fn new(min: i16, max: i16) -> Versions {
-        Versions { min, max }
+    pub const fn new(min: i16, max: i16) -> ApiVersionRange {
+        ApiVersionRange { min, max }
     }
 
     /// Returns whether `version` is in the range.
@@ -70,7 +70,7 @@ impl Versions {
     }
 }
 
-impl fmt::Display for Versions {
+impl fmt::Display for ApiVersionRange {
     /// Writes the range in Kafka's format: `3-13`, `9+`, `0` or `none`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.min, self.max) {
@@ -82,7 +82,7 @@ impl fmt::Display for Versions {
     }
 }
 
-impl fmt::Debug for Versions {
+impl fmt::Debug for ApiVersionRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -109,36 +109,36 @@ impl fmt::Display for FieldPath {
 }
 
 /// A value that can be encoded in a message.
-pub trait Wire: Sized + Default + 'static {
+pub trait WireCodec: Sized + Default + 'static {
     /// The minimum size of such a value in any version. An array's count is checked against it.
     const MIN_LEN: usize;
 
     /// Reads a value at the decoder's position.
-    fn read(decoder: &mut Decoder, version: Version) -> Result<Self, DecodeError>;
+    fn read(decoder: &mut Decoder, version: MessageVersion) -> Result<Self, DecodeError>;
 
     /// Writes the value.
-    fn write(&self, encoder: &mut Encoder, version: Version) -> Result<(), EncodeError>;
+    fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError>;
 
     /// Creates a sample value for `version`, for tests, fuzzing corpora and benchmarks.
-    fn sample<E: Entropy>(entropy: &mut E, version: Version) -> Self;
+    fn sample<E: RandomSource>(entropy: &mut E, version: MessageVersion) -> Self;
 
     /// Returns the value for code that treats all messages alike.
-    fn value(&mut self) -> Value<'_> {
-        Value::Other
+    fn value(&mut self) -> FieldValueMut<'_> {
+        FieldValueMut::Other
     }
 
-    /// Does the same as [`Wire::read`] for a field, which may be null in this version only if `nullable`.
-    fn read_field(decoder: &mut Decoder, version: Version, _nullable: bool) -> Result<Self, DecodeError> {
+    /// Does the same as [`WireCodec::read`] for a field, which may be null in this version only if `nullable`.
+    fn read_field(decoder: &mut Decoder, version: MessageVersion, _nullable: bool) -> Result<Self, DecodeError> {
         Self::read(decoder, version)
     }
 
-    /// Does the same as [`Wire::write`] for a field, which may be null in this version only if `nullable`.
-    fn write_field(&self, encoder: &mut Encoder, version: Version, _nullable: bool) -> Result<(), EncodeError> {
+    /// Does the same as [`WireCodec::write`] for a field, which may be null in this version only if `nullable`.
+    fn write_field(&self, encoder: &mut Encoder, version: MessageVersion, _nullable: bool) -> Result<(), EncodeError> {
         self.write(encoder, version)
     }
 
-    /// Does the same as [`Wire::sample`] for a field, which may be null in this version only if `nullable`.
-    fn sample_field<E: Entropy>(entropy: &mut E, version: Version, _nullable: bool) -> Self {
+    /// Does the same as [`WireCodec::sample`] for a field, which may be null in this version only if `nullable`.
+    fn sample_field<E: RandomSource>(entropy: &mut E, version: MessageVersion, _nullable: bool) -> Self {
         Self::sample(entropy, version)
     }
 }
@@ -147,22 +147,22 @@ pub trait Wire: Sized + Default + 'static {
 ///
 /// The provided methods are for structs, which have a byte for null in front. Strings, bytes and arrays use their
 /// length for null, and override the methods.
-pub trait Nullable: Wire {
+pub trait NullableWireCodec: WireCodec {
     /// The minimum size of null or a value.
     const MIN_NULLABLE_LEN: usize = 1;
 
     /// Reads null or a value.
-    fn read_nullable(decoder: &mut Decoder, version: Version) -> Result<Option<Self>, DecodeError> {
+    fn read_nullable(decoder: &mut Decoder, version: MessageVersion) -> Result<Option<Self>, DecodeError> {
         if decoder.i8()? < 0 { Ok(None) } else { Self::read(decoder, version).map(Some) }
     }
 
     /// Returns null or a value for code that treats all messages alike.
-    fn value_of(value: &mut Option<Self>) -> Value<'_> {
-        value.as_mut().map_or(Value::Other, Wire::value)
+    fn value_of(value: &mut Option<Self>) -> FieldValueMut<'_> {
+        value.as_mut().map_or(FieldValueMut::Other, WireCodec::value)
     }
 
     /// Writes null or a value.
-    fn write_nullable(value: Option<&Self>, encoder: &mut Encoder, version: Version) -> Result<(), EncodeError> {
+    fn write_nullable(value: Option<&Self>, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError> {
         match value {
             None => {
                 encoder.i8(-1);

@@ -1,7 +1,7 @@
 //! Sample values from a seed, for round trips, fuzzing corpora and benchmarks.
 
 /// A source of pseudorandom numbers.
-pub trait Entropy {
+pub trait RandomSource {
     /// Returns the next number.
     fn next(&mut self) -> u64;
 
@@ -15,7 +15,7 @@ pub trait Entropy {
 #[derive(Debug, Clone)]
 pub struct SeededRng(pub u64);
 
-impl Entropy for SeededRng {
+impl RandomSource for SeededRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;

@@ -5,16 +5,16 @@ use proptest::prelude::*;
 
 use super::*;
 
-const OLD: Version = Version { number: 0, flexible: false };
-const FLEXIBLE: Version = Version { number: 0, flexible: true };
+const OLD: MessageVersion = MessageVersion { number: 0, flexible: false };
+const FLEXIBLE: MessageVersion = MessageVersion { number: 0, flexible: true };
 
-fn bytes_of<T: Wire>(value: &T, version: Version) -> Bytes {
+fn bytes_of<T: WireCodec>(value: &T, version: MessageVersion) -> Bytes {
     let mut encoder = Encoder::new();
     value.write(&mut encoder, version).unwrap();
     encoder.finish().into_bytes()
 }
 
-fn read<T: Wire>(bytes: impl Into<Bytes>, version: Version) -> Result<T, DecodeProblem> {
+fn read<T: WireCodec>(bytes: impl Into<Bytes>, version: MessageVersion) -> Result<T, DecodeErrorKind> {
     T::read(&mut Decoder::new(bytes.into()), version).map_err(|error| error.problem)
 }
 
@@ -44,8 +44,8 @@ fn a_string_is_a_slice_of_its_frame() {
 
 #[test]
 fn null_is_refused_if_the_type_does_not_allow_it() {
-    assert_eq!(read::<Str>(&[0xff, 0xff][..], OLD), Err(DecodeProblem::UnexpectedNull(0)));
-    assert_eq!(read::<Vec<i8>>(&[0][..], FLEXIBLE), Err(DecodeProblem::UnexpectedNull(0)));
+    assert_eq!(read::<Str>(&[0xff, 0xff][..], OLD), Err(DecodeErrorKind::UnexpectedNull(0)));
+    assert_eq!(read::<Vec<i8>>(&[0][..], FLEXIBLE), Err(DecodeErrorKind::UnexpectedNull(0)));
     assert_eq!(read::<Option<Str>>(&[0xff, 0xff][..], OLD), Ok(None));
 }
 
@@ -54,7 +54,7 @@ fn any_negative_length_is_null() {
     assert_eq!(read::<Option<Str>>(&[0x80, 0][..], OLD), Ok(None));
     assert_eq!(read::<Option<Bytes>>(&[0xff, 0xff, 0xff, 0xfe][..], OLD), Ok(None));
     assert_eq!(read::<Option<Vec<i8>>>(&[0x80, 0, 0, 0][..], OLD), Ok(None));
-    assert_eq!(read::<Vec<i8>>(&[0x80, 0, 0, 0][..], OLD), Err(DecodeProblem::UnexpectedNull(0)));
+    assert_eq!(read::<Vec<i8>>(&[0x80, 0, 0, 0][..], OLD), Err(DecodeErrorKind::UnexpectedNull(0)));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn invalid_utf_8_in_a_string_is_replaced() {
 fn a_compact_string_is_no_longer_than_an_old_one() {
     let mut frame = vec![0x81, 0x80, 0x02];
     frame.resize(40_000, b'a');
-    assert_eq!(read::<Str>(frame, FLEXIBLE), Err(DecodeProblem::StringTooLong(32_768)));
+    assert_eq!(read::<Str>(frame, FLEXIBLE), Err(DecodeErrorKind::StringTooLong(32_768)));
     let text = Str::from("a".repeat(32_768));
     assert!(text.write(&mut Encoder::new(), FLEXIBLE).is_err());
 }
@@ -76,9 +76,9 @@ fn a_compact_string_is_no_longer_than_an_old_one() {
 #[test]
 fn an_impossible_item_count_allocates_nothing() {
     let problem = read::<Vec<i64>>(&[0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0][..], OLD).unwrap_err();
-    assert_eq!(problem, DecodeProblem::CountTooHigh { count: i32::MAX as usize, remaining: 4, most: 0 });
+    assert_eq!(problem, DecodeErrorKind::CountTooHigh { count: i32::MAX as usize, remaining: 4, most: 0 });
     let problem = read::<Vec<i64>>(&[0xff, 0xff, 0xff, 0xff, 0x0f, 1][..], FLEXIBLE).unwrap_err();
-    assert_eq!(problem, DecodeProblem::CountTooHigh { count: u32::MAX as usize - 1, remaining: 1, most: 0 });
+    assert_eq!(problem, DecodeErrorKind::CountTooHigh { count: u32::MAX as usize - 1, remaining: 1, most: 0 });
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn the_memory_of_many_tiny_items_is_limited() {
     frame.resize(frame.len() + count as usize, 1);
     let len = frame.len();
     let problem = read::<Vec<Str>>(frame, FLEXIBLE).unwrap_err();
-    assert_eq!(problem, DecodeProblem::TooMuchMemory { count: count as usize, frame: len });
+    assert_eq!(problem, DecodeErrorKind::TooMuchMemory { count: count as usize, frame: len });
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_uvarint_has_at_most_32_bits() {
     assert_eq!(Decoder::new(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f])).uvarint(), Ok(u32::MAX));
     for long in [[0xff, 0xff, 0xff, 0xff, 0x1f], [0x80, 0x80, 0x80, 0x80, 0x80]] {
         let error = Decoder::new(Bytes::copy_from_slice(&long)).uvarint().unwrap_err();
-        assert_eq!(error.problem, DecodeProblem::VarintTooLong);
+        assert_eq!(error.problem, DecodeErrorKind::VarintTooLong);
     }
 }
 
@@ -119,9 +119,9 @@ fn unknown_tagged_fields_are_skipped_and_known_ones_bounded() {
     assert_eq!((seen, decoder.i8()), (vec![7, 9], Ok(99)));
 
     let short = Decoder::new(frame.clone()).tagged_fields(&mut |decoder, _| decoder.i64().map(|_| true)).unwrap_err();
-    assert_eq!(short.problem, DecodeProblem::Truncated { needed: 8, remaining: 3 });
+    assert_eq!(short.problem, DecodeErrorKind::Truncated { needed: 8, remaining: 3 });
     let long = Decoder::new(frame).tagged_fields(&mut |decoder, _| decoder.i8().map(|_| true)).unwrap_err();
-    assert_eq!(long.problem, DecodeProblem::TaggedFieldTooLong { tag: 7, left: 2 });
+    assert_eq!(long.problem, DecodeErrorKind::TaggedFieldTooLong { tag: 7, left: 2 });
 }
 
 #[test]
@@ -192,7 +192,12 @@ fn a_map_with_str_keys_can_be_queried_with_text() {
 
 #[test]
 fn versions_are_written_as_kafka_does() {
-    let written = [Versions::new(3, 13), Versions::new(9, i16::MAX), Versions::new(7, 7), Versions::NONE];
+    let written = [
+        ApiVersionRange::new(3, 13),
+        ApiVersionRange::new(9, i16::MAX),
+        ApiVersionRange::new(7, 7),
+        ApiVersionRange::NONE,
+    ];
     assert_eq!(written.map(|versions| versions.to_string()), ["3-13", "9+", "7", "none"]);
 }
 

@@ -6,31 +6,33 @@ use std::ops::Deref;
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
-use super::{DecodeError, Decoder, EncodeError, Encoder, Entropy, Nullable, Str, Version, Wire};
-use crate::fields::Value;
+use super::{
+    DecodeError, Decoder, EncodeError, Encoder, MessageVersion, NullableWireCodec, RandomSource, Str, WireCodec,
+};
+use crate::fields::FieldValueMut;
 
 macro_rules! fixed {
     ($($type:ty, $method:ident, $len:literal, |$value:pat_param| $shown:expr, |$random:ident| $sample:expr;)+) => {$(
-        impl Wire for $type {
+        impl WireCodec for $type {
             const MIN_LEN: usize = $len;
 
             #[inline]
-            fn read(decoder: &mut Decoder, _version: Version) -> Result<Self, DecodeError> {
+            fn read(decoder: &mut Decoder, _version: MessageVersion) -> Result<Self, DecodeError> {
                 decoder.$method()
             }
 
             #[inline]
-            fn write(&self, encoder: &mut Encoder, _version: Version) -> Result<(), EncodeError> {
+            fn write(&self, encoder: &mut Encoder, _version: MessageVersion) -> Result<(), EncodeError> {
                 encoder.$method(*self);
                 Ok(())
             }
 
-            fn sample<E: Entropy>(entropy: &mut E, _version: Version) -> Self {
+            fn sample<E: RandomSource>(entropy: &mut E, _version: MessageVersion) -> Self {
                 let $random = entropy.next();
                 $sample
             }
 
-            fn value(&mut self) -> Value<'_> {
+            fn value(&mut self) -> FieldValueMut<'_> {
                 let $value = self;
                 $shown
             }
@@ -39,15 +41,15 @@ macro_rules! fixed {
 }
 
 fixed! {
-    bool, bool, 1, |_| Value::Other, |random| random & 1 == 1;
-    i8, i8, 1, |value| Value::I8(value), |random| random as i8;
-    i16, i16, 2, |value| Value::I16(value), |random| random as i16;
-    u16, u16, 2, |_| Value::Other, |random| random as u16;
-    i32, i32, 4, |value| Value::I32(value), |random| random as i32;
-    u32, u32, 4, |_| Value::Other, |random| random as u32;
-    i64, i64, 8, |value| Value::I64(value), |random| random as i64;
-    f64, f64, 8, |_| Value::Other, |random| random as i32 as f64 / 8.0;
-    Uuid, uuid, 16, |value| Value::Id(value), |random| Uuid((u128::from(random) << 64 | u128::from(!random)).to_be_bytes());
+    bool, bool, 1, |_| FieldValueMut::Other, |random| random & 1 == 1;
+    i8, i8, 1, |value| FieldValueMut::I8(value), |random| random as i8;
+    i16, i16, 2, |value| FieldValueMut::I16(value), |random| random as i16;
+    u16, u16, 2, |_| FieldValueMut::Other, |random| random as u16;
+    i32, i32, 4, |value| FieldValueMut::I32(value), |random| random as i32;
+    u32, u32, 4, |_| FieldValueMut::Other, |random| random as u32;
+    i64, i64, 8, |value| FieldValueMut::I64(value), |random| random as i64;
+    f64, f64, 8, |_| FieldValueMut::Other, |random| random as i32 as f64 / 8.0;
+    Uuid, uuid, 16, |value| FieldValueMut::Id(value), |random| Uuid((u128::from(random) << 64 | u128::from(!random)).to_be_bytes());
 }
 
 /// Record batches in the format of the network and the disk. This module does not read them.
@@ -87,48 +89,48 @@ macro_rules! null_in_length {
         $read:expr;
         $write:expr;
         |$value:pat_param| $shown:expr, |$optional:pat_param| $null:expr;)+) => {$(
-        impl $($generic)* Wire for $type {
+        impl $($generic)* WireCodec for $type {
             const MIN_LEN: usize = $min;
 
-            fn read(decoder: &mut Decoder, version: Version) -> Result<Self, DecodeError> {
+            fn read(decoder: &mut Decoder, version: MessageVersion) -> Result<Self, DecodeError> {
                 match Self::read_nullable(decoder, version)? {
                     Some(value) => Ok(value),
                     None => Err(decoder.null(version)),
                 }
             }
 
-            fn write(&self, encoder: &mut Encoder, version: Version) -> Result<(), EncodeError> {
+            fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError> {
                 Self::write_nullable(Some(self), encoder, version)
             }
 
-            fn sample<En: Entropy>(entropy: &mut En, version: Version) -> Self {
-                let sample: fn(&mut En, Version) -> Self = $sample;
+            fn sample<En: RandomSource>(entropy: &mut En, version: MessageVersion) -> Self {
+                let sample: fn(&mut En, MessageVersion) -> Self = $sample;
                 sample(entropy, version)
             }
 
-            fn value(&mut self) -> Value<'_> {
+            fn value(&mut self) -> FieldValueMut<'_> {
                 let $value = self;
                 $shown
             }
         }
 
-        impl $($generic)* Nullable for $type {
-            fn value_of(value: &mut Option<Self>) -> Value<'_> {
+        impl $($generic)* NullableWireCodec for $type {
+            fn value_of(value: &mut Option<Self>) -> FieldValueMut<'_> {
                 let $optional = value;
                 $null
             }
 
-            fn read_nullable(decoder: &mut Decoder, version: Version) -> Result<Option<Self>, DecodeError> {
-                let read: fn(&mut Decoder, Version) -> Result<Option<Self>, DecodeError> = $read;
+            fn read_nullable(decoder: &mut Decoder, version: MessageVersion) -> Result<Option<Self>, DecodeError> {
+                let read: fn(&mut Decoder, MessageVersion) -> Result<Option<Self>, DecodeError> = $read;
                 read(decoder, version)
             }
 
             fn write_nullable(
                 value: Option<&Self>,
                 encoder: &mut Encoder,
-                version: Version,
+                version: MessageVersion,
             ) -> Result<(), EncodeError> {
-                let write: fn(Option<&Self>, &mut Encoder, Version) -> Result<(), EncodeError> = $write;
+                let write: fn(Option<&Self>, &mut Encoder, MessageVersion) -> Result<(), EncodeError> = $write;
                 write(value, encoder, version)
             }
         }
@@ -139,19 +141,19 @@ null_in_length! {
     () Str, 1, |entropy, _| sample_text(entropy);
     |decoder, version| decoder.nullable_string(version.flexible);
     |value, encoder, version| encoder.nullable_string(value.map(Str::as_str), version.flexible);
-    |text| Value::Text(text), |text| Value::NullableText(text);
+    |text| FieldValueMut::Text(text), |text| FieldValueMut::NullableText(text);
 
     () Bytes, 1, |entropy, _| sample_bytes(entropy);
     |decoder, version| decoder.nullable_bytes(version.flexible);
     |value, encoder, version| encoder.nullable_bytes(value, version.flexible);
-    |_| Value::Other, |_| Value::Other;
+    |_| FieldValueMut::Other, |_| FieldValueMut::Other;
 
     () Records, 1, |entropy, _| Records(sample_bytes(entropy));
     |decoder, version| Ok(decoder.nullable_bytes(version.flexible)?.map(Records));
     |value, encoder, version| encoder.nullable_bytes(value.map(|records| &records.0), version.flexible);
-    |_| Value::Other, |_| Value::Other;
+    |_| FieldValueMut::Other, |_| FieldValueMut::Other;
 
-    (<T: Wire>) Vec<T>, 1, |entropy, version| {
+    (<T: WireCodec>) Vec<T>, 1, |entropy, version| {
         let count = entropy.below(4);
         (0..count).map(|_| T::sample(entropy, version)).collect()
     };
@@ -169,46 +171,46 @@ null_in_length! {
         encoder.put_len(value.map(Vec::len), version.flexible, false)?;
         value.map_or(&[][..], |items| items).iter().try_for_each(|item| item.write(encoder, version))
     };
-    |list| Value::List(list), |list| list.as_mut().map_or(Value::Other, |list| Value::List(list));
+    |list| FieldValueMut::List(list), |list| list.as_mut().map_or(FieldValueMut::Other, |list| FieldValueMut::List(list));
 }
 
-fn sample_text<E: Entropy>(entropy: &mut E) -> Str {
+fn sample_text<E: RandomSource>(entropy: &mut E) -> Str {
     const LETTERS: [&str; 8] = ["a", "-", "Z", "0", ".", "é", "潮", "🌊"];
     // Some strings are longer than 126 bytes, because the compact length then takes a second byte.
     let len = if entropy.below(16) == 0 { 130 } else { entropy.below(9) };
     Str::from((0..len).map(|_| LETTERS[entropy.below(8) as usize]).collect::<String>())
 }
 
-fn sample_bytes<E: Entropy>(entropy: &mut E) -> Bytes {
+fn sample_bytes<E: RandomSource>(entropy: &mut E) -> Bytes {
     // Some are long enough to be spliced in.
     let len = if entropy.below(8) == 0 { 5000 } else { entropy.below(24) };
     (0..len).map(|_| entropy.next() as u8).collect::<Vec<u8>>().into()
 }
 
-impl<T: Nullable> Wire for Option<T> {
+impl<T: NullableWireCodec> WireCodec for Option<T> {
     const MIN_LEN: usize = T::MIN_NULLABLE_LEN;
 
-    fn read(decoder: &mut Decoder, version: Version) -> Result<Self, DecodeError> {
+    fn read(decoder: &mut Decoder, version: MessageVersion) -> Result<Self, DecodeError> {
         T::read_nullable(decoder, version)
     }
 
-    fn write(&self, encoder: &mut Encoder, version: Version) -> Result<(), EncodeError> {
+    fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError> {
         T::write_nullable(self.as_ref(), encoder, version)
     }
 
-    fn sample<E: Entropy>(entropy: &mut E, version: Version) -> Self {
+    fn sample<E: RandomSource>(entropy: &mut E, version: MessageVersion) -> Self {
         if entropy.below(3) == 0 { None } else { Some(T::sample(entropy, version)) }
     }
 
-    fn value(&mut self) -> Value<'_> {
+    fn value(&mut self) -> FieldValueMut<'_> {
         T::value_of(self)
     }
 
-    fn read_field(decoder: &mut Decoder, version: Version, nullable: bool) -> Result<Self, DecodeError> {
+    fn read_field(decoder: &mut Decoder, version: MessageVersion, nullable: bool) -> Result<Self, DecodeError> {
         if nullable { T::read_nullable(decoder, version) } else { T::read(decoder, version).map(Some) }
     }
 
-    fn write_field(&self, encoder: &mut Encoder, version: Version, nullable: bool) -> Result<(), EncodeError> {
+    fn write_field(&self, encoder: &mut Encoder, version: MessageVersion, nullable: bool) -> Result<(), EncodeError> {
         match self {
             _ if nullable => self.write(encoder, version),
             Some(value) => value.write(encoder, version),
@@ -216,7 +218,7 @@ impl<T: Nullable> Wire for Option<T> {
         }
     }
 
-    fn sample_field<E: Entropy>(entropy: &mut E, version: Version, nullable: bool) -> Self {
+    fn sample_field<E: RandomSource>(entropy: &mut E, version: MessageVersion, nullable: bool) -> Self {
         if nullable { Self::sample(entropy, version) } else { Some(T::sample(entropy, version)) }
     }
 }

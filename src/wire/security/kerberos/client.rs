@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, GssCredentialUsage, Library, Name};
+use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, Name};
 use super::{NO_LAYER, NO_RULE, for_library, has_no_layer, keytab, keytab_of, option};
 use crate::SecurityConfigError;
 use crate::jaas::JaasLoginModule;
@@ -98,7 +98,7 @@ impl KerberosInitiator {
             let _login = super::exit::login();
             let was_refused = outcomes.get(&host).is_some_and(|outcome| outcome.was_refused.load(Ordering::Relaxed));
             if let (true, KerberosTicketSource::Keytab { cache, .. }) = (was_refused, &initiator.tickets) {
-                Library::destroy_cache(cache);
+                GssApiLibrary::destroy_cache(cache);
                 outcomes.clear();
             }
             let outcome = outcomes.entry(host.clone()).or_default();
@@ -108,7 +108,7 @@ impl KerberosInitiator {
                     Err(KerberosError { reason: KerberosErrorKind::Expired, .. }),
                     KerberosTicketSource::Keytab { cache, .. },
                 ) => {
-                    Library::destroy_cache(cache);
+                    GssApiLibrary::destroy_cache(cache);
                     initiator.first(&host, outcome)
                 }
                 (begun, _) => begun,
@@ -126,7 +126,7 @@ impl KerberosInitiator {
         host: &str,
         outcome: &Arc<KerberosTicketStatus>,
     ) -> Result<(KerberosSaslClient, Vec<u8>), KerberosError> {
-        let library = Library::get()?;
+        let library = GssApiLibrary::get()?;
         let store: Vec<(&CStr, &CStr)> = match &self.tickets {
             KerberosTicketSource::Cache(cache) => cache.iter().map(|cache| (c"ccache", cache.as_c_str())).collect(),
             KerberosTicketSource::Keytab { keytab, cache } => vec![(c"client_keytab", keytab), (c"ccache", cache)],
@@ -212,7 +212,7 @@ fn check_cache_is_meant(module: Option<&JaasLoginModule>) -> Result<(), Security
 impl Drop for KerberosInitiator {
     fn drop(&mut self) {
         if let KerberosTicketSource::Keytab { cache, .. } = &self.tickets {
-            Library::destroy_cache(cache);
+            GssApiLibrary::destroy_cache(cache);
         }
     }
 }

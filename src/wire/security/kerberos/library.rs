@@ -27,7 +27,7 @@ const CHECKED: u32 = 8 | 32;
 const ERROR: u32 = 0xffff_0000;
 const CONTINUE: u32 = 1;
 
-type Handle = *mut c_void;
+type GssHandle = *mut c_void;
 
 #[repr(C)]
 struct GssBuffer {
@@ -80,18 +80,18 @@ macro_rules! functions {
     ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)+) => {
         /// The loaded library.
         #[derive(Debug)]
-        pub(super) struct Library {
+        pub(super) struct GssApiLibrary {
             // SAFETY: each call has its own line.
             $($name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
         }
 
-        impl Library {
-            fn of(file: Handle) -> Result<Library, String> {
-                Ok(Library {$(
+        impl GssApiLibrary {
+            fn of(file: GssHandle) -> Result<GssApiLibrary, String> {
+                Ok(GssApiLibrary {$(
                     $name: {
                         let address = symbol(file, stringify!($name))?;
                         // SAFETY: the function with this name has this signature, and the library is never unloaded.
-                        unsafe { std::mem::transmute::<Handle, unsafe extern "C" fn($($argument),*) $(-> $result)?>(address) }
+                        unsafe { std::mem::transmute::<GssHandle, unsafe extern "C" fn($($argument),*) $(-> $result)?>(address) }
                     },
                 )+})
             }
@@ -100,37 +100,37 @@ macro_rules! functions {
 }
 
 functions! {
-    gss_import_name(*mut u32, *const GssBuffer, *const GssOid, *mut Handle) -> u32;
-    gss_display_name(*mut u32, Handle, *mut GssBuffer, *mut Handle) -> u32;
-    gss_acquire_cred_from(*mut u32, Handle, u32, *const GssOidSet, c_int, *const GssKeyValueSet, *mut Handle, *mut Handle, *mut u32) -> u32;
+    gss_import_name(*mut u32, *const GssBuffer, *const GssOid, *mut GssHandle) -> u32;
+    gss_display_name(*mut u32, GssHandle, *mut GssBuffer, *mut GssHandle) -> u32;
+    gss_acquire_cred_from(*mut u32, GssHandle, u32, *const GssOidSet, c_int, *const GssKeyValueSet, *mut GssHandle, *mut GssHandle, *mut u32) -> u32;
     gss_init_sec_context(
-        *mut u32, Handle, *mut Handle, Handle, *const GssOid, u32, u32, Handle, *const GssBuffer, *mut Handle, *mut GssBuffer,
+        *mut u32, GssHandle, *mut GssHandle, GssHandle, *const GssOid, u32, u32, GssHandle, *const GssBuffer, *mut GssHandle, *mut GssBuffer,
         *mut u32, *mut u32
     ) -> u32;
     gss_accept_sec_context(
-        *mut u32, *mut Handle, Handle, *const GssBuffer, Handle, *mut Handle, *mut Handle, *mut GssBuffer, *mut u32, *mut u32,
-        *mut Handle
+        *mut u32, *mut GssHandle, GssHandle, *const GssBuffer, GssHandle, *mut GssHandle, *mut GssHandle, *mut GssBuffer, *mut u32, *mut u32,
+        *mut GssHandle
     ) -> u32;
-    gss_wrap(*mut u32, Handle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32;
-    gss_unwrap(*mut u32, Handle, *const GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32;
+    gss_wrap(*mut u32, GssHandle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32;
+    gss_unwrap(*mut u32, GssHandle, *const GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32;
     gss_display_status(*mut u32, u32, c_int, *const GssOid, *mut u32, *mut GssBuffer) -> u32;
     gss_release_buffer(*mut u32, *mut GssBuffer) -> u32;
-    gss_release_name(*mut u32, *mut Handle) -> u32;
-    gss_release_cred(*mut u32, *mut Handle) -> u32;
-    gss_delete_sec_context(*mut u32, *mut Handle, *mut GssBuffer) -> u32;
-    krb5_init_context(*mut Handle) -> i32;
-    krb5_free_context(Handle);
-    krb5_get_default_realm(Handle, *mut *mut c_char) -> i32;
-    krb5_free_default_realm(Handle, *mut c_char);
-    krb5_cc_resolve(Handle, *const c_char, *mut Handle) -> i32;
-    krb5_cc_destroy(Handle, Handle) -> i32;
+    gss_release_name(*mut u32, *mut GssHandle) -> u32;
+    gss_release_cred(*mut u32, *mut GssHandle) -> u32;
+    gss_delete_sec_context(*mut u32, *mut GssHandle, *mut GssBuffer) -> u32;
+    krb5_init_context(*mut GssHandle) -> i32;
+    krb5_free_context(GssHandle);
+    krb5_get_default_realm(GssHandle, *mut *mut c_char) -> i32;
+    krb5_free_default_realm(GssHandle, *mut c_char);
+    krb5_cc_resolve(GssHandle, *const c_char, *mut GssHandle) -> i32;
+    krb5_cc_destroy(GssHandle, GssHandle) -> i32;
 }
 
-fn open(name: &str) -> Result<Library, String> {
-    Library::of(load(name)?)
+fn open(name: &str) -> Result<GssApiLibrary, String> {
+    GssApiLibrary::of(load(name)?)
 }
 
-static LOADED: OnceLock<Library> = OnceLock::new();
+static LOADED: OnceLock<GssApiLibrary> = OnceLock::new();
 
 /// The side of a login.
 #[derive(Debug, Clone, Copy)]
@@ -139,9 +139,9 @@ pub(super) enum GssCredentialUsage {
     Accept = 2,
 }
 
-impl Library {
+impl GssApiLibrary {
     /// Returns the library. After a failure the next call tries again, because it may have been installed meanwhile.
-    pub(super) fn get() -> Result<&'static Library, KerberosError> {
+    pub(super) fn get() -> Result<&'static GssApiLibrary, KerberosError> {
         if let Some(library) = LOADED.get() {
             return Ok(library);
         }
@@ -262,7 +262,7 @@ impl Library {
         });
     }
 
-    fn with_context<T>(&self, work: impl FnOnce(Handle) -> T) -> Option<T> {
+    fn with_context<T>(&self, work: impl FnOnce(GssHandle) -> T) -> Option<T> {
         let mut context = null_mut();
         // SAFETY: the pointer is valid during the call.
         if unsafe { (self.krb5_init_context)(&mut context) } != 0 {
@@ -280,7 +280,7 @@ macro_rules! owner {
     ($(#[$meta:meta])* $name:ident, $release:ident $(, $more:expr)?) => {
         $(#[$meta])*
         #[derive(Debug)]
-        pub(super) struct $name(&'static Library, Handle);
+        pub(super) struct $name(&'static GssApiLibrary, GssHandle);
 
         // SAFETY: the library allows any thread to use a handle, one at a time, and the type is not `Sync`.
         unsafe impl Send for $name {}
@@ -310,7 +310,7 @@ owner!(
 );
 
 impl Context {
-    pub(super) fn new(library: &'static Library) -> Context {
+    pub(super) fn new(library: &'static GssApiLibrary) -> Context {
         Context(library, null_mut())
     }
 

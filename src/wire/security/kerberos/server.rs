@@ -7,7 +7,7 @@ use std::ffi::CString;
 use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, GssCredentialUsage, Library};
+use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage};
 use super::rules::{KerberosPrincipal, KerberosPrincipalRules};
 use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;
@@ -52,7 +52,7 @@ impl KerberosAcceptor {
     }
 
     fn begin(&self) -> Result<(Context, Credential), KerberosError> {
-        let library = Library::get()?;
+        let library = GssApiLibrary::get()?;
         let name = self.principal.as_deref().map(|principal| library.principal(principal)).transpose()?;
         let own =
             library.credential(name.as_ref(), GssCredentialUsage::Accept, &[(c"keytab", self.keytab.as_c_str())])?;
@@ -60,7 +60,7 @@ impl KerberosAcceptor {
     }
 
     fn user(&self, principal: &str) -> Result<String, SaslResponse> {
-        let realm = Library::get().ok().and_then(Library::default_realm);
+        let realm = GssApiLibrary::get().ok().and_then(GssApiLibrary::default_realm);
         let user =
             KerberosPrincipal::parse(principal).and_then(|principal| self.rules.apply(&principal, realm.as_deref()));
         user.ok_or_else(|| {

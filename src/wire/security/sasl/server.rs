@@ -13,7 +13,7 @@ use crate::delegation::DelegationTokenCredential;
 use crate::kerberos::{self, KerberosAcceptor};
 
 /// The users that a listener knows.
-pub trait SaslAccounts {
+pub trait SaslCredentialStore {
     /// Returns whether this is the user's password, for PLAIN.
     fn is_password(&self, user: &str, password: &str) -> bool;
 
@@ -119,7 +119,7 @@ impl SaslServerExchange {
     pub fn respond(
         &mut self,
         message: &[u8],
-        accounts: &dyn SaslAccounts,
+        accounts: &dyn SaslCredentialStore,
         nonce: &str,
         now: Timestamp,
     ) -> SaslResponse {
@@ -168,7 +168,7 @@ impl SaslServerExchange {
         }
     }
 
-    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn SaslAccounts) -> SaslResponse {
+    fn answer_ticket(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslResponse {
         let Some(acceptor) = accounts.kerberos() else {
             return SaslResponse::refused(self.mechanism, "the listener has no keytab");
         };
@@ -181,7 +181,7 @@ impl SaslServerExchange {
         answer
     }
 
-    fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslAccounts, now: Timestamp) -> SaslResponse {
+    fn answer_token(&mut self, message: &[u8], accounts: &dyn SaslCredentialStore, now: Timestamp) -> SaslResponse {
         if let SaslExchangeState::TokenRefused(cause) = &self.state {
             let sentence = String::from_utf8_lossy(&oauthbearer::refusal()).into_owned();
             return SaslResponse::Refused { sentence, cause: cause.clone() };
@@ -207,7 +207,7 @@ fn quoted(name: &str) -> String {
     format!("user {:?}", name.chars().take(64).collect::<String>())
 }
 
-fn answer_plain(message: &[u8], accounts: &dyn SaslAccounts) -> SaslResponse {
+fn answer_plain(message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslResponse {
     match plain::read(message) {
         Ok((user, password)) if accounts.is_password(user, password) => {
             SaslResponse::Accepted { message: Vec::new(), user: user.to_owned(), expires: None, is_delegated: false }
@@ -280,7 +280,7 @@ mod tests {
     /// password `secret` until 9.
     struct App;
 
-    impl SaslAccounts for App {
+    impl SaslCredentialStore for App {
         fn is_password(&self, user: &str, password: &str) -> bool {
             user == "app" && is_same(password, "secret")
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_broker::{Broker, BrokerOptions, Listener, Reply};
+use strandline_broker::{Broker, BrokerOptions, Listener, ResponseAction};
 use strandline_common::clock::ManualClock;
 use strandline_common::transport::TcpTransport;
 use strandline_config::ConfigValues;
@@ -45,7 +45,7 @@ async fn live(mut bytes: &[u8]) {
         let mut reply = broker.handle(&connection, Bytes::copy_from_slice(frame));
         match tokio::time::timeout(PATIENCE, &mut reply).await {
             // A closed connection sends nothing more.
-            Ok(Reply::Close(reason)) => {
+            Ok(ResponseAction::Close(reason)) => {
                 assert!(!reason.is_empty());
                 break;
             }

@@ -16,7 +16,7 @@ use strandline_log::{FileCache, Log, LogConfig, LogOptions};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 use strandline_scan::schema::DecodeErrorPolicy;
 use strandline_scan::source::LocalPartition;
-use strandline_scan::{Binary, LocalLogSource, PayloadDecoding, Scan, ScanError, ScanOptions, ScanSchema};
+use strandline_scan::{Binary, LocalLogSource, PrimitiveSerdeFormat, ScanError, ScanOptions, ScanSchema, TopicScan};
 
 use crate::arrays::Bytes;
 use crate::within;
@@ -32,13 +32,18 @@ pub fn run(bytes: &[u8]) {
         let reader = log.reader();
         let end = reader.log_end_offset();
         let source = Arc::new(LocalLogSource::new("t", BTreeMap::from([(0, LocalPartition { reader, end })])));
-        let scan =
-            |shape, batch_rows| Scan::new(source.clone(), ScanOptions { shape, batch_rows, ..ScanOptions::default() });
+        let scan = |shape, batch_rows| {
+            TopicScan::new(source.clone(), ScanOptions { shape, batch_rows, ..ScanOptions::default() })
+        };
         let Some(json) = schema_of(*schema, || scan(ScanSchema::default(), 100)?.infer_json(100)) else { return };
         let shape = ScanSchema {
             json: Some(json),
-            key: [PayloadDecoding::Binary, PayloadDecoding::Utf8, PayloadDecoding::Int32, PayloadDecoding::Float64]
-                [usize::from(key % 4)],
+            key: [
+                PrimitiveSerdeFormat::Binary,
+                PrimitiveSerdeFormat::Utf8,
+                PrimitiveSerdeFormat::Int32,
+                PrimitiveSerdeFormat::Float64,
+            ][usize::from(key % 4)],
             binary: [Binary::View, Binary::Large, Binary::Small][usize::from(layout >> 4) % 3],
             on_error: DecodeErrorPolicy::Column,
             ..ScanSchema::default()
@@ -136,7 +141,7 @@ fn schema_of(which: u8, infer: impl FnOnce() -> Result<Schema, ScanError>) -> Op
     Some(Arc::new(schema))
 }
 
-fn read(scan: &Scan) -> Result<RecordBatch, ScanError> {
+fn read(scan: &TopicScan) -> Result<RecordBatch, ScanError> {
     let mut reader = scan.reader();
     let mut batches = Vec::new();
     while let Some(batch) = reader.next_batch()? {

@@ -1,7 +1,7 @@
 //! What `security` parses by hand: certificates, which arrive before the authentication, keys, keystores and tokens.
 
 use strandline_security::jwt::{self, ExpectedJwtClaims};
-use strandline_security::rewritten::{NormalizedCertificate, in_version_3};
+use strandline_security::rewritten::{CertificateRewrittenAsV3, in_version_3};
 use strandline_security::{der, encrypted_key, jaas, jks, names, pem};
 
 use crate::within;
@@ -11,7 +11,7 @@ pub fn certificate(bytes: &[u8]) {
     within((1 << 20) + 256 * bytes.len(), || {
         let certificate = bytes.into();
         names::subject(&certificate);
-        let is_rewritten = NormalizedCertificate::of(&certificate).is_some();
+        let is_rewritten = CertificateRewrittenAsV3::of(&certificate).is_some();
         if let Some(newer) = in_version_3(&certificate) {
             assert!(is_rewritten, "an older version is always rewritten");
             assert!(in_version_3(&newer).is_none(), "a rewritten certificate is of version 3");

@@ -6,8 +6,8 @@
 //! ```
 
 use arrow_array::{RecordBatch, UInt64Array};
-use strandline_scan::plan::{KeyOrValueSource, PartitioningStrategy};
-use strandline_scan::{TableSendOptions, TableSendPlan};
+use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
+use strandline_scan::{ArrowProduceOptions, ArrowProducePlan};
 
 use crate::arrays::{Bytes, array};
 use crate::within;
@@ -22,7 +22,7 @@ type Headers = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 pub fn run(bytes: &[u8]) {
     within((8 << 20) + 1024 * bytes.len(), || {
         let mut bytes = Bytes(bytes);
-        let options = TableSendOptions {
+        let options = ArrowProduceOptions {
             key: made(&mut bytes),
             value: made(&mut bytes),
             partition: match bytes.byte() {
@@ -32,13 +32,13 @@ pub fn run(bytes: &[u8]) {
             },
             timestamp: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
             headers: (bytes.byte() & 1 == 1).then(|| name(&mut bytes)),
-            ..TableSendOptions::default()
+            ..ArrowProduceOptions::default()
         };
         let rows = bytes.below(20);
         let columns = (0..1 + bytes.below(NAMES.len())).map(|at| (NAMES[at], array(&mut bytes, rows), true));
         let batch =
             RecordBatch::try_from_iter_with_nullable(columns.collect::<Vec<_>>()).expect("columns of one length");
-        let Ok(plan) = TableSendPlan::new(&batch.schema(), &options) else { return };
+        let Ok(plan) = ArrowProducePlan::new(&batch.schema(), &options) else { return };
         let Some(all) = records(&plan, &batch) else { return };
         assert_eq!(all.len(), rows);
         for start in 0..rows {
@@ -53,7 +53,7 @@ pub fn run(bytes: &[u8]) {
         for (record, object) in
             all.iter().flatten().flat_map(|(_, _, key, value, _)| [(key, &options.key), (value, &options.value)])
         {
-            if matches!(object, KeyOrValueSource::Rest | KeyOrValueSource::Object(_)) {
+            if matches!(object, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::Object(_)) {
                 let text = record.as_deref().expect("an object is never null");
                 let object: serde_json::Value = serde_json::from_slice(text)
                     .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(text)));
@@ -67,17 +67,17 @@ fn name(bytes: &mut Bytes<'_>) -> String {
     NAMES[bytes.below(NAMES.len())].to_owned()
 }
 
-fn made(bytes: &mut Bytes<'_>) -> KeyOrValueSource {
+fn made(bytes: &mut Bytes<'_>) -> KeyOrValueColumnMapping {
     match bytes.below(4) {
-        0 => KeyOrValueSource::Null,
-        1 => KeyOrValueSource::Column(name(bytes)),
-        2 => KeyOrValueSource::Object((0..bytes.below(4)).map(|_| name(bytes)).collect()),
-        _ => KeyOrValueSource::Rest,
+        0 => KeyOrValueColumnMapping::Null,
+        1 => KeyOrValueColumnMapping::Column(name(bytes)),
+        2 => KeyOrValueColumnMapping::Object((0..bytes.below(4)).map(|_| name(bytes)).collect()),
+        _ => KeyOrValueColumnMapping::Rest,
     }
 }
 
 /// Returns the records of the rows, or `None` if the whole batch is refused.
-fn records(plan: &TableSendPlan, batch: &RecordBatch) -> Option<Vec<Row>> {
+fn records(plan: &ArrowProducePlan, batch: &RecordBatch) -> Option<Vec<Row>> {
     let mut rows = Vec::new();
     let whole = plan.each_record(batch, "t", |row, made| {
         assert_eq!(row, rows.len());

@@ -9,7 +9,7 @@ use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::groups::share::records::{ShareGroupRecord, ShareStatePartitionMetadata};
 use strandline_coordinator::records::GroupRecord;
-use strandline_coordinator::share::ShareKey;
+use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::records::{self as share, ShareSnapshot, ShareStateRecordValue, ShareUpdate};
 use strandline_coordinator::share::shard::ShareCoordinatorShard;
 use strandline_coordinator::{Coordinator, GroupCoordinatorShard, partition_for};
@@ -23,7 +23,7 @@ use strandline_protocol::Str;
 
 use super::super::loading::{CoordinatorLoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, UnrecoveredSnapshot};
+use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput};
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
@@ -44,7 +44,7 @@ impl ClusterSnapshotRecovery<'_> {
     }
 
     /// Returns the end of a partition with its new markers.
-    fn end(&self, copy: &UnrecoveredSnapshot<'_>, id: &TopicPartition) -> Offset {
+    fn end(&self, copy: &SnapshotRecoveryInput<'_>, id: &TopicPartition) -> Offset {
         let known = copy.ends.get(id).copied().unwrap_or(0);
         self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
     }
@@ -78,7 +78,7 @@ impl ClusterSnapshotRecovery<'_> {
     /// that had committed none get their later ones, with the same limit.
     pub(super) fn limit_offsets(
         &mut self,
-        copy: &UnrecoveredSnapshot<'_>,
+        copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
     ) -> Result<(), SnapshotRecoveryError> {
         let count = self.count(&OFFSETS);
@@ -124,7 +124,7 @@ impl ClusterSnapshotRecovery<'_> {
     /// the states are those of that moment, as far as their log still has them.
     pub(super) fn limit_share_states(
         &mut self,
-        copy: &UnrecoveredSnapshot<'_>,
+        copy: &SnapshotRecoveryInput<'_>,
         values: &ConfigValues,
     ) -> Result<(), SnapshotRecoveryError> {
         for index in 0..self.count(&SHARE_STATE) {
@@ -193,7 +193,7 @@ impl ClusterSnapshotRecovery<'_> {
         for (id, start) in starts {
             let Some(topic_id) = self.image.topic(&id.topic).map(|topic| topic.id) else { continue };
             topics.initialized.entry(topic_id).or_insert_with(|| (id.topic.clone(), [].into())).1.insert(id.partition);
-            let key = ShareKey { group_id: group.to_owned(), topic_id, partition: id.partition };
+            let key = SharePartitionKey { group_id: group.to_owned(), topic_id, partition: id.partition };
             let update = ShareUpdate { leader_epoch: -1, start: *start, done: 0, batches: Vec::new() };
             let snapshot = ShareSnapshot { epoch: 0, state_epoch: 0, created_at: now, written_at: now, update };
             let (text, value) = (key.text(), ShareStateRecordValue::Snapshot(snapshot));

@@ -19,7 +19,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_re
 use super::super::parts::{frame_of, merged, without_size};
 use super::super::{decode_any, encode_reply, execute, route};
 use super::{is_of_a_replica, refuse_decoded};
-use crate::{Broker, Connection, Reply, ReplyFuture};
+use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 
 /// The APIs whose responses are altered.
 const ALTERED: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetch];
@@ -35,7 +35,7 @@ pub(super) fn refused(
     connection: &Arc<Connection>,
     header: &RequestHeader,
     frame: &Bytes,
-) -> Option<ReplyFuture> {
+) -> Option<ResponseActionFuture> {
     let client_id = header.client_id.as_deref().unwrap_or_default();
     let due = broker.request_faults().topics(header.api_key, client_id);
     if due.is_empty() {
@@ -69,7 +69,7 @@ fn divided(
     connection: &Arc<Connection>,
     frame: &Bytes,
     due: &InjectedTopicFault,
-) -> Option<ReplyFuture> {
+) -> Option<ResponseActionFuture> {
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let request = decode_any(&header, body).ok()?;
     let (mut part, rest) = error_response::split(&*request, header.api_version, &due.topic)?;
@@ -98,10 +98,10 @@ async fn altered(
     header: RequestHeader,
     frame: Bytes,
     due: Vec<InjectedTopicFault>,
-) -> Reply {
+) -> ResponseAction {
     let mut reply = route(&broker, &connection, frame).await;
     for due in due {
-        let Reply::Send(answer) = &reply else { return reply };
+        let ResponseAction::Send(answer) = &reply else { return reply };
         if let Some(altered) = alter(&header, answer.clone(), &due)
             && broker.request_faults().take_one(due.fault)
         {
@@ -112,7 +112,7 @@ async fn altered(
 }
 
 /// Returns the response with the topic's error; `None` if it does not contain the topic.
-fn alter(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<Reply> {
+fn alter(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))

@@ -59,7 +59,7 @@ impl OnDiskSegmentChunk {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
         // SAFETY: the map covers exactly the written chunk. The result keeps `self` alive, so the file is not reused.
         let bytes = unsafe { self.map.slice(range.start, len as usize) }?;
-        Ok(Bytes::from_owner(SegmentChunkSlice { bytes, _chunk: self }))
+        Ok(Bytes::from_owner(PinnedSegmentCacheBytes { bytes, _chunk: self }))
     }
 }
 
@@ -75,12 +75,12 @@ impl Drop for OnDiskSegmentChunk {
 }
 
 /// Bytes that keep their file from being overwritten.
-struct SegmentChunkSlice {
+struct PinnedSegmentCacheBytes {
     bytes: Bytes,
     _chunk: Arc<OnDiskSegmentChunk>,
 }
 
-impl AsRef<[u8]> for SegmentChunkSlice {
+impl AsRef<[u8]> for PinnedSegmentCacheBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -2,7 +2,7 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::GroupTransitionContext;
+use super::ClassicGroupContext;
 use super::group::{ClassicGroup, ClassicGroupState};
 
 /// A Heartbeat request.
@@ -21,7 +21,7 @@ pub struct HeartbeatRequest {
 /// Returns the error code for the member.
 pub(crate) fn heartbeat(
     group: &ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
+    cx: &mut ClassicGroupContext<'_>,
     request: &HeartbeatRequest,
 ) -> ErrorCode {
     if group.state == ClassicGroupState::Dead {

@@ -21,8 +21,8 @@ use strandline_protocol::ErrorCode;
 use super::group::{ClassicGroup, ClassicGroupState, InitialRebalanceDelay};
 use super::member::{ClassicGroupMember, ClassicMemberProtocol};
 use super::sync::SyncGroupReply;
-use super::{GroupTransitionContext, NEW_MEMBER_JOIN_TIMEOUT_MS};
-use crate::machine::TypedReplyToken;
+use super::{ClassicGroupContext, NEW_MEMBER_JOIN_TIMEOUT_MS};
+use crate::machine::TypedPendingRequestId;
 use crate::records::GroupRecord;
 use crate::result::{GroupPostWriteActions, StaticMemberReplacement};
 
@@ -123,8 +123,8 @@ fn has_room(group: &ClassicGroup, member_id: &str, max_size: usize) -> bool {
 /// Handles JoinGroup for a group, which may have been created for it.
 pub(crate) fn join(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
 ) {
     let is_new = request.member_id.is_empty();
@@ -146,8 +146,8 @@ pub(crate) fn join(
 
 fn join_new(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
 ) {
     let name = request.group_instance_id.as_deref().unwrap_or(&request.client_id);
@@ -168,8 +168,8 @@ fn join_new(
 
 fn join_known(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
 ) {
     let member_id = request.member_id.clone();
@@ -206,8 +206,8 @@ fn join_known(
 
 fn rejoin(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
 ) {
     update_member(group, cx, token, &request.member_id.clone(), request);
@@ -236,8 +236,8 @@ pub(super) fn joined(group: &ClassicGroup, member_id: &str) -> JoinGroupReply {
 
 fn add_member(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
     member_id: String,
 ) {
@@ -273,8 +273,8 @@ pub(crate) fn rebalance_timeout(requested: i32, session_timeout_ms: i32) -> i32 
 
 fn update_member(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     member_id: &str,
     request: ClassicJoinRequest,
 ) {
@@ -295,8 +295,8 @@ fn update_member(
 /// Handles a static member that came back without its id, because it restarted. It replaces its predecessor.
 fn replace_static(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     request: ClassicJoinRequest,
     old_id: &str,
     new_id: String,
@@ -362,8 +362,8 @@ fn replace_static(
 /// Handles the result of the write that replaces a static member.
 pub(crate) fn replaced(
     group: Option<&mut ClassicGroup>,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<JoinGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<JoinGroupReply>,
     replaced: StaticMemberReplacement,
     result: Result<(), ErrorCode>,
 ) {
@@ -393,7 +393,7 @@ pub(crate) fn replaced(
 }
 
 /// Starts the first rebalance, which waits for more members.
-pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(super) fn begin_initial_wait(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     let delay_ms = cx.config.initial_rebalance_delay_ms;
     let remaining_ms = (group.rebalance_timeout_ms() - delay_ms).max(0);
     group.is_forming = true;

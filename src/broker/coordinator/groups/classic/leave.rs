@@ -2,10 +2,10 @@
 
 use strandline_protocol::ErrorCode;
 
-use super::GroupTransitionContext;
+use super::ClassicGroupContext;
 use super::group::{ClassicGroup, ClassicGroupState};
 use super::rebalance::{complete_if_all_joined, prepare, remove_member};
-use crate::machine::TypedReplyToken;
+use crate::machine::TypedPendingRequestId;
 
 /// A LeaveGroup request.
 #[derive(Debug, Clone)]
@@ -62,8 +62,8 @@ impl LeaveGroupReply {
 /// Handles a LeaveGroup request.
 pub(crate) fn leave(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<LeaveGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<LeaveGroupReply>,
     request: ClassicLeaveRequest,
 ) {
     if group.state == ClassicGroupState::Dead {
@@ -95,7 +95,7 @@ pub(crate) fn leave(
 
 fn leave_one(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
+    cx: &mut ClassicGroupContext<'_>,
     member: &LeavingMember,
 ) -> Result<(), ErrorCode> {
     let instance = member.group_instance_id.as_deref();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::join::JoinGroupReply;
 use super::sync::SyncGroupReply;
-use crate::machine::TypedReplyToken;
+use crate::machine::TypedPendingRequestId;
 
 /// A protocol that a member supports, with its metadata for the leader (for a consumer: its subscription).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,9 +35,9 @@ pub struct ClassicGroupMember {
     /// What the leader assigned; empty until then.
     pub assignment: Bytes,
     /// The JoinGroup that waits for the join phase to end.
-    pub(super) awaiting_join: Option<TypedReplyToken<JoinGroupReply>>,
+    pub(super) awaiting_join: Option<TypedPendingRequestId<JoinGroupReply>>,
     /// The SyncGroup that waits for the leader's assignment.
-    pub(super) awaiting_sync: Option<TypedReplyToken<SyncGroupReply>>,
+    pub(super) awaiting_sync: Option<TypedPendingRequestId<SyncGroupReply>>,
     /// Whether it has never received a JoinGroup response, and so cannot send heartbeats.
     pub(super) is_new: bool,
 }

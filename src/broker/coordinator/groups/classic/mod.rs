@@ -34,7 +34,7 @@ pub mod sync;
 
 use strandline_common::ids::Timestamp;
 
-use super::super::machine::TypedReplyToken;
+use super::super::machine::TypedPendingRequestId;
 use super::super::result::{GroupCoordinatorResult, GroupPostWriteActions, PendingGroupWrites, Reply};
 use super::super::shard::GroupCoordinatorConfig;
 use super::super::timers::{CoordinatorTimerKey, CoordinatorTimers};
@@ -45,7 +45,7 @@ use group::ClassicGroup;
 const NEW_MEMBER_JOIN_TIMEOUT_MS: i64 = 5 * 60 * 1000;
 
 /// The state that a transition may use besides the group itself.
-pub(crate) struct GroupTransitionContext<'a> {
+pub(crate) struct ClassicGroupContext<'a> {
     pub(crate) config: &'a GroupCoordinatorConfig,
     pub(crate) timers: &'a mut CoordinatorTimers,
     pub(crate) writes: &'a mut PendingGroupWrites,
@@ -53,8 +53,8 @@ pub(crate) struct GroupTransitionContext<'a> {
     pub(crate) now: Timestamp,
 }
 
-impl GroupTransitionContext<'_> {
-    fn reply<T: Into<Reply>>(&mut self, token: TypedReplyToken<T>, reply: T) {
+impl ClassicGroupContext<'_> {
+    fn reply<T: Into<Reply>>(&mut self, token: TypedPendingRequestId<T>, reply: T) {
         self.step.reply(token, reply);
     }
 

@@ -8,17 +8,17 @@ use super::group::{ClassicGroup, ClassicGroupState};
 use super::join::{JoinGroupReply, begin_initial_wait, joined};
 use super::member::ClassicGroupMember;
 use super::sync::{SyncGroupReply, hand_out};
-use super::{GroupTransitionContext, join_key, sync_key};
+use super::{ClassicGroupContext, join_key, sync_key};
 use crate::records::GroupRecord;
 use crate::result::GroupPostWriteActions;
 
 /// Starts a rebalance if there is none. Otherwise ends the join phase if all members have joined.
-pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(super) fn prepare_or_complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.can_rebalance() { prepare(group, cx) } else { complete_if_all_joined(group, cx) }
 }
 
 /// Starts a rebalance.
-pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::CompletingRebalance {
         // Members that wait for the assignment will not get it.
         hand_out(group, cx, &BTreeMap::new(), ErrorCode::REBALANCE_IN_PROGRESS);
@@ -36,20 +36,20 @@ pub(crate) fn prepare(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<
     }
 }
 
-fn await_joins(group: &ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+fn await_joins(group: &ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     cx.timers.set(join_key(group), cx.now.saturating_add(group.rebalance_timeout_ms()));
 }
 
 /// Ends the join phase if all members have joined. The first rebalance of an empty group always lasts for its full
 /// delay.
-pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(super) fn complete_if_all_joined(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state == ClassicGroupState::PreparingRebalance && group.initial_wait.is_none() && group.has_all_joined() {
         complete(group, cx);
     }
 }
 
 /// Handles the timeout of the join phase.
-pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     if group.state != ClassicGroupState::PreparingRebalance {
         return;
     }
@@ -68,7 +68,7 @@ pub(crate) fn join_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransition
 }
 
 /// Ends the join phase. Dynamic members that did not join are removed, and the others form the next generation.
-fn complete(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+fn complete(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     cx.timers.cancel(&join_key(group));
     let missing: Vec<String> = group
         .members
@@ -114,7 +114,7 @@ fn complete(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
 }
 
 /// Removes members that did not send SyncGroup in time.
-pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     let waits = matches!(group.state, ClassicGroupState::CompletingRebalance | ClassicGroupState::Stable);
     if !waits || group.pending_sync.is_empty() {
         return;
@@ -127,7 +127,7 @@ pub(crate) fn sync_time_is_up(group: &mut ClassicGroup, cx: &mut GroupTransition
 }
 
 /// Handles the end of a member's session timeout, or of the time to use a pending id.
-pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
+pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     if group.pending_join.contains(member_id) {
         group.remove(member_id);
         return complete_if_all_joined(group, cx);
@@ -144,7 +144,7 @@ pub(crate) fn session_is_over(group: &mut ClassicGroup, cx: &mut GroupTransition
 }
 
 /// Removes a member, and answers its waiting requests.
-pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
+pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     cx.forget_session(group, member_id);
     let Some(member) = group.remove(member_id) else { return };
     if let Some(token) = member.awaiting_join {
@@ -156,13 +156,13 @@ pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut GroupTransitionCo
 }
 
 /// Answers all waiting requests because the coordinator moves. The clients then look for the new one.
-pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>) {
+pub(crate) fn unload(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
     group.transition(ClassicGroupState::Dead, cx.now);
     refuse_waiting(group, cx, ErrorCode::NOT_COORDINATOR);
 }
 
 /// Answers all waiting requests with an error.
-pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, error: ErrorCode) {
+pub(crate) fn refuse_waiting(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, error: ErrorCode) {
     for member in group.members.values_mut() {
         if let Some(token) = member.awaiting_join.take() {
             let reply = JoinGroupReply::error(&member.member_id, error);

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use strandline_protocol::ErrorCode;
 
 use super::group::{ClassicGroup, ClassicGroupState};
-use super::{GroupTransitionContext, sync_key};
-use crate::machine::TypedReplyToken;
+use super::{ClassicGroupContext, sync_key};
+use crate::machine::TypedPendingRequestId;
 use crate::records::GroupRecord;
 use crate::result::{GroupPostWriteActions, write_error};
 
@@ -79,8 +79,8 @@ fn check(group: &ClassicGroup, request: &ClassicSyncRequest) -> Result<(), Error
 /// Handles a SyncGroup request.
 pub(crate) fn sync(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
-    token: TypedReplyToken<SyncGroupReply>,
+    cx: &mut ClassicGroupContext<'_>,
+    token: TypedPendingRequestId<SyncGroupReply>,
     request: ClassicSyncRequest,
 ) {
     let checked = match group.state {
@@ -121,7 +121,7 @@ pub(crate) fn sync(
     }
 }
 
-fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut GroupTransitionContext<'_>, member_id: &str) {
+fn forget_pending_sync(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
     group.pending_sync.remove(member_id);
     if group.pending_sync.is_empty() {
         cx.timers.cancel(&sync_key(group));
@@ -140,7 +140,7 @@ fn assigned(group: &ClassicGroup, assignment: Bytes) -> SyncGroupReply {
 /// Handles the result of writing an assignment. It has no effect if the group has begun another rebalance meanwhile.
 pub(crate) fn written(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
+    cx: &mut ClassicGroupContext<'_>,
     generation_id: i32,
     assignments: &BTreeMap<String, Bytes>,
     result: Result<(), ErrorCode>,
@@ -164,7 +164,7 @@ pub(crate) fn written(
 /// Sets each member's assignment, if any, and answers the waiting requests.
 pub(super) fn hand_out(
     group: &mut ClassicGroup,
-    cx: &mut GroupTransitionContext<'_>,
+    cx: &mut ClassicGroupContext<'_>,
     assignments: &BTreeMap<String, Bytes>,
     error: ErrorCode,
 ) {

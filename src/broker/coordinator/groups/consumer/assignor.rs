@@ -96,12 +96,12 @@ fn range(
 }
 
 /// The members in the order of their number of partitions.
-struct MembersByLoad<'a> {
+struct MembersByPartitionCount<'a> {
     assigned: BTreeMap<&'a str, PartitionsByTopic>,
     loads: BTreeMap<&'a str, usize>,
 }
 
-impl<'a> MembersByLoad<'a> {
+impl<'a> MembersByPartitionCount<'a> {
     fn load(&self, member: &str) -> usize {
         self.loads.get(member).copied().unwrap_or(0)
     }
@@ -129,7 +129,7 @@ fn uniform(
     members: &BTreeMap<String, ConsumerAssignorMember>,
     topics: &BTreeMap<Uuid, i32>,
 ) -> BTreeMap<String, PartitionsByTopic> {
-    let mut loads = MembersByLoad {
+    let mut loads = MembersByPartitionCount {
         assigned: members.keys().map(|id| (id.as_str(), PartitionsByTopic::new())).collect(),
         loads: members.keys().map(|id| (id.as_str(), 0)).collect(),
     };

@@ -3,7 +3,7 @@
 use strandline_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
-use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
@@ -75,8 +75,8 @@ impl GroupOperations for ConsumerGroup {
         self.members.values().any(|member| self.subscribed(&member.subscription).any(|name| name == topic))
     }
 
-    fn expiry(&self) -> OffsetExpiry {
-        OffsetExpiry::SinceCommit
+    fn expiry(&self) -> OffsetExpirationCondition {
+        OffsetExpirationCondition::SinceCommit
     }
 
     fn member_count(&self) -> usize {

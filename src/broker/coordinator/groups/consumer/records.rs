@@ -198,14 +198,14 @@ pub struct ResolvedTopicRegex {
 
 /// How the state of a member is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MemberStateCodes {
+pub(crate) enum MemberStateEncoding {
     Kafka = 0,
     /// As the first releases did. They would take Kafka's code for a member that must give partitions up as stable.
     FromOne = 1,
 }
 
 impl MemberReconciliationState {
-    fn code(self, codes: MemberStateCodes) -> i8 {
+    fn code(self, codes: MemberStateEncoding) -> i8 {
         match self {
             MemberReconciliationState::Stable => codes as i8,
             MemberReconciliationState::Unrevoked => codes as i8 + 1,
@@ -235,7 +235,7 @@ pub(crate) fn is_consumer_key(kind: i16) -> bool {
 pub(crate) fn encode(
     group_id: &str,
     record: &ConsumerGroupRecord,
-    codes: MemberStateCodes,
+    codes: MemberStateEncoding,
 ) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
     let (group, part) = (|| group_key(group_id), |id: &str| member_key(group_id, id));
     Ok(match record {
@@ -418,7 +418,7 @@ mod tests {
             let current =
                 ConsumerMemberAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
             let record = ConsumerGroupRecord::Current("m".to_owned(), Some(current));
-            for (codes, code) in [(MemberStateCodes::Kafka, kafkas), (MemberStateCodes::FromOne, earlier)] {
+            for (codes, code) in [(MemberStateEncoding::Kafka, kafkas), (MemberStateEncoding::FromOne, earlier)] {
                 let (kind, key, value) = encode("g", &record, codes).unwrap();
                 assert_eq!(CurrentValue::from_bytes_with_version(value.clone().unwrap()).unwrap().1.state, code);
                 assert_eq!(decode(kind, key, value).unwrap(), Some(("g".to_owned(), record.clone())));

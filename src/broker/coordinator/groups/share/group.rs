@@ -12,7 +12,7 @@ use crate::CoordinatorWriteId;
 use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::target::metadata_hash;
-use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
@@ -149,8 +149,8 @@ impl GroupOperations for ShareGroup {
         self.members.values().any(|member| member.subscriber.topics.contains(topic))
     }
 
-    fn expiry(&self) -> OffsetExpiry {
-        OffsetExpiry::Never
+    fn expiry(&self) -> OffsetExpirationCondition {
+        OffsetExpirationCondition::Never
     }
 
     fn member_count(&self) -> usize {

@@ -14,7 +14,7 @@ use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 use super::topology::{self, ConfiguredTopology, TopologyStatus};
 use crate::CoordinatorWriteId;
 use crate::groups::consumer::group::LEFT_FOR_A_WHILE;
-use crate::groups::kind::{GroupOperations, OffsetExpiry};
+use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
 
@@ -54,12 +54,12 @@ pub struct StreamsGroup {
     /// The program. It stays when all members have left.
     pub topology: Option<Arc<Topology>>,
     /// What is not in the log.
-    pub soft: TransientStreamsState,
+    pub soft: StreamsGroupSoftState,
 }
 
 /// The part of a group's state that is not in the log. After a change of the coordinator, the next heartbeats bring it back.
 #[derive(Debug, Clone, Default)]
-pub struct TransientStreamsState {
+pub struct StreamsGroupSoftState {
     /// The tasks of the program, or why it cannot run. `None` until the topics are known.
     pub layout: Option<Arc<Result<ConfiguredTopology, TopologyStatus>>>,
     /// The reports of members about their state.
@@ -224,8 +224,8 @@ impl GroupOperations for StreamsGroup {
         !self.members.is_empty() && parts.flat_map(topology::sources).any(|source| source == topic)
     }
 
-    fn expiry(&self) -> OffsetExpiry {
-        OffsetExpiry::SinceCommit
+    fn expiry(&self) -> OffsetExpirationCondition {
+        OffsetExpirationCondition::SinceCommit
     }
 
     fn member_count(&self) -> usize {

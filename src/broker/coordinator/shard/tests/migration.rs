@@ -17,8 +17,8 @@ struct Classic {
     instance: Option<String>,
     generation: i32,
     owned: BTreeSet<i32>,
-    joining: Option<ReplyToken>,
-    syncing: Option<ReplyToken>,
+    joining: Option<PendingRequestId>,
+    syncing: Option<PendingRequestId>,
 }
 
 impl Classic {
@@ -66,7 +66,7 @@ impl Classic {
         }
     }
 
-    fn joined(&mut self, world: &mut World, token: ReplyToken) {
+    fn joined(&mut self, world: &mut World, token: PendingRequestId) {
         let reply = world.joined(token);
         match reply.error {
             ErrorCode::NONE => {
@@ -84,7 +84,7 @@ impl Classic {
         }
     }
 
-    fn synced(&mut self, world: &mut World, token: ReplyToken) {
+    fn synced(&mut self, world: &mut World, token: PendingRequestId) {
         let reply = world.synced(token);
         self.syncing = None;
         if reply.error == ErrorCode::NONE {

@@ -25,7 +25,7 @@ fn an_offset_holds_once_it_is_in_the_log() {
     assert_eq!(world.commit("g", "", -1, "t", 5), ErrorCode::NOT_COORDINATOR);
     assert_eq!((world.offset("g", "t"), world.shard.size()), (None, (0, 0)));
     let request = world.commit_of("g", "", -1, "t", 6);
-    let step = world.shard.commit(ReplyToken(99).into(), request, world.now);
+    let step = world.shard.commit(PendingRequestId(99).into(), request, world.now);
     assert_eq!((step.replies.len(), step.writes.len(), world.offset("g", "t")), (0, 1, None));
     world.take(step);
     assert_eq!(world.offset("g", "t"), Some(6));
@@ -267,7 +267,7 @@ impl World {
 
     fn end(&mut self, producer: i64, committed: bool) {
         let (token, producer) = (self.token(), ProducerIdAndEpoch { id: producer, epoch: 0 });
-        let end = TransactionEnd { producer, committed, coordinator_epoch: 0, version: 0 };
+        let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch: 0, version: 0 };
         let step = self.shard.end_transaction(token.into(), end);
         self.take(step);
         assert_eq!(self.replies[&token], Reply::EndTransaction(TxnMarkerWriteResult(ErrorCode::NONE)));

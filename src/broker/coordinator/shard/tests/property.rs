@@ -156,7 +156,7 @@ proptest! {
             prop_assert_eq!(group.members().len(), 0, "{} still has members", id);
         }
         for token in 1..=world.next_token {
-            prop_assert!(world.replies.contains_key(&ReplyToken(token)), "request {} was never answered", token);
+            prop_assert!(world.replies.contains_key(&PendingRequestId(token)), "request {} was never answered", token);
         }
     }
 }

@@ -15,7 +15,7 @@ fn lagging() -> World {
 
 impl World {
     /// Sends a commit of a group without members. The reply waits for the replicas.
-    fn begin_commit(&mut self, group: &str, topic: &str, offset: i64) -> ReplyToken {
+    fn begin_commit(&mut self, group: &str, topic: &str, offset: i64) -> PendingRequestId {
         let token = self.token();
         let request = self.commit_of(group, "", -1, topic, offset);
         let step = self.shard.commit(token.into(), request, self.now);
@@ -25,7 +25,7 @@ impl World {
     }
 
     #[track_caller]
-    fn commit_error(&self, token: ReplyToken) -> ErrorCode {
+    fn commit_error(&self, token: PendingRequestId) -> ErrorCode {
         match &self.replies[&token] {
             Reply::Commit(reply) => reply.topics[0].1[0].1,
             other => panic!("{other:?} is no answer to OffsetCommit"),
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// Sends a heartbeat of a consumer. The reply may wait for the replicas.
-    fn send_beat(&mut self, request: &ConsumerHeartbeat) -> ReplyToken {
+    fn send_beat(&mut self, request: &ConsumerHeartbeat) -> PendingRequestId {
         let (token, image) = (self.token(), self.image.clone());
         let topics = TopicResolver { image: &image, may_describe: &|_| true };
         let step = self.shard.consumer_heartbeat(token.into(), request, topics, self.now);
@@ -83,7 +83,8 @@ fn an_offset_of_a_transaction_that_is_being_written_does_not_expire() {
     world.wait(2 * CHECK);
     world.replicate();
     assert_eq!((world.commit_error(token), world.offset("g", "t")), (ErrorCode::NONE, Some(5)));
-    let (token, end) = (world.token(), TransactionEnd { producer, committed: true, coordinator_epoch: 0, version: 0 });
+    let (token, end) =
+        (world.token(), CoordinatorEndTxnMarker { producer, committed: true, coordinator_epoch: 0, version: 0 });
     let step = world.shard.end_transaction(token.into(), end);
     world.take(step);
     assert_eq!(world.offset("g", "t"), Some(10));

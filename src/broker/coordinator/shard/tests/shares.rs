@@ -7,7 +7,7 @@ use crate::groups::share::states::ShareStartPosition;
 use crate::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
 
 impl World {
-    fn send_share(&mut self, member: &str, epoch: i32, image: &MetadataImage) -> ReplyToken {
+    fn send_share(&mut self, member: &str, epoch: i32, image: &MetadataImage) -> PendingRequestId {
         let request = ShareHeartbeat {
             group_id: "g".to_owned(),
             member_id: member.to_owned(),
@@ -22,7 +22,7 @@ impl World {
     }
 
     #[track_caller]
-    fn shared(&self, token: ReplyToken) -> Result<ShareHeartbeatReply, ErrorCode> {
+    fn shared(&self, token: PendingRequestId) -> Result<ShareHeartbeatReply, ErrorCode> {
         match self.replies.get(&token) {
             Some(Reply::ShareHeartbeat(ShareHeartbeatResult(result))) => result.clone().map_err(|refused| refused.code),
             other => panic!("{other:?} is no answer to ShareGroupHeartbeat"),

@@ -7,7 +7,7 @@ impl World {
         ClassicJoinRequest { group_instance_id: Some(instance.to_owned()), ..self.request(group, "") }
     }
 
-    fn static_join(&mut self, group: &str, instance: &str) -> ReplyToken {
+    fn static_join(&mut self, group: &str, instance: &str) -> PendingRequestId {
         let request = self.static_request(group, instance);
         self.send_join(request)
     }

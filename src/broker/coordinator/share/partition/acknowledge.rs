@@ -7,7 +7,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_protocol::ErrorCode;
 
 use super::{AcquisitionLock, InFlightRecordState, SharePartition, SharePartitionEffects};
-use crate::machine::ReplyToken;
+use crate::machine::PendingRequestId;
 use crate::share::states::ShareRecordState;
 
 /// What became of a record.
@@ -91,7 +91,7 @@ impl SharePartition {
     /// acknowledged the record already.
     pub fn acknowledge(
         &mut self,
-        token: ReplyToken,
+        token: PendingRequestId,
         member: &str,
         acknowledgements: &[ShareAcknowledgement],
         now: Timestamp,

@@ -19,7 +19,7 @@ use crate::share::states::ShareRecordState;
 
 /// A batch of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogBatch {
+pub struct ShareFetchBatchInfo {
     /// Its first offset.
     pub first: Offset,
     /// Its last offset.
@@ -86,7 +86,7 @@ impl SharePartition {
         member: &MemberId,
         wanted: ShareAcquireLimit,
         offset: Offset,
-        batches: impl IntoIterator<Item = LogBatch>,
+        batches: impl IntoIterator<Item = ShareFetchBatchInfo>,
         now: Timestamp,
     ) -> Vec<AcquiredOffsetRange> {
         let mut haul = ShareAcquiredRecords::default();

@@ -43,7 +43,7 @@ use strandline_common::runs::{OffsetRangeMap, OffsetRun};
 use strandline_protocol::ErrorCode;
 
 use super::states::{ShareRecordState, ShareStateBatch};
-use crate::machine::ReplyToken;
+use crate::machine::PendingRequestId;
 use writes::ShareStateWriteQueue;
 
 /// The configs of a share group that its share partitions follow.
@@ -98,7 +98,7 @@ pub struct SharePartitionEffects {
     /// The change to write; [`SharePartition::on_written`] gets the result.
     pub write: Option<ShareStateChange>,
     /// Replies to acknowledgements.
-    pub replies: Vec<(ReplyToken, Result<(), ErrorCode>)>,
+    pub replies: Vec<(PendingRequestId, Result<(), ErrorCode>)>,
     /// Records to write to the dead-letter topic; [`SharePartition::on_buried`] gets the result.
     pub dead_letters: Vec<DeadLetterRange>,
 }

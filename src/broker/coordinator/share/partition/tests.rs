@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
-use super::acquire::{AcquiredOffsetRange, LogBatch, ShareAcquireLimit};
+use super::acquire::{AcquiredOffsetRange, ShareAcquireLimit, ShareFetchBatchInfo};
 use super::*;
-use crate::share::states::{DeliveryState, DeliveryStates};
+use crate::share::states::{DeliveryState, DeliveryStatesByOffset};
 
 const LOCK_MS: i64 = 30_000;
 const ANY: ShareAcquireLimit =
@@ -30,7 +30,7 @@ fn one(first: Offset, last: Offset, decision: AcknowledgeType) -> ShareAcknowled
 /// A share partition with its log and its stored state.
 struct Story {
     partition: SharePartition,
-    batches: Vec<LogBatch>,
+    batches: Vec<ShareFetchBatchInfo>,
     writes: Vec<ShareStateChange>,
     replies: Vec<(u64, Result<(), ErrorCode>)>,
     letters: Vec<DeadLetterRange>,
@@ -43,8 +43,12 @@ impl Story {
     fn new(rules: SharePartitionConfig, batches: &[(Offset, Offset)]) -> Story {
         let (partition, step) = SharePartition::load(rules, 0, true, []);
         assert_eq!(step, SharePartitionEffects::default());
-        let batch =
-            |(first, last): &(Offset, Offset)| LogBatch { first: *first, last: *last, is_skipped: false, size: 100 };
+        let batch = |(first, last): &(Offset, Offset)| ShareFetchBatchInfo {
+            first: *first,
+            last: *last,
+            is_skipped: false,
+            size: 100,
+        };
         Story {
             partition,
             batches: batches.iter().map(batch).collect(),
@@ -80,7 +84,7 @@ impl Story {
     }
 
     fn acknowledge(&mut self, token: u64, member: &str, acknowledgements: &[ShareAcknowledgement]) {
-        let step = self.partition.acknowledge(ReplyToken(token), member, acknowledgements, self.now);
+        let step = self.partition.acknowledge(PendingRequestId(token), member, acknowledgements, self.now);
         self.follow(step);
     }
 }
@@ -301,7 +305,7 @@ fn given_up_records_wait_for_the_dead_letter_topic() {
 
     // The next leader continues.
     let stored = story.writes.iter().flat_map(|write| write.batches.clone());
-    let mut states = DeliveryStates::default();
+    let mut states = DeliveryStatesByOffset::default();
     states.merge(stored);
     let (mut next, step) = SharePartition::load(story.partition.rules.clone(), 0, true, states.batches());
     assert_eq!(step.dead_letters, letters);
@@ -362,7 +366,7 @@ proptest! {
         let batches = [(0, 9), (10, 10), (11, 30), (31, 59)];
         let mut story = Story::new(rules(), &batches);
         story.holds_writes = true;
-        let (mut stored, mut stored_start) = (DeliveryStates::default(), 0);
+        let (mut stored, mut stored_start) = (DeliveryStatesByOffset::default(), 0);
         let mut locked: BTreeMap<Offset, &str> = BTreeMap::new();
         let mut waiting: BTreeMap<u64, Vec<Offset>> = BTreeMap::new();
         let (mut accepted, mut given_up) = (BTreeSet::new(), BTreeSet::new());

@@ -5,7 +5,7 @@ use strandline_common::runs::OffsetRun;
 use strandline_protocol::ErrorCode;
 
 use super::{DeadLetterRange, InFlightRecordState, SharePartition, SharePartitionEffects, ShareStateChange};
-use crate::machine::ReplyToken;
+use crate::machine::PendingRequestId;
 use crate::share::states::{DeliveryState, ShareRecordState};
 
 /// Changes of a share partition.
@@ -16,7 +16,7 @@ struct PendingShareStateChanges {
     /// Those of them whose members have decided. The decisions become final with the write.
     decided: Vec<(Offset, Offset)>,
     /// The acknowledgements that wait until they are in the log.
-    tokens: Vec<ReplyToken>,
+    tokens: Vec<PendingRequestId>,
 }
 
 /// The changes that are being written, and those that come next.
@@ -48,7 +48,7 @@ impl ShareStateWriteQueue {
     }
 
     /// Answers an acknowledgement when the changes so far are in the log.
-    pub(super) fn answer(&mut self, token: ReplyToken) {
+    pub(super) fn answer(&mut self, token: PendingRequestId) {
         self.next.tokens.push(token);
     }
 

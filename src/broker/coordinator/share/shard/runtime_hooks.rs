@@ -7,12 +7,12 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{
-    Reply, ShareCoordinatorResult, ShareCoordinatorShard, ShareStateChangeResult, ShareStateLogPruning,
-    ShareStateLogRequest, ShareStateLogResponse, ShareStatePostWriteActions, ShareStateReadResult,
+    Reply, ShareCoordinatorResult, ShareCoordinatorShard, ShareStateChangeResult, ShareStateLogRequest,
+    ShareStateLogResponse, ShareStatePostWriteActions, ShareStatePruningPhase, ShareStateReadResult,
 };
 use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
 use crate::records::CoordinatorRecordError;
-use crate::share::ShareKey;
+use crate::share::SharePartitionKey;
 use crate::share::records::{ShareStateRecord, ShareStateRecordValue};
 
 /// The log is shortened when it has this many records, and [`LONG`] times as many as there are states.
@@ -51,7 +51,7 @@ impl Coordinator for ShareCoordinatorShard {
     fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
     fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> ShareCoordinatorResult {
-        let fence = |(key, state): (&ShareKey, &super::StoredShareState)| {
+        let fence = |(key, state): (&SharePartitionKey, &super::StoredShareState)| {
             (key.clone(), (state.leader_epoch, state.state_epoch))
         };
         self.fences = self.states.iter().map(fence).collect();
@@ -110,9 +110,9 @@ impl Coordinator for ShareCoordinatorShard {
                 self.apply(record);
             }
         }
-        if result.is_err() && matches!(self.cleaning, ShareStateLogPruning::Writing { .. }) {
+        if result.is_err() && matches!(self.cleaning, ShareStatePruningPhase::Writing { .. }) {
             // The log is shortened when it has grown further.
-            self.cleaning = ShareStateLogPruning::Idle;
+            self.cleaning = ShareStatePruningPhase::Idle;
         }
         match after {
             ShareStatePostWriteActions::Change(None, _) => {}
@@ -134,10 +134,10 @@ impl Coordinator for ShareCoordinatorShard {
         // A new attempt follows when the log has grown further.
         self.records = 0;
         self.cleaning = match (answer, &self.cleaning) {
-            (ShareStateLogResponse::End(Some(end)), ShareStateLogPruning::Requested) => {
-                ShareStateLogPruning::Writing { end, missing: self.states.keys().cloned().collect() }
+            (ShareStateLogResponse::End(Some(end)), ShareStatePruningPhase::Requested) => {
+                ShareStatePruningPhase::Writing { end, missing: self.states.keys().cloned().collect() }
             }
-            _ => ShareStateLogPruning::Idle,
+            _ => ShareStatePruningPhase::Idle,
         };
         self.clean(&mut step, now);
         step
@@ -174,24 +174,24 @@ impl ShareCoordinatorShard {
     fn clean(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
         let Some(any) = self.states.keys().next().cloned() else { return };
         match &self.cleaning {
-            ShareStateLogPruning::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
-                self.cleaning = ShareStateLogPruning::Requested;
+            ShareStatePruningPhase::Idle if self.records > SHORT.max(LONG * self.states.len()) => {
+                self.cleaning = ShareStatePruningPhase::Requested;
                 step.calls.push(ShareStateLogRequest::End(any));
             }
-            ShareStateLogPruning::Writing { end, missing } if missing.is_empty() => {
+            ShareStatePruningPhase::Writing { end, missing } if missing.is_empty() => {
                 step.calls.push(ShareStateLogRequest::Cut(any, *end));
-                self.cleaning = ShareStateLogPruning::Cutting;
+                self.cleaning = ShareStatePruningPhase::Cutting;
             }
-            ShareStateLogPruning::Writing { .. } => self.write_states(step, now),
+            ShareStatePruningPhase::Writing { .. } => self.write_states(step, now),
             _ => {}
         }
     }
 
     /// Writes the whole states that are missing. One with a change under way follows when that is in the log.
     fn write_states(&mut self, step: &mut ShareCoordinatorResult, now: Timestamp) {
-        let ShareStateLogPruning::Writing { missing, .. } = &self.cleaning else { return };
-        let is_settled = |key: &&ShareKey| !self.pending.contains_key(*key);
-        let snapshot = |key: &ShareKey| {
+        let ShareStatePruningPhase::Writing { missing, .. } = &self.cleaning else { return };
+        let is_settled = |key: &&SharePartitionKey| !self.pending.contains_key(*key);
+        let snapshot = |key: &SharePartitionKey| {
             let value = ShareStateRecordValue::Snapshot(self.states.get(key)?.snapshot(now));
             Some(ShareStateRecord { key: key.clone(), value })
         };

@@ -3,7 +3,7 @@
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 
 use crate::share::records::{ShareSnapshot, ShareUpdate};
-use crate::share::states::DeliveryStates;
+use crate::share::states::DeliveryStatesByOffset;
 
 /// The stored state of a share partition.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,7 +17,7 @@ pub struct StoredShareState {
     /// The number of records from the start offset on that are done; -1 if unknown.
     pub done: i32,
     /// The progress of the records from the start offset on.
-    pub states: DeliveryStates,
+    pub states: DeliveryStatesByOffset,
     /// The start offset with which it was created.
     pub(super) created_start: Offset,
     pub(super) snapshot_epoch: i32,
@@ -33,7 +33,7 @@ impl Default for StoredShareState {
             leader_epoch: -1,
             start: -1,
             done: -1,
-            states: DeliveryStates::default(),
+            states: DeliveryStatesByOffset::default(),
             created_start: Offset::MIN,
             snapshot_epoch: 0,
             updates: 0,

@@ -54,14 +54,14 @@ impl World {
     }
 
     fn initialize(&mut self, partition: i32, epoch: i32, start: Offset) -> Result<(), ErrorCode> {
-        let step = self.shard.initialize(ReplyToken(0).into(), key(partition), (epoch, start), 0);
+        let step = self.shard.initialize(PendingRequestId(0).into(), key(partition), (epoch, start), 0);
         self.follow(step);
         self.changed()
     }
 
     fn change(&mut self, partition: i32, (leader, state): (i32, i32), start: Offset) -> Result<(), ErrorCode> {
         let update = ShareUpdate { leader_epoch: leader, start, done: 1, batches: vec![accepted(start + 1)] };
-        let step = self.shard.change(ReplyToken(0).into(), key(partition), state, update, 0);
+        let step = self.shard.change(PendingRequestId(0).into(), key(partition), state, update, 0);
         self.follow(step);
         self.changed()
     }
@@ -74,7 +74,7 @@ impl World {
     }
 
     fn read(&mut self, partition: i32, leader_epoch: i32) -> Result<StoredShareState, ErrorCode> {
-        let step = self.shard.read(ReplyToken(0).into(), key(partition), leader_epoch);
+        let step = self.shard.read(PendingRequestId(0).into(), key(partition), leader_epoch);
         self.follow(step);
         match self.replies.pop() {
             Some(Reply::Read(ShareStateReadResult(result))) => result,
@@ -94,8 +94,8 @@ impl World {
     }
 }
 
-fn key(partition: i32) -> ShareKey {
-    ShareKey { group_id: "g".to_owned(), topic_id: Uuid([1; 16]), partition }
+fn key(partition: i32) -> SharePartitionKey {
+    SharePartitionKey { group_id: "g".to_owned(), topic_id: Uuid([1; 16]), partition }
 }
 
 fn accepted(offset: Offset) -> OffsetRun<DeliveryState> {
@@ -111,11 +111,11 @@ fn a_new_leader_locks_out_the_old_one_and_sees_its_last_write() {
 
     world.holds = true;
     let update = ShareUpdate { leader_epoch: 1, start: 6, done: 0, batches: Vec::new() };
-    let step = world.shard.change(ReplyToken(1).into(), key(0), 3, update.clone(), 0);
+    let step = world.shard.change(PendingRequestId(1).into(), key(0), 3, update.clone(), 0);
     world.follow(step);
-    let step = world.shard.read(ReplyToken(2).into(), key(0), 2);
+    let step = world.shard.read(PendingRequestId(2).into(), key(0), 2);
     world.follow(step);
-    let step = world.shard.change(ReplyToken(3).into(), key(0), 3, update, 0);
+    let step = world.shard.change(PendingRequestId(3).into(), key(0), 3, update, 0);
     world.follow(step);
     assert_eq!(world.changed(), Err(ErrorCode::FENCED_LEADER_EPOCH), "the new leader is about to read");
     world.release();
@@ -139,7 +139,7 @@ fn only_a_later_epoch_of_the_group_replaces_a_state() {
     let state = world.shard.state(&key(0)).unwrap();
     assert_eq!((state.start, state.states.batches().len()), (1, 0));
     assert_eq!(world.change(0, (0, 3), 8), Err(ErrorCode::FENCED_STATE_EPOCH));
-    let step = world.shard.delete(ReplyToken(0).into(), key(0));
+    let step = world.shard.delete(PendingRequestId(0).into(), key(0));
     world.follow(step);
     assert_eq!((world.changed(), world.change(0, (0, 4), 8)), (Ok(()), Err(ErrorCode::INVALID_REQUEST)));
 }

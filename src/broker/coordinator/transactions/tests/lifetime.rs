@@ -88,10 +88,10 @@ fn a_list_contains_the_transactions_that_pass_all_filters() {
 fn another_leader_answers_the_requests_that_wait() {
     let mut world = World::at(2);
     let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
-    let _ = world.shard.init(ReplyToken(1).into(), request, world.now);
+    let _ = world.shard.init(PendingRequestId(1).into(), request, world.now);
     let step = world.shard.on_answer(TxnCoordinatorRpcResult::ProducerId(Ok(7)), world.now);
     assert_eq!((step.writes.len(), step.replies.len()), (1, 0));
     let unloaded = world.shard.unload(world.now);
-    assert_eq!(unloaded.replies, [(ReplyToken(1), Reply::Init(Err(ErrorCode::NOT_COORDINATOR)))]);
+    assert_eq!(unloaded.replies, [(PendingRequestId(1), Reply::Init(Err(ErrorCode::NOT_COORDINATOR)))]);
     assert_eq!(world.shard.next_deadline(), None);
 }

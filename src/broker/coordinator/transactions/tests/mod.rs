@@ -27,7 +27,7 @@ struct World {
     now: Timestamp,
     next_token: u64,
     next_id: ProducerId,
-    replies: BTreeMap<ReplyToken, Reply>,
+    replies: BTreeMap<PendingRequestId, Reply>,
     /// The result of the next write.
     write_error: Option<ErrorCode>,
     /// Whether markers wait for [`World::deliver`].
@@ -60,9 +60,9 @@ impl World {
         }
     }
 
-    fn token(&mut self) -> ReplyToken {
+    fn token(&mut self) -> PendingRequestId {
         self.next_token += 1;
-        ReplyToken(self.next_token)
+        PendingRequestId(self.next_token)
     }
 
     fn take(&mut self, step: TxnCoordinatorResult) {
@@ -160,7 +160,7 @@ impl World {
     }
 
     /// Waits for the end of a change. Returns the token of the request.
-    fn settle(&mut self, id: &str) -> ReplyToken {
+    fn settle(&mut self, id: &str) -> PendingRequestId {
         let token = self.token();
         let step = self.shard.settle(token.into(), id);
         self.take(step);

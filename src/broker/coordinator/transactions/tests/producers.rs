@@ -82,9 +82,9 @@ fn after_the_last_epoch_there_is_a_new_producer_id() {
 fn without_a_producer_id_at_hand_the_client_asks_again() {
     let mut world = World::at(2);
     let request = InitTxnProducerRequest { transactional_id: "a".to_owned(), timeout_ms: TIMEOUT, current: None };
-    let step = world.shard.init(ReplyToken(1).into(), request, world.now);
+    let step = world.shard.init(PendingRequestId(1).into(), request, world.now);
     assert_eq!((step.calls, step.replies.len()), (vec![TxnCoordinatorRpc::AllocateProducerId], 0));
     let step = world.shard.on_answer(TxnCoordinatorRpcResult::ProducerId(Err(ErrorCode::REQUEST_TIMED_OUT)), world.now);
-    assert_eq!(step.replies, [(ReplyToken(1), Reply::Init(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)))]);
+    assert_eq!(step.replies, [(PendingRequestId(1), Reply::Init(Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)))]);
     assert!(world.shard.stored("a").is_none());
 }

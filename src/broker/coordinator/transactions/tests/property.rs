@@ -108,7 +108,7 @@ proptest! {
             }
         }
         for token in 1..=world.next_token {
-            prop_assert!(world.replies.contains_key(&ReplyToken(token)), "request {} was never answered", token);
+            prop_assert!(world.replies.contains_key(&PendingRequestId(token)), "request {} was never answered", token);
         }
     }
 }

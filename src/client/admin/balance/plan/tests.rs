@@ -12,7 +12,7 @@ use super::*;
 fn brokers(racks: impl IntoIterator<Item = usize>) -> Vec<BalancerBroker> {
     (0..)
         .zip(racks)
-        .map(|(id, rack)| BalancerBroker { id, rack: Some(rack.to_string()), role: BrokerPlacementRole::Open })
+        .map(|(id, rack)| BalancerBroker { id, rack: Some(rack.to_string()), role: ReplicaPlacementEligibility::Open })
         .collect()
 }
 
@@ -90,7 +90,7 @@ proptest! {
     #[test]
     fn a_balance_keeps_factors_and_racks_and_is_final((mut brokers, before) in clusters(4), closed in 0..20_usize) {
         if let Some(broker) = brokers.get_mut(closed) {
-            broker.role = BrokerPlacementRole::Closed;
+            broker.role = ReplicaPlacementEligibility::Closed;
         }
         let plan = balance(&brokers, &before);
         for (index, target) in &plan.moves {
@@ -128,7 +128,7 @@ proptest! {
 
     #[test]
     fn a_drain_moves_exactly_the_replicas_of_its_brokers((mut brokers, before) in clusters(4), count in 1..3_usize) {
-        brokers.iter_mut().take(count).for_each(|broker| broker.role = BrokerPlacementRole::Leaving);
+        brokers.iter_mut().take(count).for_each(|broker| broker.role = ReplicaPlacementEligibility::Leaving);
         let remaining: Vec<NodeId> = brokers.iter().skip(count).map(|broker| broker.id).collect();
         let going = |partition: &BalancerPartition| partition.replicas.iter().filter(|id| !remaining.contains(id)).count();
         let plan = match drain(&brokers, &before) {
@@ -155,7 +155,7 @@ proptest! {
 #[test]
 fn a_drain_of_an_even_cluster_leaves_it_even() {
     let (mut brokers, before) = (brokers([0; 6]), striped((0..300).map(|index| 500 + index * 7 % 1_000), 3, 6));
-    brokers[5].role = BrokerPlacementRole::Leaving;
+    brokers[5].role = ReplicaPlacementEligibility::Leaving;
     let after = applied(&before, &drain(&brokers, &before).unwrap());
     for quantity in [bytes, replicas, leaders] {
         let (mean, distance) = spread(&sums(&brokers[..5], &after, quantity));
@@ -174,7 +174,7 @@ fn two_replicas_are_exchanged_if_no_single_one_fits() {
 fn the_lead_passes_along_a_chain_of_brokers() {
     let on = |replicas: [NodeId; 2]| BalancerPartition { replicas: replicas.to_vec(), bytes: 0 };
     let (brokers, before) = (brokers([0; 3]), [on([0, 1]), on([0, 1]), on([1, 2])]);
-    let mut layout = ReplicaLayout::new(&brokers, &before);
+    let mut layout = PlannedReplicaPlacement::new(&brokers, &before);
     layout.even_leaders(&[true; 3]);
     assert_eq!(sums(&brokers, &applied(&before, &layout.plan(&before)), leaders), [1, 1, 1]);
 }

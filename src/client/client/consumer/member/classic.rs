@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
-use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, OffsetCommitIdentity};
+use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::offsets::{self, ConsumerGroupMetadata};
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::heartbeat::HeartbeatRequest;
 use strandline_protocol::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -32,7 +32,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::plan::{GroupAssignmentInput, GroupAssignmentResult};
 use super::{
-    CommitErrorAction, CommonMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
+    CommitErrorAction, CommonGroupMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
     GroupMemberResponse, GroupMembership, LEAVE_ATTEMPTS, LeaveGroupParams, MemberRemovalReason, PollTimer, earliest,
     is_unauthorized,
 };
@@ -81,7 +81,7 @@ struct PendingLeaveGroup {
 /// A member of a classic group; see the module.
 #[derive(Debug)]
 pub struct ClassicMember {
-    common: CommonMemberState,
+    common: CommonGroupMemberState,
     /// The id for the next JoinGroup; empty if the coordinator chooses one.
     member_id: String,
     /// The current generation; -1 outside the group.
@@ -116,7 +116,7 @@ impl ClassicMember {
     /// Creates a member that joins with the first poll.
     pub fn new(settings: GroupMemberConfig) -> ClassicMember {
         ClassicMember {
-            common: CommonMemberState::new(settings),
+            common: CommonGroupMemberState::new(settings),
             member_id: String::new(),
             generation: -1,
             committer: (String::new(), -1),
@@ -419,7 +419,7 @@ impl ClassicMember {
     }
 
     /// Returns whether the leader's assignment is outdated, because topics have other numbers of partitions.
-    fn is_outdated(&self, view: &ClusterView) -> bool {
+    fn is_outdated(&self, view: &MetadataSnapshot) -> bool {
         let Some(counts) = &self.counts else { return false };
         let count = |topic: &String| view.topics.get(topic.as_str()).map(|topic| topic.partitions.len());
         counts.keys().chain(&self.topics).any(|topic| {
@@ -481,7 +481,12 @@ impl ClassicMember {
 }
 
 impl GroupMembership for ClassicMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
+    fn poll(
+        &mut self,
+        topics: Option<&BTreeSet<String>>,
+        view: &MetadataSnapshot,
+        now: Duration,
+    ) -> GroupMemberEffects {
         self.common.polls = PollTimer::Now;
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
@@ -569,10 +574,10 @@ impl GroupMembership for ClassicMember {
         self.farewells.is_empty()
     }
 
-    fn committer(&self) -> OffsetCommitIdentity {
+    fn committer(&self) -> ConsumerGroupMetadata {
         let (member_id, generation) = self.committer.clone();
         let GroupMemberConfig { group, instance_id, .. } = &self.common.settings;
-        OffsetCommitIdentity { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
+        ConsumerGroupMetadata { group: group.clone(), generation, member_id, instance_id: instance_id.clone() }
     }
 
     fn removal(&self) -> Option<ClientError> {
@@ -581,7 +586,7 @@ impl GroupMembership for ClassicMember {
 
     fn commit_refused(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,

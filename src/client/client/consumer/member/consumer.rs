@@ -24,15 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, OffsetCommitIdentity};
+use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::offsets::{self, ConsumerGroupMetadata};
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
 use strandline_protocol::{ErrorCode, Str};
 
 use super::{
-    CommitErrorAction, CommonMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
+    CommitErrorAction, CommonGroupMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
     GroupMemberResponse, GroupMembership, LEAVE_ATTEMPTS, MemberRemovalReason, PollTimer, earliest, is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
@@ -89,7 +89,7 @@ struct SentHeartbeatFields {
 /// A member of a consumer group; see the module.
 #[derive(Debug)]
 pub struct ConsumerMember {
-    common: CommonMemberState,
+    common: CommonGroupMemberState,
     member_id: String,
     phase: GroupMemberPhase,
     /// The epoch of the last response, also for commits; -1 if the member was never in the group, or has left.
@@ -119,7 +119,7 @@ impl ConsumerMember {
     /// Creates a member that joins with the first poll. Its id must be unique.
     pub fn new(settings: GroupMemberConfig, member_id: String) -> ConsumerMember {
         ConsumerMember {
-            common: CommonMemberState::new(settings),
+            common: CommonGroupMemberState::new(settings),
             member_id,
             phase: GroupMemberPhase::Out,
             epoch: -1,
@@ -337,7 +337,7 @@ impl ConsumerMember {
 
     /// Gives up partitions that are no longer assigned, or takes new ones if there are none to give up. Returns whether
     /// the name of a topic is not known.
-    fn reconcile(&mut self, view: &ClusterView) -> bool {
+    fn reconcile(&mut self, view: &MetadataSnapshot) -> bool {
         if self.assigned.iter().eq(self.owned.keys()) {
             return false;
         }
@@ -365,7 +365,12 @@ impl ConsumerMember {
 }
 
 impl GroupMembership for ConsumerMember {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
+    fn poll(
+        &mut self,
+        topics: Option<&BTreeSet<String>>,
+        view: &MetadataSnapshot,
+        now: Duration,
+    ) -> GroupMemberEffects {
         self.common.polls = PollTimer::Now;
         for id in std::mem::take(&mut self.revoked) {
             self.owned.remove(&id);
@@ -450,10 +455,10 @@ impl GroupMembership for ConsumerMember {
         self.phase == GroupMemberPhase::Out
     }
 
-    fn committer(&self) -> OffsetCommitIdentity {
+    fn committer(&self) -> ConsumerGroupMetadata {
         let GroupMemberConfig { group, instance_id, .. } = &self.common.settings;
         let member_id = if self.epoch > 0 { self.member_id.clone() } else { String::new() };
-        OffsetCommitIdentity {
+        ConsumerGroupMetadata {
             group: group.clone(),
             generation: self.epoch,
             member_id,
@@ -467,7 +472,7 @@ impl GroupMembership for ConsumerMember {
 
     fn commit_refused(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,

@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use strandline_common::ids::TopicPartition;
 use strandline_network::config::{Backoff, ConsumerConfig};
-use strandline_network::metadata::ClusterView;
-use strandline_network::offsets::{self, OffsetCommitIdentity};
+use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::offsets::{self, ConsumerGroupMetadata};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -60,7 +60,8 @@ const LEAVE_MANY: i16 = 3;
 pub trait GroupMembership: fmt::Debug + Send {
     /// Handles a poll of the caller. `topics` are those that it subscribes to, or `None` if they are not known yet. From
     /// here on, the caller no longer reads the partitions that an earlier poll returned as revoked or lost.
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects;
+    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &MetadataSnapshot, now: Duration)
+    -> GroupMemberEffects;
 
     /// Notes that the caller is within a poll (`None`), or when its last poll ended.
     fn idle_since(&mut self, end: Option<Duration>);
@@ -81,7 +82,7 @@ pub trait GroupMembership: fmt::Debug + Send {
     fn has_left(&self) -> bool;
 
     /// Returns the identity for commits.
-    fn committer(&self) -> OffsetCommitIdentity;
+    fn committer(&self) -> ConsumerGroupMetadata;
 
     /// Returns the error for commits of a member that knows that it was removed from its group.
     fn removal(&self) -> Option<ClientError>;
@@ -89,7 +90,7 @@ pub trait GroupMembership: fmt::Debug + Send {
     /// Handles a commit that `committer` sent and the coordinator refused. Returns how to continue.
     fn commit_refused(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,
@@ -186,7 +187,7 @@ impl LeaveGroupParams {
 #[derive(Debug)]
 pub enum CommitErrorAction {
     /// Commit again, with this identity: the member has a newer generation, and kept these partitions.
-    Repeat(OffsetCommitIdentity),
+    Repeat(ConsumerGroupMetadata),
     /// Commit again after a moment, because the group is about to begin a generation.
     RepeatLater,
     /// Give up.
@@ -268,7 +269,7 @@ enum PollTimer {
 
 /// The part of the state that both protocols have.
 #[derive(Debug)]
-struct CommonMemberState {
+struct CommonGroupMemberState {
     settings: GroupMemberConfig,
     polls: PollTimer,
     tickets: u64,
@@ -290,9 +291,9 @@ impl PollTimer {
     }
 }
 
-impl CommonMemberState {
-    fn new(settings: GroupMemberConfig) -> CommonMemberState {
-        CommonMemberState {
+impl CommonGroupMemberState {
+    fn new(settings: GroupMemberConfig) -> CommonGroupMemberState {
+        CommonGroupMemberState {
             settings,
             polls: PollTimer::Never,
             tickets: 0,

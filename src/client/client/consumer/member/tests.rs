@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::Uuid;
 use strandline_config::{ConfigScope, ConfigValues};
-use strandline_network::metadata::{PartitionView, TopicView};
+use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 
 use super::*;
 
@@ -19,7 +19,7 @@ struct Story<M> {
     now: Duration,
     /// The topics to which the caller subscribes.
     topics: BTreeSet<String>,
-    view: ClusterView,
+    view: MetadataSnapshot,
     /// The requests that have not been looked at.
     requests: VecDeque<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
@@ -51,7 +51,7 @@ impl<M: GroupMembership> Story<M> {
             member,
             now: Duration::from_secs(1_000),
             topics: BTreeSet::from(["t".to_owned()]),
-            view: ClusterView::default(),
+            view: MetadataSnapshot::default(),
             requests: VecDeque::new(),
             wake_at: None,
         };
@@ -61,9 +61,19 @@ impl<M: GroupMembership> Story<M> {
 
     /// Sets the number of partitions of a topic.
     fn grow(&mut self, topic: &str, count: usize) {
-        let partition =
-            PartitionView { leader: Some(1), leader_epoch: 0, replicas: vec![1], isr: vec![1], offline: Vec::new() };
-        let view = TopicView { name: topic.into(), id: id(topic), internal: false, partitions: vec![partition; count] };
+        let partition = CachedPartitionMetadata {
+            leader: Some(1),
+            leader_epoch: 0,
+            replicas: vec![1],
+            isr: vec![1],
+            offline: Vec::new(),
+        };
+        let view = CachedTopicMetadata {
+            name: topic.into(),
+            id: id(topic),
+            internal: false,
+            partitions: vec![partition; count],
+        };
         self.view.topics.insert(topic.into(), Arc::new(view));
     }
 
@@ -114,7 +124,7 @@ impl<M: GroupMembership> Story<M> {
     /// Handles the refusal of a commit of partitions of `t`.
     fn refuse_commit(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         partitions: &[i32],
         code: ErrorCode,
     ) -> CommitErrorAction {

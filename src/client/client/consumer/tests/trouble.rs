@@ -13,7 +13,7 @@ const LONG: Duration = Duration::from_secs(600);
 const SHORT: Duration = Duration::from_secs(1);
 
 /// Returns a member of group `g` that has polled its partitions.
-async fn joined(connector: &Connector, clock: &ManualClock, pairs: &[(&str, &str)]) -> Consumer {
+async fn joined(connector: &ConnectionFactory, clock: &ManualClock, pairs: &[(&str, &str)]) -> Consumer {
     let pairs: Vec<_> = [("group.id", "g"), ("auto.offset.reset", "earliest")].iter().chain(pairs).copied().collect();
     let mut consumer = consumer(connector, &pairs);
     consumer.subscribe(["t"]).unwrap();

@@ -19,7 +19,7 @@
 //!     because a new leader or a topic that was created again may not know the producer.
 //!   - A broker may have lost the numbers of older batches in a restart, but not that of its last one. So a refusal says
 //!     little about one batch, and the next numbered batch is sent as well:
-//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`PartitionBatches::written`];
+//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`PartitionProduceState::written`];
 //!       - if all are refused, the log has none of them.
 //!   - A failed batch may leave a gap in the numbers. New batches wait until a newer one is written, or all are refused.
 //!   - If all are refused, the producer continues with a new epoch, whose numbers begin at 0. A refused batch is numbered
@@ -44,8 +44,8 @@ use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, BatchProd
 
 use super::coalescing::BatchCoalescingLimit;
 use crate::ClientError;
-use crate::producer::delivery::{BatchDelivery, BatchSplitPoint};
-use crate::producer::partition_queue::{PartitionQueue, UnsentBatch};
+use crate::producer::delivery::{BatchDeliveryHandle, BatchSplitPoint};
+use crate::producer::partition_queue::{UnsentBatch, UnsentBatchQueue};
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ type BatchOrderKey = (u64, u32);
 
 /// A batch with its final bytes.
 pub(crate) struct SealedBatch {
-    pub(crate) delivery: Arc<BatchDelivery>,
+    pub(crate) delivery: Arc<BatchDeliveryHandle>,
     pub(crate) bytes: Bytes,
     pub(super) count: i32,
     /// When its first record was appended, on the monotonic clock.
@@ -88,8 +88,8 @@ impl SealedBatch {
 pub(super) type RejectedBatch = (SealedBatch, ClientError);
 
 /// The batches of one partition.
-pub(crate) struct PartitionBatches {
-    pub(crate) queue: Arc<PartitionQueue>,
+pub(crate) struct PartitionProduceState {
+    pub(crate) queue: Arc<UnsentBatchQueue>,
     /// Whether it has batches.
     pub(super) active: bool,
     /// Nothing is sent before this time, on the monotonic clock.
@@ -98,7 +98,7 @@ pub(crate) struct PartitionBatches {
     pub(super) trouble: Option<ClientError>,
     pub(super) joining: BatchCoalescingLimit,
     /// The batches that were joined to others since they were last taken from here.
-    pub(super) joined: Vec<Arc<BatchDelivery>>,
+    pub(super) joined: Vec<Arc<BatchDeliveryHandle>>,
     /// Batches to repeat, in order.
     again: VecDeque<SealedBatch>,
     /// Batches that are out of sequence, in order. All others are newer.
@@ -147,12 +147,12 @@ pub(super) enum PartitionSendAction {
     /// A new batch is due, and the producer has no identity.
     NeedsIdentity,
     /// A batch could not be built.
-    Failed(Arc<BatchDelivery>, usize, BatchError),
+    Failed(Arc<BatchDeliveryHandle>, usize, BatchError),
 }
 
-impl PartitionBatches {
-    pub(super) fn new(queue: Arc<PartitionQueue>) -> PartitionBatches {
-        PartitionBatches {
+impl PartitionProduceState {
+    pub(super) fn new(queue: Arc<UnsentBatchQueue>) -> PartitionProduceState {
+        PartitionProduceState {
             queue,
             active: false,
             not_before: Duration::ZERO,
@@ -394,7 +394,7 @@ impl PartitionBatches {
         (*order <= ready.order).then_some(error)
     }
 
-    /// Sets aside the batches behind a hole for the next epoch. Call this before [`PartitionBatches::next`]: a broker that does not
+    /// Sets aside the batches behind a hole for the next epoch. Call this before [`PartitionProduceState::next`]: a broker that does not
     /// know the producer would accept them out of order.
     pub(super) fn set_aside_behind_hole(&mut self) {
         while let Some(first) = self.again.front()

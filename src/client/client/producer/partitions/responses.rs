@@ -21,12 +21,12 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
 use strandline_record::{BatchOptions, Codec};
 
-use super::super::delivery::{BatchDeliveryOutcome, BatchSplitPoint, InvalidRecords};
+use super::super::delivery::{BatchDeliveryOutcome, BatchRecordErrors, BatchSplitPoint};
 use super::partition::SealedBatch;
-use super::{CompletedBatch, InFlightBatch, ProducerPartitions};
+use super::{CompletedBatch, InFlightBatch, ProduceBatchScheduler};
 use crate::{ClientError, Result};
 
-impl ProducerPartitions {
+impl ProduceBatchScheduler {
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         for InFlightBatch { slot, at, ready, .. } in &sent {
@@ -128,7 +128,13 @@ impl ProducerPartitions {
     }
 
     /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with `collateral`.
-    fn remove_invalid(&mut self, slot: usize, ready: SealedBatch, collateral: ClientError, culprits: InvalidRecords) {
+    fn remove_invalid(
+        &mut self,
+        slot: usize,
+        ready: SealedBatch,
+        collateral: ClientError,
+        culprits: BatchRecordErrors,
+    ) {
         if self.config.transactional.is_none() {
             self.all[slot].note_hole(&ready, collateral.clone());
         }
@@ -224,7 +230,7 @@ impl ProducerPartitions {
         partition.repeat(ready);
     }
 
-    fn give_up(&mut self, slot: usize, ready: SealedBatch, error: ClientError, culprits: InvalidRecords) {
+    fn give_up(&mut self, slot: usize, ready: SealedBatch, error: ClientError, culprits: BatchRecordErrors) {
         self.all[slot].failed(&ready);
         self.has_gaps = true;
         let outcome = BatchDeliveryOutcome::Failed { error, culprits };
@@ -257,7 +263,7 @@ fn uncertain(error: &ClientError) -> ClientError {
     }
 }
 
-impl super::SendResults {
+impl super::BatchSchedulerOutput {
     fn written(&mut self, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         let outcome = BatchDeliveryOutcome::Written { base_offset, append_time };
         self.done.push(CompletedBatch { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });

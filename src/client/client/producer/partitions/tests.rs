@@ -15,14 +15,14 @@ use strandline_record::Batch;
 
 use super::*;
 use crate::producer::accumulator::RecordAccumulator;
-use crate::producer::{DeliveredRecord, Delivery, ProducerRecord};
+use crate::producer::{DeliveredRecord, ProducerRecord, RecordDeliveryFuture};
 
 /// A producer for the partition `t-0`, whose leader is broker 1.
 struct Bench {
     clock: Arc<ManualClock>,
     accumulator: RecordAccumulator,
-    partitions: ProducerPartitions,
-    view: ClusterView,
+    partitions: ProduceBatchScheduler,
+    view: MetadataSnapshot,
 }
 
 /// The epoch, first sequence number and first value of a batch.
@@ -37,8 +37,8 @@ impl Bench {
         let clock = ManualClock::new(1_000_000);
         let accumulator = RecordAccumulator::new(config.clone(), clock.clone(), 1);
         accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
-        let view = ClusterView::default().merged(&metadata(&MetadataRequest::default(), 1), true);
-        let mut bench = Bench { clock, accumulator, partitions: ProducerPartitions::new(config, 1), view };
+        let view = MetadataSnapshot::default().merged(&metadata(&MetadataRequest::default(), 1), true);
+        let mut bench = Bench { clock, accumulator, partitions: ProduceBatchScheduler::new(config, 1), view };
         bench.partitions.identity = Some(ProducerIdAndEpoch { id: 42, epoch: 0 });
         bench
     }
@@ -53,7 +53,7 @@ impl Bench {
         self.deliver();
     }
 
-    fn send(&mut self, value: &str) -> Delivery {
+    fn send(&mut self, value: &str) -> RecordDeliveryFuture {
         let record = ProducerRecord {
             topic: "t",
             partition: Some(0),
@@ -144,11 +144,11 @@ fn seen(sent: &[InFlightBatch]) -> Seen {
     (batch.producer_epoch(), batch.base_sequence(), String::from_utf8(value).unwrap())
 }
 
-fn offset(delivery: &Delivery) -> Option<i64> {
+fn offset(delivery: &RecordDeliveryFuture) -> Option<i64> {
     delivery.result().unwrap().unwrap().offset
 }
 
-fn error(delivery: &Delivery) -> ClientError {
+fn error(delivery: &RecordDeliveryFuture) -> ClientError {
     delivery.result().unwrap().unwrap_err()
 }
 
@@ -159,7 +159,7 @@ const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
 fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize> {
     let mut bench = Bench::new(&[("batch.size", "16384"), ("delivery.timeout.ms", "600000")]);
     bench.partitions.config.may_grow = may_grow;
-    let deliveries: Vec<Delivery> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
+    let deliveries: Vec<RecordDeliveryFuture> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
     let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     for delivery in &deliveries {
         let (delivery, done) = (delivery.clone(), done.clone());
@@ -346,7 +346,7 @@ fn topics_without_ids_get_their_own_answers() {
     let mut response = metadata(&MetadataRequest::default(), 1);
     response.topics[0].topic_id = Uuid::ZERO;
     response.topics.push(MetadataResponseTopic { name: Some("u".into()), ..response.topics[0].clone() });
-    bench.view = ClusterView::default().merged(&response, true);
+    bench.view = MetadataSnapshot::default().merged(&response, true);
     let deliveries = ["t", "u"].map(|topic| {
         let record = ProducerRecord { topic, partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         bench.accumulator.append(&record, || None).unwrap()

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_network::Network;
+use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, ProducerConfig};
 
 use crate::ClientError;
@@ -13,7 +13,7 @@ use crate::ClientError;
 const SILENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-struct BrokerSendState {
+struct ProducerConnectionState {
     in_flight: usize,
     is_connecting: bool,
     /// Whether its connection was open when it was last looked up in this turn.
@@ -29,18 +29,18 @@ struct BrokerSendState {
     is_failing: bool,
 }
 
-pub(super) struct BrokerSendStates {
-    all: HashMap<NodeId, BrokerSendState>,
+pub(super) struct ProducerConnectionStates {
+    all: HashMap<NodeId, ProducerConnectionState>,
     max_in_flight: usize,
     /// Brokers to connect to.
     unconnected: Vec<NodeId>,
     wake_at: Option<Duration>,
 }
 
-impl BrokerSendStates {
-    pub(super) fn new(config: &ProducerConfig) -> BrokerSendStates {
+impl ProducerConnectionStates {
+    pub(super) fn new(config: &ProducerConfig) -> ProducerConnectionStates {
         let (all, unconnected) = (HashMap::new(), Vec::new());
-        BrokerSendStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
+        ProducerConnectionStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
     }
 
     /// Begins a turn, in which each connection is looked up once.
@@ -49,7 +49,7 @@ impl BrokerSendStates {
     }
 
     /// Returns whether another request may be sent to a broker.
-    pub(super) fn may_send(&mut self, network: &Network, node: NodeId, now: Duration) -> bool {
+    pub(super) fn may_send(&mut self, network: &NetworkClient, node: NodeId, now: Duration) -> bool {
         let broker = self.all.entry(node).or_default();
         if broker.in_flight >= self.max_in_flight || broker.is_connecting {
             return false;
@@ -68,7 +68,7 @@ impl BrokerSendStates {
         false
     }
 
-    /// Returns the brokers to connect to. Each must be passed to [`BrokerSendStates::connected`].
+    /// Returns the brokers to connect to. Each must be passed to [`ProducerConnectionStates::connected`].
     pub(super) fn take_unconnected(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.unconnected)
     }
@@ -97,7 +97,13 @@ impl BrokerSendStates {
     }
 
     /// Notes that a request has ended. `error` is set if there was no response.
-    pub(super) fn answered(&mut self, network: &Network, node: NodeId, now: Duration, error: Option<&ClientError>) {
+    pub(super) fn answered(
+        &mut self,
+        network: &NetworkClient,
+        node: NodeId,
+        now: Duration,
+        error: Option<&ClientError>,
+    ) {
         let broker = self.all.entry(node).or_default();
         broker.in_flight -= 1;
         broker.warn_at = (broker.in_flight > 0).then(|| now + SILENCE);

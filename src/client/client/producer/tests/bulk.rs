@@ -15,12 +15,12 @@ fn record(value: &str, partition: i32) -> ProducerRecord<'_> {
     }
 }
 
-async fn bulk<'a>(clock: &ManualClock, producer: &'a Producer) -> BulkSender<'a> {
+async fn bulk<'a>(clock: &ManualClock, producer: &'a Producer) -> BulkProducer<'a> {
     let topic = while_time_passes(clock, producer.partitions("t", Duration::from_secs(1))).await.unwrap();
-    BulkSender::new(producer, &topic.name).unwrap()
+    BulkProducer::new(producer, &topic.name).unwrap()
 }
 
-async fn send_all(clock: &ManualClock, bulk: &mut BulkSender<'_>, values: &[String], partitions: usize) {
+async fn send_all(clock: &ManualClock, bulk: &mut BulkProducer<'_>, values: &[String], partitions: usize) {
     for (number, value) in values.iter().enumerate() {
         while !bulk.send(number as u64, &record(value, (number % partitions) as i32), NOW).unwrap() {
             while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
@@ -31,7 +31,7 @@ async fn send_all(clock: &ManualClock, bulk: &mut BulkSender<'_>, values: &[Stri
     }
 }
 
-async fn finish(clock: &ManualClock, mut bulk: BulkSender<'_>) -> BulkSendReport {
+async fn finish(clock: &ManualClock, mut bulk: BulkProducer<'_>) -> BulkSendReport {
     while !bulk.finish(NOW) {
         while_time_passes(clock, clock.sleep(Duration::from_millis(1))).await;
     }

@@ -1,12 +1,17 @@
 //! Queued records: they keep their order, they do not wait without limit, and they use no more memory than allowed.
 
 use super::*;
-use crate::producer::RecordQueue;
+use crate::producer::ProducerBacklog;
 
 /// The result of each record, in the order of the callbacks.
-type Reports = Arc<Mutex<Vec<(usize, Delivery)>>>;
+type Reports = Arc<Mutex<Vec<(usize, RecordDeliveryFuture)>>>;
 
-fn hand(line: &Arc<RecordQueue>, reports: &Reports, number: usize, topic: &str) -> Result<Option<Delivery>> {
+fn hand(
+    line: &Arc<ProducerBacklog>,
+    reports: &Reports,
+    number: usize,
+    topic: &str,
+) -> Result<Option<RecordDeliveryFuture>> {
     let value = number.to_string();
     let record =
         ProducerRecord { topic, partition: Some(0), value: Some(value.as_bytes()), ..ProducerRecord::default() };
@@ -19,7 +24,7 @@ async fn records_of_an_unknown_topic_keep_their_order() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
-    let line = RecordQueue::new(producer(&connector, &[]));
+    let line = ProducerBacklog::new(producer(&connector, &[]));
     let reports = Reports::default();
     for number in 0..50 {
         assert!(hand(&line, &reports, number, "t").unwrap().is_none(), "the topic was not requested yet");
@@ -40,7 +45,7 @@ async fn a_missing_topic_fails_only_its_own_records() {
     let broker = FakeBroker::new(1);
     serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
-    let line = RecordQueue::new(producer(&connector, &[("max.block.ms", "1000")]));
+    let line = ProducerBacklog::new(producer(&connector, &[("max.block.ms", "1000")]));
     let reports = Reports::default();
     let start = clock.monotonic();
     for number in 0..10 {
@@ -63,7 +68,7 @@ async fn the_queue_is_bounded() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
-    let line = RecordQueue::new(producer(&connector, &[("buffer.memory", "100000"), ("batch.size", "1000")]));
+    let line = ProducerBacklog::new(producer(&connector, &[("buffer.memory", "100000"), ("batch.size", "1000")]));
     let reports = Reports::default();
     let large = "x".repeat(10_000);
     let record = ProducerRecord { topic: "t", value: Some(large.as_bytes()), ..ProducerRecord::default() };
@@ -85,7 +90,7 @@ async fn closing_fails_the_records_that_are_still_queued() {
     let broker = FakeBroker::new(1);
     serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
-    let line = RecordQueue::new(producer(&connector, &[]));
+    let line = ProducerBacklog::new(producer(&connector, &[]));
     let reports = Reports::default();
     hand(&line, &reports, 0, "missing").unwrap();
     while_time_passes(&clock, line.close(Duration::from_millis(10))).await;

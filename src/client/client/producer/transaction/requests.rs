@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use strandline_common::ids::TopicPartition;
-use strandline_network::offsets::{CommittedOffset, OffsetCommitIdentity};
+use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnTopic,
@@ -181,7 +181,11 @@ impl TxnRequestFactory<'_> {
         VersionedTxnRequest { request: TxnRequest::AddOffsets(request), most: i16::MAX }
     }
 
-    pub(super) fn commit_offsets(&self, committer: &OffsetCommitIdentity, offsets: &TxnOffsets) -> VersionedTxnRequest {
+    pub(super) fn commit_offsets(
+        &self,
+        committer: &ConsumerGroupMetadata,
+        offsets: &TxnOffsets,
+    ) -> VersionedTxnRequest {
         let mut topics: BTreeMap<&str, Vec<TxnOffsetCommitRequestPartition>> = BTreeMap::new();
         for (partition, committed) in offsets {
             topics.entry(&partition.topic).or_default().push(TxnOffsetCommitRequestPartition {

@@ -361,14 +361,14 @@ fn a_commit_includes_all_offsets_or_fails() {
         let mut program = Program::new(level);
         let offsets = TxnOffsets::from([(partition(0), strandline_network::offsets::CommittedOffset::new(7))]);
         program.begin();
-        program.transaction.send_offsets(&OffsetCommitIdentity::anyone("g"), &offsets, program.now);
+        program.transaction.send_offsets(&ConsumerGroupMetadata::anyone("g"), &offsets, program.now);
         let committed = program.transaction.end(true, program.now);
         let expected = [ApiKey::AddOffsetsToTxn, ApiKey::TxnOffsetCommit, ApiKey::EndTxn];
         assert_eq!(program.serve(), expected[usize::from(level == 2)..]);
         program.result(committed).unwrap().unwrap();
 
         program.write();
-        let sent = program.transaction.send_offsets(&OffsetCommitIdentity::anyone("g"), &offsets, program.now);
+        let sent = program.transaction.send_offsets(&ConsumerGroupMetadata::anyone("g"), &offsets, program.now);
         while !matches!(program.next(), Some(TxnRequest::CommitOffsets(_))) {
             program.accept(&TxnRequest::AddOffsets(Default::default()));
         }
@@ -386,7 +386,7 @@ const BROKERS: [[i16; 6]; 3] = [[1, 1, 1, 1, 1, 2], [4, 3, 3, 3, 3, 3], [4, 3, 3
 fn older_brokers_can_read_all_requests() {
     for versions in BROKERS {
         let mut program = Program::new(0);
-        let committer = OffsetCommitIdentity {
+        let committer = ConsumerGroupMetadata {
             group: "g".into(),
             generation: 3,
             member_id: "m".into(),

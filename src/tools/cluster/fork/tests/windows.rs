@@ -1,13 +1,13 @@
 //! Brokers on a file system that refuses what Windows refuses, and that ignores case.
 
 use strandline_log::fs::FileSystem;
-use strandline_log::fs::strict::WindowsRulesFs;
+use strandline_log::fs::strict::SimulatedWindowsFs;
 use strandline_snapshot::{RestoreOptions, restore};
 
 use super::*;
 
 pub(super) fn windows(disk: &MemoryFs) -> SharedFs {
-    WindowsRulesFs::as_on_windows(Arc::new(disk.clone()))
+    SimulatedWindowsFs::as_on_windows(Arc::new(disk.clone()))
 }
 
 fn admin(cluster: &LocalCluster) -> Admin {

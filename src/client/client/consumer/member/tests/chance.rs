@@ -43,7 +43,7 @@ trait Coordinator {
     /// Removes the member. Others may get its partitions.
     fn remove(&mut self);
     fn rebalance(&mut self);
-    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode;
+    fn commit(&self, committer: &ConsumerGroupMetadata) -> ErrorCode;
     /// Returns the partitions that no other member has.
     fn held(&self) -> &BTreeSet<TopicPartition>;
     fn lists_members(&self) -> bool;
@@ -128,7 +128,7 @@ impl Coordinator for Classic {
         self.is_rebalancing = true;
     }
 
-    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode {
+    fn commit(&self, committer: &ConsumerGroupMetadata) -> ErrorCode {
         match self.check(&committer.member_id, committer.generation) {
             // A group without members accepts commits from outside.
             _ if committer.generation < 0 && self.members.is_empty() => ErrorCode::NONE,
@@ -224,7 +224,7 @@ impl Coordinator for Consumer {
         self.group_epoch += 1;
     }
 
-    fn commit(&self, committer: &OffsetCommitIdentity) -> ErrorCode {
+    fn commit(&self, committer: &ConsumerGroupMetadata) -> ErrorCode {
         match self.epoch {
             None if committer.generation < 0 => ErrorCode::NONE,
             None => ErrorCode::UNKNOWN_MEMBER_ID,
@@ -249,7 +249,7 @@ struct World<M, C> {
     chance: Chance,
     now: Duration,
     topics: BTreeSet<String>,
-    view: ClusterView,
+    view: MetadataSnapshot,
     wake_at: Option<Duration>,
     /// Answers that are on their way, and when they arrive.
     answers: Vec<(Duration, u64, Result<GroupMemberResponse>)>,
@@ -443,7 +443,12 @@ enum Wrong {
 struct Odd<M>(M, Wrong);
 
 impl<M: GroupMembership> GroupMembership for Odd<M> {
-    fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &ClusterView, now: Duration) -> GroupMemberEffects {
+    fn poll(
+        &mut self,
+        topics: Option<&BTreeSet<String>>,
+        view: &MetadataSnapshot,
+        now: Duration,
+    ) -> GroupMemberEffects {
         self.0.poll(topics, view, now)
     }
 
@@ -471,9 +476,9 @@ impl<M: GroupMembership> GroupMembership for Odd<M> {
         self.1 == Wrong::DoesNotWait || self.0.has_left()
     }
 
-    fn committer(&self) -> OffsetCommitIdentity {
+    fn committer(&self) -> ConsumerGroupMetadata {
         match self.1 == Wrong::ForgetsItself && self.0.removal().is_some() {
-            true => OffsetCommitIdentity::anyone("g"),
+            true => ConsumerGroupMetadata::anyone("g"),
             false => self.0.committer(),
         }
     }
@@ -484,7 +489,7 @@ impl<M: GroupMembership> GroupMembership for Odd<M> {
 
     fn commit_refused(
         &mut self,
-        committer: &OffsetCommitIdentity,
+        committer: &ConsumerGroupMetadata,
         partitions: &[&TopicPartition],
         error: ClientError,
         now: Duration,

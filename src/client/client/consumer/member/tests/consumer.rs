@@ -283,7 +283,7 @@ fn a_commit_with_an_old_epoch_is_repeated_with_the_new_one() {
     assert_eq!(member.requests.len(), 1);
     member.beats(4, None);
     let verdict = member.refuse_commit(&committer, &[0], ErrorCode::STALE_MEMBER_EPOCH);
-    assert!(matches!(verdict, CommitErrorAction::Repeat(OffsetCommitIdentity { generation: 4, .. })), "{verdict:?}");
+    assert!(matches!(verdict, CommitErrorAction::Repeat(ConsumerGroupMetadata { generation: 4, .. })), "{verdict:?}");
     // A partition that it gave up may have been read by others.
     assert!(matches!(
         member.refuse_commit(&committer, &[7], ErrorCode::STALE_MEMBER_EPOCH),

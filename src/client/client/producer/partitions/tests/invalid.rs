@@ -8,12 +8,12 @@ fn started(pairs: &[(&str, &str)]) -> Bench {
     bench
 }
 
-fn send_batch<const N: usize>(bench: &mut Bench, values: [&str; N]) -> ([Delivery; N], Vec<InFlightBatch>) {
+fn send_batch<const N: usize>(bench: &mut Bench, values: [&str; N]) -> ([RecordDeliveryFuture; N], Vec<InFlightBatch>) {
     let deliveries = values.map(|value| bench.send(value));
     (deliveries, bench.all().remove(0))
 }
 
-fn assert_collateral(delivery: &Delivery) {
+fn assert_collateral(delivery: &RecordDeliveryFuture) {
     let error = error(delivery);
     assert!(matches!(error, ClientError::Collateral(_)), "{error}");
     assert!(error.to_string().contains("no key"), "{error}");

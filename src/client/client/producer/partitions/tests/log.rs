@@ -57,7 +57,7 @@ struct Simulation {
     /// The connection of the producer. A broken one may still have requests that its broker handles later.
     messages: VecDeque<Message>,
     late: VecDeque<Message>,
-    deliveries: Vec<Delivery>,
+    deliveries: Vec<RecordDeliveryFuture>,
     scenario: Scenario,
     /// The values that the broker rejects.
     invalid: BTreeSet<usize>,
@@ -83,7 +83,7 @@ pub(super) fn run(seed: u64, scenario: Scenario) {
     for _ in 0..STEPS {
         simulation.step();
     }
-    while !simulation.deliveries.iter().all(Delivery::is_done) {
+    while !simulation.deliveries.iter().all(RecordDeliveryFuture::is_done) {
         simulation.advance(10);
         simulation.receive(true);
     }
