@@ -137,7 +137,7 @@ def main() -> None:
     parser.add_argument("--window", type=float, default=3, help="the seconds per CPU measurement")
     parser.add_argument("--max-warm-up", type=float, default=20, help="the base warm-up limit, in seconds")
     parser.add_argument("--seconds", type=int, default=60, help="the duration of the latency measurement")
-    parser.add_argument("--rate", type=int, default=200, help="the records per second in the latency measurement")
+    parser.add_argument("--rate", type=int, default=100, help="the records per second in the latency measurement")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
     parser.add_argument("--write", action="store_true", help="update the benchmarks page and README")
     options = parser.parse_args()

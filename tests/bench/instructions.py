@@ -83,6 +83,7 @@ def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
     """Return functions that each send one kind of request many times."""
     with sl.connect(bootstrap) as client:
         client.create_topic("orders")
+        client.create_topic("idle", 100)
         client.admin().alter_offsets("committing", {("orders", 0): 0})
     connection, member = wire.Connection(bootstrap), Member("beating", "orders")
 
@@ -104,12 +105,15 @@ def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
     error_at = 4 + len(of_orders(b""))
     batch = wire.batch([wire.record(offset, None, bytes(100)) for offset in range(10)])
     fetch = i32(-1) + i32(0) + i32(1) + i32(1 << 20) + i8(0) + of_orders(i64(0) + i32(len(batch)))
+    idle_partitions = array([i32(index) + i64(0) + i32(1 << 20) for index in range(100)])
+    long_poll = i32(-1) + i32(1) + i32(1) + i32(1 << 20) + i8(0) + array([string("idle") + idle_partitions])
     commit = string("committing") + i32(-1) + string("") + of_orders(i64(1) + string(None))
     return {
         "Produce of ten records": partial(
             repeat, wire.request(wire.PRODUCE, 7, wire.produce("orders", batch)), error_at
         ),
         "Fetch of one batch": partial(repeat, wire.request(wire.FETCH, 4, fetch), error_at + 4),
+        "Fetch of 100 idle partitions": partial(repeat, wire.request(wire.FETCH, 4, long_poll), error_at + 2),
         "ConsumerGroupHeartbeat": partial(repeat, member.request(0)[4:], 9),
         "OffsetCommit": partial(repeat, wire.request(OFFSET_COMMIT, 5, commit), error_at + 4),
     }
@@ -160,12 +164,12 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder, sl.Cluster() as cluster:
         counts = counted(Path(folder), cluster.bootstrap_servers)
     if REPLICATED in counts:
-        print(f"{REPLICATED:25}{counts.pop(REPLICATED):9,} instructions")
+        print(f"{REPLICATED:30}{counts.pop(REPLICATED):9,} instructions")
     if "--write" in sys.argv:
         STORED.write_text(json.dumps(counts, indent=2) + "\n")
     stored = json.loads(STORED.read_text())
     for name, count in counts.items():
-        print(f"{name:25}{count:9,} instructions, {count / stored[name]:.2f} of the stored count")
+        print(f"{name:30}{count:9,} instructions, {count / stored[name]:.2f} of the stored count")
     higher = [name for name, count in counts.items() if count > ALLOWED * stored[name]]
     if higher:
         print(f"too many instructions: {', '.join(higher)}. If that is intended, store them with --write")

@@ -116,7 +116,8 @@ def tick(bootstrap: str, topic: str, count: int, rate: int, size: int) -> dict[s
     start = time.monotonic()
     for n in range(count):
         due = start + n / rate
-        time.sleep(max(0, due - time.monotonic()))
+        if (wait := due - time.monotonic()) > 0:
+            time.sleep(wait)
         producer.produce(topic, struct.pack("<q", int(due * 1e9)) + bytes(size - 8), partition=0)
         producer.poll(0)
     producer.flush(60)

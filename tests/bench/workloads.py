@@ -139,7 +139,8 @@ def small_batches(cluster: Cluster, topic: str) -> Progress:
                     if sent - received < MAX_LAG:
                         producer.produce(topic, bytes(1024), partition=sent * 37 % partitions)
                         sent += 1
-                    time.sleep(max(0, start + number / STEADY_RATE - time.monotonic()))
+                    if (wait := start + number / STEADY_RATE - time.monotonic()) > 0:
+                        time.sleep(wait)
                 producer.poll(0)
                 count = sum(message.error() is None for message in consumer.consume(MAX_LAG, 0))
                 received += count
