@@ -165,9 +165,9 @@ impl<const N: usize> IndexFile<N> {
             candidates = if is_before(&entry) { middle..candidates.end } else { candidates.start..middle };
         }
 
-        let mut remaining = vec![[0; N]; candidates.len()];
-        read(candidates.start, remaining.as_flattened_mut())?;
-        Ok(floor_in(&remaining))
+        let mut remaining = vec![0u8; candidates.len() * N];
+        read(candidates.start, &mut remaining)?;
+        Ok(floor_in(remaining.as_chunks().0))
     }
 
     fn read_file(&self) -> io::Result<Option<Vec<u8>>> {

@@ -21,6 +21,8 @@ use strandline_common::blocking::in_place;
 /// The most bytes in one call, which bounds the cost of the page cache check. A default send buffer accepts fewer.
 const MAX_SEND_BYTES: usize = 256 << 10;
 const MIN_PAGE_BYTES: usize = 4 << 10;
+/// The kernel's readahead loads a shorter range together with its first page.
+const MIN_FAULT_IN_BYTES: usize = 64 << 10;
 /// How long to wait for the lock of [`MAPS`]. In a forked child, a thread that no longer exists may hold it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
@@ -74,6 +76,13 @@ impl<'a> FileRegion<'a> {
 
         let sent = if is_cached(&self.bytes[..len]) { send() } else { in_place(send) };
         Ok(sent?)
+    }
+}
+
+/// Reads any of these mapped bytes that are not in the page cache, while another thread runs this one's tasks.
+pub(crate) fn fault_in(bytes: &[u8]) {
+    if bytes.len() >= MIN_FAULT_IN_BYTES && !bytes.chunks(MAX_SEND_BYTES).all(is_cached) {
+        in_place(|| std::hint::black_box(bytes.iter().step_by(MIN_PAGE_BYTES).fold(0, |sum, byte| sum ^ byte)));
     }
 }
 

@@ -66,7 +66,13 @@ impl Segment {
 
         let now = self.handles.integrity().now();
         let trusted = state.trusted.at(now);
+        let needs_crc_at = |position: u64| params.check_crcs && !trusted.iter().any(|range| range.contains(&position));
         let mut bytes = self.slice(start, limit.max(first.end()).min(intact.bytes.end))?;
+        #[cfg(target_os = "linux")]
+        if needs_crc_at(start) {
+            crate::fs::sendfile::fault_in(&bytes);
+        }
+
         let mut len = 0;
         let mut next_offset = first.base_offset;
         let mut has_verified = false;
@@ -75,7 +81,7 @@ impl Segment {
         while let Ok(batch) = Batch::parse(&bytes[len..]) {
             let position = start + len as u64;
             let end = len + batch.size_in_bytes();
-            let needs_crc = params.check_crcs && !trusted.iter().any(|range| range.contains(&position));
+            let needs_crc = needs_crc_at(position);
             let following = || peek_base_offset(&bytes[end..]).or_else(|| self.offset_at(start + end as u64, &intact));
             let check = state.summary.check_header(&batch, next_offset, following);
             match check.and_then(|()| verify_crc(&batch, needs_crc)) {
