@@ -27,6 +27,8 @@ pub struct CorruptSegmentRange {
     pub reason: String,
     /// Whether the whole file is missing.
     pub is_missing: bool,
+    /// Whether the bytes are intact, but the outcome of their transaction is lost.
+    pub is_in_doubt: bool,
 }
 
 impl CorruptSegmentRange {

@@ -37,6 +37,7 @@ pub mod dir;
 pub mod disk_space;
 mod error;
 pub mod fs;
+mod in_doubt;
 mod index_file;
 pub mod leader_epoch;
 pub mod manifest;

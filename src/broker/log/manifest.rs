@@ -336,9 +336,12 @@ impl Log {
 
     fn capture_manifest(&self) -> LogManifest {
         let mut segments: Vec<ManifestEntry> = Vec::new();
+        let mut is_in_doubt = false;
         for segment in &self.segments {
             let summary = segment.summary();
-            let is_damaged = segment.is_damaged();
+            let damage = segment.damage();
+            let is_damaged = damage.iter().any(|damage| !damage.is_in_doubt);
+            is_in_doubt |= damage.iter().any(|damage| damage.is_in_doubt);
             if summary.size == 0 {
                 continue;
             }
@@ -362,7 +365,8 @@ impl Log {
         LogManifest {
             is_replicated: self.manifest.is_replicated,
             topic_id: self.manifest.topic_id,
-            aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets),
+            // While an entry is missing, the CRC must keep failing, so that a restart does not forget the loss.
+            aborted_crc: aborted_crc(&self.shared.aborted.read(), &offsets) ^ u32::from(is_in_doubt),
             epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
             offsets,
             segments,

@@ -17,7 +17,7 @@ use super::producer_state::ProducerStates;
 use super::segment::{Segment, TXN_INDEX};
 use super::segment_checkpoint::SegmentCheckpoint;
 use super::transaction_index::{self, AbortedTxn};
-use super::{producer_history, producer_snapshot};
+use super::{in_doubt, producer_history, producer_snapshot};
 
 /// About how many bytes before a snapshot are read if it has no history. Batches in flight are close to each other.
 const READ_BACK: u64 = 16 << 20;
@@ -84,6 +84,9 @@ pub(super) fn repair_aborted(
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
     keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
+    if !manifest.matches_aborted(&rebuilt) && segments.iter().any(|segment| segment.is_damaged()) {
+        in_doubt::mark_transactions(segments).map_err(StorageError::io("reading", dir))?;
+    }
 
     let has_changed = rebuilt != *aborted;
     *aborted = rebuilt;

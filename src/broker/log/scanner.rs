@@ -121,6 +121,7 @@ impl SegmentScanner {
             offsets: self.next_offset..end_offset,
             reason,
             is_missing: self.file.is_none(),
+            is_in_doubt: false,
         });
         self.position = end;
     }

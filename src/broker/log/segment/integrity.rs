@@ -41,6 +41,24 @@ pub(super) struct SegmentIntegrityState {
     pub(super) needs_hash_check: bool,
 }
 
+impl SegmentIntegrityState {
+    /// Adds damaged ranges, and merges those that overlap.
+    fn add_damage(&mut self, ranges: Vec<CorruptSegmentRange>) {
+        self.damage.extend(ranges);
+        self.damage.sort_by_key(|damage| damage.bytes.start);
+        self.damage.dedup_by(|next, kept| {
+            let overlaps = next.bytes.start < kept.bytes.end;
+            if overlaps {
+                kept.bytes.end = kept.bytes.end.max(next.bytes.end);
+                kept.offsets.end = kept.offsets.end.max(next.offsets.end);
+                kept.is_missing |= next.is_missing;
+                kept.is_in_doubt |= next.is_in_doubt;
+            }
+            overlaps
+        });
+    }
+}
+
 impl SegmentIntegrity {
     pub(super) fn new(base_offset: Offset, size: u64) -> SegmentIntegrity {
         let summary = match size {
@@ -90,6 +108,11 @@ impl Segment {
     /// Returns the damage that has been found so far, in order.
     pub(crate) fn damage(&self) -> Vec<CorruptSegmentRange> {
         self.integrity.state.lock().damage.clone()
+    }
+
+    /// Records damage that a scan of this segment cannot find.
+    pub(crate) fn add_damage(&self, ranges: Vec<CorruptSegmentRange>) {
+        self.integrity.state.lock().add_damage(ranges);
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -181,7 +204,8 @@ impl Segment {
         self.log.close();
 
         let mut state = self.integrity.state.lock();
-        state.damage = damage;
+        state.damage.retain(|damage| damage.is_in_doubt);
+        state.add_damage(damage);
         state.trusted = VerifiedSegmentRanges::default();
         state.needs_hash_check = false;
         self.integrity.diagnoses.fetch_add(1, Ordering::Release);

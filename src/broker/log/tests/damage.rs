@@ -300,3 +300,44 @@ fn the_manifest_overrides_files_that_have_no_checksum() {
     let dir = LogDir::open(FileCache::new(fs, 8), Path::new("/data"), "test").unwrap();
     assert_eq!(dir.topic_id(&partition).unwrap(), Some(TOPIC_ID));
 }
+
+#[test]
+fn aborted_records_stay_unreadable_when_their_marker_and_its_index_are_lost() {
+    let (fs, mut log) = filled(false);
+    let producer = BatchProducerFields { id: 99, epoch: 0, base_sequence: 0 };
+    let base_offset = log.log_end_offset();
+    let options = BatchOptions { base_offset, leader_epoch: 9, producer, transactional: true, ..Default::default() };
+    let mut builder = BatchBuilder::new(options);
+    builder.append(NOW, None, Some(b"aborted".as_slice()), std::iter::empty());
+    log.append_as_follower(builder.build().unwrap(), NOW).unwrap();
+    for _ in 0..30 {
+        log.append_as_leader(batch(&["plain"]), 9, NOW).unwrap();
+    }
+    let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, producer.id, 0);
+    log.append(marker.unwrap(), 9, AppendOrigin::Coordinator, NOW).unwrap();
+
+    let lost_from = log.active_segment().base_offset();
+    let mut expected = readable(&log.reader());
+    expected.retain(|(offset, _)| *offset != base_offset && *offset < lost_from);
+    let close = |mut log: Log| {
+        log.close(NOW).unwrap();
+        log.save_manifest().unwrap();
+    };
+    close(log);
+    for path in files(&fs, |name| name.starts_with(&format!("{lost_from:020}"))) {
+        inject(&fs, &path, Fault::Delete);
+    }
+
+    for _restart in 0..2 {
+        let log = reopen(&fs, true);
+        scrub(&log.reader());
+        assert_eq!(readable(&log.reader()), expected);
+        assert_eq!(log.damage().unwrap().offsets, base_offset..base_offset + 1);
+        close(log);
+    }
+
+    let dir = ReadOnlyDataDir::open(fs.clone(), Path::new("/data")).unwrap().strict();
+    dir.open_topic("flights").unwrap().remove(&0).unwrap().drop_damaged(fs.as_ref()).unwrap();
+    let log = reopen(&fs, true);
+    assert_eq!((readable(&log.reader()), log.damage()), (expected, None));
+}
