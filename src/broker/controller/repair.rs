@@ -105,7 +105,10 @@ fn last_copy(damage: &ControllerError, advice: &str) -> ControllerError {
         && !removable.is_empty()
     {
         let paths: Vec<String> = removable.iter().map(|path| path.display().to_string()).collect();
-        message = format!("{message}. To discard the metadata from the damage onward, remove {}", paths.join(" and "));
+        message = format!(
+            "{message}. To discard the metadata from the damage onward, including later topics, remove {}",
+            paths.join(" and ")
+        );
     }
     ControllerError::Unrecoverable(message)
 }

@@ -131,7 +131,7 @@ pub(super) struct Verify {
     /// Rewrite a data directory's damaged segments without their damaged records, keeping the originals
     #[arg(long)]
     drop_damaged: bool,
-    /// Also drop damaged records from replicated partitions, whose other replicas may still have them
+    /// Also drop damaged records from the schema topic, and from partitions whose other replicas may still have them
     #[arg(long, requires = "drop_damaged")]
     force: bool,
     /// Object store URL, for snapshots from earlier releases that refer to remote records
@@ -145,9 +145,8 @@ pub(super) struct Verify {
 impl Verify {
     pub(super) fn run(self) -> Result<(), Failure> {
         let contains = |name| self.snapshot.join(name).exists();
-        if !contains(strandline_snapshot::MANIFEST)
-            && (contains(strandline_log::dir::LOCK) || contains(strandline_log::meta_properties::FILE))
-        {
+        // An incomplete snapshot resembles a data directory, but no broker has ever locked it.
+        if !contains(strandline_snapshot::MANIFEST) && contains(strandline_log::dir::LOCK) {
             return verify_data_dir::run(
                 &self.snapshot,
                 SalvageOptions { drop_damaged: self.drop_damaged, force: self.force },

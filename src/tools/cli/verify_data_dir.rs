@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::Path;
 
+use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::TopicPartition;
 use strandline_log::fs::{FileSystem, RealFs};
 use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError};
@@ -20,17 +21,18 @@ const BAR_WIDTH: usize = 40;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SalvageOptions {
     pub(super) drop_damaged: bool,
-    /// Whether to drop damage even if another replica may have the records.
+    /// Whether to drop damage even if another replica may have the records, or schema IDs may be reused.
     pub(super) force: bool,
 }
 
 /// Verifies the data directory `root`. Fails if any damage remains.
 pub(super) fn run(root: &Path, options: SalvageOptions) -> Result<(), Failure> {
     let fs = RealFs::shared();
-    let dir = super::open_data_dir(root)?.strict();
+    let dir = ReadOnlyDataDir::open(fs.clone(), root)?.strict();
     let mut out = Output::stdout();
 
     let (logs, mut problems) = open_logs(&dir)?;
+    problems.extend(unfinished_repairs(fs.as_ref(), root)?);
     // No broker may start between the scan and the rewrite.
     let _lock = options.drop_damaged.then(|| fs.lock(&root.join(strandline_log::dir::LOCK))).transpose()?;
     let partitions = counted(logs.len() as u64, "partition", "partitions");
@@ -96,6 +98,20 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError>
     Ok((logs, problems))
 }
 
+/// Returns a message for each damaged replica that has been set aside. Its replacement is intact, but may be incomplete.
+fn unfinished_repairs(fs: &dyn FileSystem, root: &Path) -> std::io::Result<Vec<String>> {
+    let describe = |name: &str| {
+        let (id, _) = name.strip_suffix("-stray")?.rsplit_once(".damaged_")?;
+        (!id.starts_with(METADATA_TOPIC)).then(|| {
+            format!(
+                "the repair of {id} is unfinished: start the broker to resume it. If no replica is healthy, use \
+                 --drop-damaged --force on a broker that reports log-damaged"
+            )
+        })
+    };
+    Ok(fs.list(root)?.iter().filter_map(|entry| describe(&entry.name)).collect())
+}
+
 /// Verifies all logs, and returns their size.
 fn scan(logs: &Logs, problems: &mut Vec<String>) -> u64 {
     let total: u64 = logs.iter().map(|(_, log)| log.reader.size()).sum();
@@ -138,6 +154,12 @@ fn remedy(root: &Path, id: &TopicPartition, log: &ReadOnlyLog, options: SalvageO
     if log.is_replicated && !options.force {
         let remedy = "start the broker to repair it from another replica. Only if every replica is damaged, use \
                       --drop-damaged --force on one of them";
+        return Some(remedy.to_owned());
+    }
+
+    if id.topic == SCHEMAS_TOPIC && !options.force {
+        let remedy = "restore a backup if you can. If the newest schemas are dropped, their IDs are assigned again, and old \
+                      records then resolve to the wrong schema. To accept that, use --drop-damaged --force";
         return Some(remedy.to_owned());
     }
 

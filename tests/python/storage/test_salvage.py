@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import pytest
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
 import strandline as sl
 from strandline.errors import CorruptMessageError
@@ -90,3 +91,25 @@ def test_deleting_the_oldest_segment_by_hand_only_warns(data_dir: Path) -> None:
         assert scanned(cluster) == VALUES[6:]
         cluster.brokers[0].stop()
         assert any("offsets 0 to 5: treating them as deleted" in line for line in cluster.brokers[0].log)
+
+
+def test_verify_reports_an_unfinished_repair(data_dir: Path) -> None:
+    (data_dir / "ledger-0").rename(data_dir / f"ledger-0.damaged_20_{'0' * 32}-stray")
+    (data_dir / "ledger-0").mkdir()
+
+    report = verify(data_dir, "--drop-damaged", "--force")
+    assert report.returncode == 1
+    assert "the repair of ledger-0 is unfinished" in report.stderr
+
+
+def test_dropping_schemas_needs_force(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path) as cluster:
+        registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
+        registry.register_schema("ledger-value", Schema('"string"', "AVRO"))
+    [segment] = tmp_path.glob("_schemas-0/*.log")
+    segment.write_bytes(segment.read_bytes().replace(b"ledger", b"Ledger", 1))
+
+    report = verify(tmp_path, "--drop-damaged")
+    assert report.returncode == 1
+    assert "their IDs are assigned again" in report.stderr
+    assert verify(tmp_path, "--drop-damaged", "--force").returncode == 0

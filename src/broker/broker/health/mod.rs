@@ -144,7 +144,10 @@ impl HealthMonitor {
         match obstacle {
             _ if replicas == Some(1) => format!("{id}: {}", damage.with_advice()),
             Some(obstacle) => format!("{id}: {damage}. It cannot be repaired, because {obstacle}"),
-            None => format!("{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync"),
+            None => format!(
+                "{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync. If all its other \
+                 replicas are damaged or stuck in repair, stop this broker and run `strandline verify` on its data directory"
+            ),
         }
     }
 
