@@ -232,6 +232,7 @@ class BaseRunner(ABC, Generic[StatusT]):
     def note_success(self) -> None:
         """Note that the job has committed a micro-batch, or has found nothing to do."""
         self._counted_positions = self.positions
+        self.watchdog.note_recovery()
         self.note_progress()
         self._check_inputs()
         if self._waiting_since is not None:
@@ -294,6 +295,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         is_new = self.status.waits_for != reason
         self.report(waits_for=reason)
         self.health.error = None
+        self.watchdog.note_recovery()
         if self._waiting_since is None:
             self._waiting_since = monotonic()
         if is_new:
@@ -372,21 +374,31 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the run has been blocked for its stall timeout."""
+        """Whether the run has been blocked or retrying for its stall timeout."""
+        if self.final_state is None and self.watchdog.has_stalled_retrying(monotonic()):
+            return True
         blockage = self.blockage
         return blockage is not None and blockage.is_stalled
 
     def _report_blockages(self, ended: threading.Event) -> None:
         """Log and publish each change of `blockage`, until the run has ended."""
         reported = None
+        was_stalled_retrying = False
         while not ended.wait(self.watchdog.blocked_after / 15):
+            is_stalled_retrying = self.watchdog.has_stalled_retrying(monotonic())
+            if is_stalled_retrying and not was_stalled_retrying:
+                LOG.error("%s has stalled: its retries keep failing: %s", self.title, self.health.error)
+                self.publisher.note_change()
+            was_stalled_retrying = is_stalled_retrying
+
             blockage = self.blockage
             current = None if blockage is None else (blockage.reason, blockage.is_stalled)
             if current != reported:
                 reported = current
                 self.publisher.note_change()
                 if blockage is None:
-                    LOG.info("%s is unblocked", self.title)
+                    if self.health.error is None:
+                        LOG.info("%s is unblocked", self.title)
                 elif blockage.is_stalled:
                     LOG.error("%s has stalled: it is %s", self.title, blockage)
                 else:
@@ -516,7 +528,9 @@ class BaseRunner(ABC, Generic[StatusT]):
                 if not self.stopping.is_set() and self.health.note_error(_message(error), monotonic()):
                     LOG.warning("%s is retrying from its last checkpoint: %s", self.title, error)
                     self.publisher.note_change()
-                self.rest(self.health.retry_delay(monotonic()))
+                delay = self.health.retry_delay(monotonic())
+                self.watchdog.note_retry(monotonic() + delay)
+                self.pause(delay)
             else:
                 self.note_success()
                 return

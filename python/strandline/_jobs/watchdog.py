@@ -1,8 +1,9 @@
-"""Detects a job that makes no progress although it has raised no error.
+"""Detects a job that makes no progress.
 
 A job is *blocked* after `BLOCKED_AFTER` seconds without progress, and *stalled* after its stall timeout. Finishing a
 batch of work is progress, and so is finding nothing to do. A job that keeps polling for something that it needs
-reports an `Obstacle` instead. No I/O: times are arguments, in seconds.
+reports an `Obstacle` instead. Failed attempts count toward the stall timeout until the job recovers.
+No I/O: times are arguments, in seconds.
 """
 
 from __future__ import annotations
@@ -58,6 +59,11 @@ class Watchdog:
         self.stall_timeout = STALL_TIMEOUT
         self._thread_id: int | None = None
         self._progressed_at = 0.0
+        # The last progress before the current series of failed attempts, and the time that the series has taken.
+        self._outage_began_at: float | None = None
+        self._outage_seconds = 0.0
+        # More specific descriptions for keys of `_DEPENDENCIES`. Any thread may change them.
+        self.descriptions: dict[str, str] = {}
         # Each obstacle and the time when it appeared, by the component that reports it.
         self._obstacles: dict[str, tuple[Obstacle, float]] = {}
 
@@ -75,6 +81,24 @@ class Watchdog:
         """Record progress. A time in the future covers an intentional wait."""
         self._progressed_at = until
 
+    def note_retry(self, at: float) -> None:
+        """Record a failed attempt, and the time of the next one."""
+        if self._outage_began_at is None:
+            self._outage_began_at = self._progressed_at
+        self._outage_seconds = at - self._outage_began_at
+        self._progressed_at = at
+
+    def note_recovery(self) -> None:
+        """End a series of failed attempts."""
+        self._outage_began_at = None
+        self._outage_seconds = 0.0
+
+    def has_stalled_retrying(self, now: float) -> bool:
+        """Return whether the failed attempts and the current operation have together taken the stall timeout."""
+        if self._outage_began_at is None:
+            return False
+        return self._outage_seconds + now - self._progressed_at >= self.stall_timeout
+
     def set_obstacle(self, component: str, obstacle: Obstacle | None, now: float) -> None:
         """Replace or clear a component's obstacle. A replacement keeps the original start time."""
         if obstacle is None:
@@ -89,7 +113,8 @@ class Watchdog:
             return None
         waits = []
         if (seconds := now - self._progressed_at) >= self.blocked_after:
-            waits.append((seconds, _awaited_by(self._thread_id)))
+            dependency = _awaited_by(self._thread_id)
+            waits.append((seconds, self.descriptions.get(dependency, dependency)))
         for obstacle, since in self._obstacles.copy().values():
             if obstacle.is_definite or now - since >= self.blocked_after:
                 waits.append((now - since, obstacle.reason))

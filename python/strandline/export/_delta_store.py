@@ -53,6 +53,8 @@ _ROW_CHANGE = re.compile("WRITE|DELETE|UPDATE|MERGE|RESTORE|TRUNCATE|COPY INTO|S
 # deltalake raises many failed requests as a plain `DeltaError`, so only the message identifies them.
 _FAILED_REQUEST = re.compile(r"Error performing|error sending request|HTTP error|Generic (S3|GCS|MicrosoftAzure) error")
 _DENIED_REQUEST = re.compile("401 Unauthorized|403 Forbidden")
+_ANSI_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+_CAUSE_SEPARATOR = re.compile(r"\n *↳ ")
 
 Marks = dict[str, int]
 
@@ -72,6 +74,13 @@ def marks_for(lineage: Lineage, offsets: Mapping[int, int], contents: Contents, 
     return marks | {f"{origin}/failovers": len(lineage.failovers), "contents": int(contents), "digest": digest}
 
 
+def _one_line(message: str) -> str:
+    """Undo deltalake's terminal formatting, which puts each cause on its own line after a colored arrow."""
+    plain = _ANSI_COLOR.sub("", message)
+    lines = _CAUSE_SEPARATOR.sub(": ", plain).strip().splitlines()
+    return " ".join(line.strip() for line in lines)
+
+
 class DeltaStore:
     """A Delta table, which may not exist yet."""
 
@@ -89,7 +98,7 @@ class DeltaStore:
         try:
             yield
         except (DeltaError, OSError) as error:
-            message = str(error)
+            message = _one_line(str(error))
             if _DENIED_REQUEST.search(message):
                 raise UnclassifiedFailure(message) from error
             if self._spec.is_in_cloud and (type(error) is OSError or _FAILED_REQUEST.search(message)):

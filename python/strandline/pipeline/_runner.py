@@ -55,6 +55,8 @@ class Runner(BaseRunner[PipelineStatus]):
         if spec.output is None and isinstance(spec.query, str):
             raise spec.needs_output()
         super().__init__(spec.name, client, until, PipelineStatus(), spec.start)
+        if callable(spec.query):
+            self.watchdog.descriptions["its query"] = "its Python function"
         self.spec, self.query, self.now = spec, query, now
         # The start, if it was fixed before all inputs existed.
         self.origin: dict[str, Any] | None = None

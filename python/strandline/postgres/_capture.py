@@ -160,12 +160,19 @@ class CaptureRunner(DatabaseRunner):
 
     def watch(self, done: threading.Event) -> None:
         """Measure the slot, and name a backend for which a statement waits, as the creation of the slot may."""
-        with self.connect() as db:
-            while not done.is_set():
-                self.measure(db)
-                if (pid := one(db, _BLOCKER)) is not None:
-                    self.log_once(f"backend {pid}", f"is waiting for the open transaction of backend {pid}")
-                done.wait(MEASURE)
+        descriptions = self.watchdog.descriptions
+        try:
+            with self.connect() as db:
+                while not done.is_set():
+                    self.measure(db)
+                    if (pid := one(db, _BLOCKER)) is not None:
+                        self.log_once(f"backend {pid}", f"is waiting for the open transaction of backend {pid}")
+                        descriptions["PostgreSQL"] = f"PostgreSQL backend {pid} to end its open transaction"
+                    else:
+                        descriptions.pop("PostgreSQL", None)
+                    done.wait(MEASURE)
+        finally:
+            descriptions.pop("PostgreSQL", None)
 
     def left_behind(self) -> str | None:
         """Return what it means for the server that the slot has no reader."""

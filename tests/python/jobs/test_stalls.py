@@ -6,10 +6,12 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
 import strandline as sl
@@ -58,6 +60,26 @@ def test_polling_does_not_hide_an_obstacle() -> None:
     assert watchdog.blockage(330) is not None
 
 
+def test_retries_do_not_reset_the_stall_clock() -> None:
+    watchdog = Watchdog()
+    watchdog.start(0)
+    for now in range(40, 300, 40):
+        watchdog.note_retry(now)
+        watchdog.note_progress(now)
+    assert not watchdog.has_stalled_retrying(299)
+    assert watchdog.has_stalled_retrying(300)
+    watchdog.note_recovery()
+    assert not watchdog.has_stalled_retrying(300)
+
+
+def test_a_long_attempt_that_advances_after_a_retry_has_not_stalled() -> None:
+    watchdog = Watchdog()
+    watchdog.start(0)
+    watchdog.note_retry(40)
+    watchdog.note_progress(1000)
+    assert not watchdog.has_stalled_retrying(1001)
+
+
 def test_idle_and_waiting_jobs_make_progress(cluster: sl.Cluster, tmp_path: Path) -> None:
     cluster.create_topic("empty")
     jobs: list[Any] = [
@@ -85,8 +107,8 @@ def test_a_hanging_function_is_reported_everywhere(cluster: sl.Cluster, monkeypa
     with cluster.pipeline("slow", hang, inputs="orders", output="out").start() as run, ExitStack() as stack:
         stack.callback(released.set)
         assert entered.wait(60)
-        await_error(cluster, "slow", "waiting for its query")
-        assert run.status().waits_for == "its query"
+        await_error(cluster, "slow", "waiting for its Python function")
+        assert run.status().waits_for == "its Python function"
         assert monitoring.health({"slow": run}) == (200, "ok\nslow: waiting\n")
         run._runner.watchdog.stall_timeout = 0.5
         assert monitoring.health({"slow": run}) == (503, "unhealthy\nslow: waiting (stalled)\n")
@@ -121,6 +143,27 @@ def test_an_export_that_starts_during_a_store_outage_waits_for_a_limited_time(
         s3.unavailable = 8
         with pytest.raises(sl.errors.JobError, match="cannot use s3://shop/lake"):
             export.run(until="end")
+
+
+def test_an_export_that_keeps_retrying_stalls_with_a_plain_error(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline.export._delta_options._RETRY_TIMEOUT", "1ms")
+    monkeypatch.setattr("strandline.export._runner._REQUEST_RETRY_SECONDS", 0)
+    monkeypatch.setattr("strandline._jobs.watchdog.STALL_TIMEOUT", 2.0)
+    lake = Lake(cluster, "s3://shop/lake", "delta")
+    with memory_s3() as s3, lake.export(storage_options=s3.options(), every=0.02).start() as run:
+        s3.unavailable = sys.maxsize
+        lake.send([1])
+        until("the export has stalled", lambda: "retrying (stalled)" in monitoring.health({"lake": run})[1])
+        await_error(cluster, lake.name, "503 Service Unavailable")
+        error = listed(cluster)[lake.name]["error"]
+        assert error.isprintable()
+        assert "↳" not in error
+
+        s3.unavailable = 0
+        assert run.catch_up(60).written == 1
+        until("the export is healthy", lambda: monitoring.health({"lake": run})[0] == 200)
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="requires a pseudo-terminal")
@@ -160,6 +203,23 @@ def test_readers_report_a_table_that_their_capture_has_dropped(
             await_error(cluster, job.name, "carts, which capture 'shop' does not provide")
         cluster.capture("shop", db.url, tables=["carts"]).run(until="latest")
         until("all jobs have resumed", lambda: all(run._runner.state == "running" for run in runs))
+
+
+@pytest.mark.peer
+def test_a_capture_names_the_transaction_that_delays_its_first_start(
+    cluster: sl.Cluster, postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
+    db = postgres.database()
+    db.table("carts", "n int PRIMARY KEY")
+    capture = cluster.capture("delayed", db.url, tables=["carts"])
+    with ThreadPoolExecutor() as pool, psycopg.connect(db.url) as writer:
+        writer.execute("INSERT INTO carts VALUES (1)")
+        finished = pool.submit(capture.run, until="latest")
+        until("the capture is listed", lambda: "delayed" in listed(cluster))
+        reason = f"PostgreSQL backend {writer.info.backend_pid} to end its open transaction"
+        await_error(cluster, "delayed", reason)
+    assert finished.result().written == 1
 
 
 @pytest.mark.peer
