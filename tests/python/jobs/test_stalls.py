@@ -160,6 +160,10 @@ def test_an_export_that_keeps_retrying_stalls_with_a_plain_error(
         error = listed(cluster)[lake.name]["error"]
         assert error.isprintable()
         assert "↳" not in error
+        until(
+            "doctor reports a problem",
+            lambda: ("job-retrying", "problem") in {(item.code, item.severity) for item in cluster.doctor().findings},
+        )
 
         s3.unavailable = 0
         assert run.catch_up(60).written == 1

@@ -56,6 +56,9 @@ fn judge_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {
                 format!("{title} is lost{age}: {host} sends no heartbeats, so {remedy}."),
             );
         }
+        StreamingJobState::Retrying if job.report.stalled => {
+            report.problem(DiagnosticCode::JobRetrying, format!("{title} is retrying and has stalled{age}: {error}."));
+        }
         StreamingJobState::Retrying => {
             report.warning(DiagnosticCode::JobRetrying, format!("{title} is retrying{age}: {error}."))
         }
