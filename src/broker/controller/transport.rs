@@ -32,13 +32,15 @@ const VERSION: i16 = 0;
 /// starting over would only add to its load.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 
+type SharedConnectionSlot = Arc<Mutex<QuorumConnectionSlot>>;
+
 /// The connections to the other controllers.
 #[derive(Debug)]
 pub(super) struct QuorumConnections {
     connector: ConnectionFactory,
     timeout: Duration,
     patience: Duration,
-    slots: parking_lot::Mutex<HashMap<(String, u16), Arc<Mutex<QuorumConnectionSlot>>>>,
+    slots: parking_lot::Mutex<HashMap<(String, u16), SharedConnectionSlot>>,
 }
 
 #[derive(Default)]

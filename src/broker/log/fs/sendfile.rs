@@ -26,8 +26,10 @@ const MIN_FAULT_IN_BYTES: usize = 64 << 10;
 /// How long to wait for the lock of [`MAPS`]. In a forked child, a thread that no longer exists may hold it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(1);
 
+type WeakMappedFile = (Weak<MmapRaw>, Weak<File>);
+
 /// The maps by start address. The references are weak, so the file cache alone decides which files stay open.
-static MAPS: RwLock<BTreeMap<usize, (Weak<MmapRaw>, Weak<File>)>> = RwLock::new(BTreeMap::new());
+static MAPS: RwLock<BTreeMap<usize, WeakMappedFile>> = RwLock::new(BTreeMap::new());
 
 /// Adds a map of `file`, starting at its first byte, to the index.
 pub(super) fn register(map: &Arc<MmapRaw>, file: &Arc<File>) {
