@@ -103,7 +103,7 @@ def test_verify_reports_an_unfinished_repair(data_dir: Path) -> None:
 
 
 def test_dropping_schemas_needs_force(tmp_path: Path) -> None:
-    with sl.Cluster(tmp_path) as cluster:
+    with sl.Cluster(tmp_path, schema_registry=True) as cluster:
         registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
         registry.register_schema("ledger-value", Schema('"string"', "AVRO"))
     [segment] = tmp_path.glob("_schemas-0/*.log")
