@@ -69,7 +69,11 @@ pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
 
     let (path, problem) = invalid.unwrap_or_else(|| {
         let path = segments.pop().map_or(dir, |(_, path)| path);
-        (path, format!("the log ends at offset {end}, but was committed up to {committed_end}"))
+        let problem = format!(
+            "the metadata log has lost committed changes: the log ends at offset {end}, but was committed up to \
+             {committed_end}"
+        );
+        (path, problem)
     });
     Err(ControllerError::Damaged { path, problem, removable: if end > 0 { evidence } else { Vec::new() } })
 }

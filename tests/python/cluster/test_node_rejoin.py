@@ -134,6 +134,7 @@ def test_a_voter_that_lost_committed_metadata_elects_no_stale_voter(tmp_path: Pa
             start.result(60)
         cluster.wait_healthy()
         assert read(cluster) == [b"kept"]
+        assert logged(short, "the metadata log has lost committed changes") == 1
         assert logged(short, "but was committed up to") == 1
         assert len(list((tmp_path / "broker-1").glob("__cluster_metadata-0.*-stray"))) == 1
         assert not logged(good, "below its committed offset")
