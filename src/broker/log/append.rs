@@ -103,7 +103,16 @@ impl Log {
         admission: impl Into<AppendOptions>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now)
+        let result = self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now);
+
+        if let Err(AppendError::OutOfOrderSequence { producer_id, sequence, expected }) = result {
+            let current_epoch = self.epochs.entries().last().filter(|entry| entry.epoch == leader_epoch);
+            let epoch_start = current_epoch.map_or(self.log_end, |entry| entry.start_offset);
+            if leader_epoch > 0 && self.producers.allow_gap_retry(producer_id, sequence, expected, epoch_start) {
+                return Err(AppendError::RetriableSequenceGap { producer_id, expected });
+            }
+        }
+        result
     }
 
     /// Appends one batch from each of several requests in a single write, with the same result as separate appends.

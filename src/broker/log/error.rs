@@ -171,6 +171,14 @@ pub enum AppendError {
         /// The expected sequence.
         expected: i32,
     },
+    /// NOT_ENOUGH_REPLICAS, which every client retries without changing its epoch.
+    #[error("sequence {expected} of producer {producer_id} has not reached the new leader: retry the batches in order")]
+    RetriableSequenceGap {
+        /// The producer.
+        producer_id: ProducerId,
+        /// The expected sequence.
+        expected: i32,
+    },
     /// INVALID_PRODUCER_EPOCH.
     #[error("{0}")]
     InvalidProducerEpoch(SequenceError),

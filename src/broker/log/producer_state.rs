@@ -12,6 +12,7 @@
 //! It is a plain state machine without file access: batches and the time go in, verdicts come out. It is saved as a
 //! [snapshot](super::producer_snapshot), and restored from the snapshot and the batches after it.
 
+mod gaps;
 mod retained;
 
 use std::borrow::Cow;
@@ -88,6 +89,8 @@ pub struct ProducerStateEntry {
     pub batches: VecDeque<BatchMetadata>,
     /// Older batches in that epoch, whose responses a leader change may have lost.
     pub retained: PreFailoverProducerBatches,
+    /// How many sequence gaps were answered with a retriable error since its last append. It is not stored.
+    pub retriable_gaps: usize,
     /// The largest timestamp of its last batch, used for expiration; -1 if it never wrote.
     pub last_timestamp: Timestamp,
     /// The epoch of the transaction coordinator that ended its last transaction; -1 if there was none.
@@ -113,6 +116,7 @@ impl Default for ProducerStateEntry {
             epoch: -1,
             batches: VecDeque::new(),
             retained: PreFailoverProducerBatches::default(),
+            retriable_gaps: 0,
             last_timestamp: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
@@ -173,6 +177,7 @@ impl ProducerStateEntry {
         self.set_epoch(batch.epoch);
         let evicted = if self.batches.len() == BATCHES { self.batches.pop_front() } else { None };
         self.retained.update(batch, evicted);
+        self.retriable_gaps = 0;
 
         self.batches.push_back(BatchMetadata {
             last_sequence: batch.last_sequence,

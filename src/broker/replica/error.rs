@@ -80,6 +80,7 @@ impl PartitionAppendError {
             AppendError::RecordListTooLarge { .. } => ErrorCode::RECORD_LIST_TOO_LARGE,
             AppendError::UnsupportedCompression(_) => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
             AppendError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            AppendError::RetriableSequenceGap { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
             AppendError::InvalidProducerEpoch(_) => ErrorCode::INVALID_PRODUCER_EPOCH,
             AppendError::InvalidTxnState(_) => ErrorCode::INVALID_TXN_STATE,
             AppendError::CoordinatorFenced(_) => ErrorCode::TRANSACTION_COORDINATOR_FENCED,

@@ -143,7 +143,9 @@ impl World {
                 self.acknowledge(appended.first_offset, id, sequence);
             }
             Err(PartitionAppendError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
-            Err(PartitionAppendError::Log(AppendError::OutOfOrderSequence { expected, .. })) => {
+            Err(PartitionAppendError::Log(
+                AppendError::OutOfOrderSequence { expected, .. } | AppendError::RetriableSequenceGap { expected, .. },
+            )) => {
                 producer.give_up();
                 // All batches before the first one that the producer waits for were acknowledged, so every leader must
                 // know them, and those after it that it has.

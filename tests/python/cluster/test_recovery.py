@@ -271,6 +271,22 @@ def write(cluster: sl.Cluster, sequence: int) -> int:
     return results[-1][1]
 
 
+def test_a_batch_that_overtakes_retries_after_a_failover_gets_a_retriable_error() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("orders", replication_factor=3)
+        cluster.wait_healthy()
+        # The old leader stores batches 0 and 1, and never receives batch 2.
+        assert [write(cluster, sequence) for sequence in (0, 1)] == [0, 1]
+        cluster.brokers[cluster.wait_leader("orders")].stop()
+        assert write(cluster, 0) == 0
+
+        # OUT_OF_ORDER_SEQUENCE_NUMBER would make librdkafka resend batch 1 under a new epoch, as a duplicate.
+        assert send_batch(cluster, cluster.wait_leader("orders"), 3) == (NOT_ENOUGH_REPLICAS, -1)
+
+        assert [write(cluster, sequence) for sequence in (1, 2, 3)] == [1, 2, 3]
+        assert numbers(cluster) == [0, 1, 2, 3]
+
+
 def logged(broker: sl.Broker, text: str) -> int:
     return sum(text in line for line in broker.log)
 

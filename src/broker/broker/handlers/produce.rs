@@ -12,8 +12,9 @@
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests of the connection are handled meanwhile
 //!   records   exactly one batch per partition; only Kafka's tools may write to internal topics
 //!   a retry   of one of a producer's last five batches gets the offset of the original, and waits in the same way
-//!   ordering  an idempotent producer's batches after one with a retriable error get that error: `refused_batches.rs`
-//!   bursts    requests that have arrived together share one write for each partition: `burst.rs`
+//!   ordering  an idempotent producer's batches after one with a retriable error get that error: `rejected_batches.rs`
+//!   gaps      after a leader change, a sequence gap is retriable at first: `log/producer_state/gaps.rs`
+//!   bursts    requests that have arrived together share one write for each partition: `coalescing.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
 //!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
 //!             to the transaction: `coordinators/txn_verification.rs`. The request must have a transactional id

@@ -118,6 +118,31 @@ fn a_topic_can_replace_timestamps_and_compression() {
 }
 
 #[test]
+fn a_sequence_gap_is_retriable_until_the_new_leader_has_appended_a_whole_window() {
+    // The second run crosses the point where sequences wrap.
+    for first in [100, i32::MAX - 2] {
+        let (mut log, _) = open(&memory(), LogConfig::default());
+        let mut append = |delta: i32, leader_epoch| {
+            let base_sequence = first.wrapping_add(delta) & i32::MAX;
+            let batch = build(NOW, &["a"], Compression::NONE, BatchProducerFields { id: 7, epoch: 0, base_sequence });
+            log.append_as_leader(batch, leader_epoch, NOW)
+        };
+        append(0, 1).unwrap();
+        assert!(matches!(append(2, 1), Err(AppendError::OutOfOrderSequence { .. })), "the leader has not changed");
+        assert!(matches!(append(-9, 2), Err(AppendError::OutOfOrderSequence { .. })), "an old batch is not a gap");
+
+        for next in 1..=5 {
+            for _ in 0..5 {
+                assert!(matches!(append(next + 1, 2), Err(AppendError::RetriableSequenceGap { .. })));
+            }
+            assert!(matches!(append(next + 1, 2), Err(AppendError::OutOfOrderSequence { .. })), "the gap is permanent");
+            assert_eq!(append(next, 2).unwrap().first_offset, i64::from(next));
+        }
+        assert!(matches!(append(7, 2), Err(AppendError::OutOfOrderSequence { .. })));
+    }
+}
+
+#[test]
 fn a_duplicate_batch_returns_its_first_offset_even_after_a_restart() {
     let fs = memory();
     let (mut log, _) = open(&fs, small());
