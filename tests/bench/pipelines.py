@@ -211,7 +211,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--events", type=int, default=2_000_000)
+    parser.add_argument("--events", type=int, default=1_000_000)
     parser.add_argument("--quix")
     parser.add_argument("--only-cpu", action="store_true")
     parser.add_argument("--only-pace", action="store_true")
