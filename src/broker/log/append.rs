@@ -105,6 +105,10 @@ impl Log {
     ) -> Result<AppendInfo, AppendError> {
         let result = self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now);
 
+        // Only single appends count as a rejection, because a failed coalesced append is repeated batch by batch.
+        if let Err(AppendError::RetriableSequenceGap { producer_id, .. }) = result {
+            self.producers.defer_producer(producer_id);
+        }
         if let Err(AppendError::OutOfOrderSequence { producer_id, sequence, expected }) = result {
             let current_epoch = self.epochs.entries().last().filter(|entry| entry.epoch == leader_epoch);
             let epoch_start = current_epoch.map_or(self.log_end, |entry| entry.start_offset);
@@ -338,7 +342,16 @@ impl Log {
             (Some(marker), _) => {
                 self.producers.check_marker(batch, marker.coordinator_epoch, admission.transaction_version)?;
             }
-            (None, AppendOrigin::Client) => return Ok(self.producers.check(batch, earlier, verified())?),
+            (None, AppendOrigin::Client) => {
+                let result = self.producers.check(batch, earlier, verified())?;
+                let producer_id = batch.producer_id;
+                if self.producers.may_skip_first_batch(batch)
+                    && earlier.iter().all(|other| other.producer_id != producer_id)
+                {
+                    return Err(AppendError::RetriableSequenceGap { producer_id, expected: 0 });
+                }
+                return Ok(result);
+            }
             (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
         }
         Ok(SequenceCheckResult::Append)

@@ -274,6 +274,8 @@ pub struct ProducerStates {
     /// When each producer last appended, if its records are much older than that. Otherwise a producer that loads
     /// historical records would expire while it works, and its retries would be appended twice.
     late_appends: HashMap<ProducerId, Timestamp>,
+    /// The unknown producers that were asked to retry a batch with a nonzero sequence.
+    deferred_producers: BTreeSet<ProducerId>,
 }
 
 /// Compares what a snapshot stores.
@@ -380,6 +382,7 @@ impl ProducerStates {
 
     /// Updates the state with an appended batch.
     pub fn update(&mut self, batch: &ProducerBatch) {
+        self.deferred_producers.remove(&batch.producer_id);
         let entry = self.producers.entry(batch.producer_id).or_default();
         entry.update(batch);
         if let (true, Some(first)) = (batch.transactional, entry.current_txn_first_offset) {
@@ -491,6 +494,7 @@ impl ProducerStates {
         self.open_txns.clear();
         self.ended_txns.clear();
         self.late_appends.clear();
+        self.deferred_producers.clear();
     }
 
     /// Returns whether there are no producers.

@@ -143,6 +143,8 @@ impl World {
                 self.acknowledge(appended.first_offset, id, sequence);
             }
             Err(PartitionAppendError::Log(AppendError::Storage(error))) => self.stop_on(node, &error),
+            // The producer is unknown here, so its retry is accepted at any sequence.
+            Err(PartitionAppendError::Log(AppendError::RetriableSequenceGap { expected: 0, .. })) => producer.give_up(),
             Err(PartitionAppendError::Log(
                 AppendError::OutOfOrderSequence { expected, .. } | AppendError::RetriableSequenceGap { expected, .. },
             )) => {

@@ -4,16 +4,35 @@
 //! has requeued the earlier ones. On OUT_OF_ORDER_SEQUENCE_NUMBER, the producer bumps its epoch and resends all
 //! unacknowledged batches of every partition, which duplicates those that were stored. On a retriable error, it resends
 //! them in order under the same epoch.
+//!
+//! If the overtaken batch is the producer's first, accepting the later one would lose it. The log cannot tell that case
+//! from a producer whose state has expired, so it asks for a single retry, which every idempotent producer allows.
 
 use strandline_common::ids::{Offset, ProducerId};
 
-use super::{BATCHES, ProducerStates};
+use super::{BATCHES, ProducerBatch, ProducerStates};
 
 /// How many gaps are retriable between two appends. The limit lets a producer recover from a permanent gap, such as one
 /// left by an unclean election.
 const MAX_RETRIABLE_GAPS: usize = BATCHES;
+/// How many unknown producers can await their retry. Further ones are accepted immediately.
+const MAX_DEFERRED_PRODUCERS: usize = 1024;
 
 impl ProducerStates {
+    /// Returns whether a batch may have overtaken its producer's first one, and has not been retried yet.
+    pub(crate) fn may_skip_first_batch(&self, batch: &ProducerBatch) -> bool {
+        batch.leader_epoch > 0
+            && batch.first_sequence > 0
+            && !self.producers.contains_key(&batch.producer_id)
+            && !self.deferred_producers.contains(&batch.producer_id)
+            && self.deferred_producers.len() < MAX_DEFERRED_PRODUCERS
+    }
+
+    /// Records that an unknown producer was asked to retry.
+    pub(crate) fn defer_producer(&mut self, producer_id: ProducerId) {
+        self.deferred_producers.insert(producer_id);
+    }
+
     /// Records that a batch had `sequence` instead of `expected`, and returns whether the producer should retry it.
     /// `leader_epoch_start` is the first offset of the current leader epoch.
     pub(crate) fn allow_gap_retry(

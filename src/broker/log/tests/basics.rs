@@ -127,6 +127,7 @@ fn a_sequence_gap_is_retriable_until_the_new_leader_has_appended_a_whole_window(
             let batch = build(NOW, &["a"], Compression::NONE, BatchProducerFields { id: 7, epoch: 0, base_sequence });
             log.append_as_leader(batch, leader_epoch, NOW)
         };
+        assert!(matches!(append(0, 1), Err(AppendError::RetriableSequenceGap { expected: 0, .. })));
         append(0, 1).unwrap();
         assert!(matches!(append(2, 1), Err(AppendError::OutOfOrderSequence { .. })), "the leader has not changed");
         assert!(matches!(append(-9, 2), Err(AppendError::OutOfOrderSequence { .. })), "an old batch is not a gap");
@@ -140,6 +141,24 @@ fn a_sequence_gap_is_retriable_until_the_new_leader_has_appended_a_whole_window(
         }
         assert!(matches!(append(7, 2), Err(AppendError::OutOfOrderSequence { .. })));
     }
+}
+
+#[test]
+fn a_batch_that_overtakes_the_first_one_of_its_producer_is_retried() {
+    let (mut log, _) = open(&memory(), LogConfig::default());
+    let batch =
+        |id, base_sequence| build(NOW, &["a"], Compression::NONE, BatchProducerFields { id, epoch: 0, base_sequence });
+    let is_deferred = |result| matches!(result, Err(AppendError::RetriableSequenceGap { expected: 0, .. }));
+    log.append_as_leader(batch(1, 0), 0, NOW).unwrap();
+
+    let options = crate::AppendOrigin::Client.into();
+    assert!(is_deferred(log.append_coalesced(&[batch(7, 1), batch(7, 2)], 1, options, NOW)));
+    assert!(is_deferred(log.append_as_leader(batch(7, 1), 1, NOW)));
+    let retried = log.append_coalesced(&[batch(7, 0), batch(7, 1)], 1, options, NOW).unwrap();
+    assert_eq!((retried.first_offset, retried.last_offset), (1, 2));
+
+    let deferred = (100..2_000).filter(|id| is_deferred(log.append_as_leader(batch(*id, 1), 1, NOW)));
+    assert_eq!(deferred.count(), 1024);
 }
 
 #[test]
