@@ -453,7 +453,7 @@ fn a_joining_member_that_does_not_leave_is_noticed() {
 
 #[test]
 fn a_batch_that_is_renumbered_without_an_answer_is_noticed() {
-    some_seed_notices(Wrong::TrustsSilence, 55);
+    some_seed_notices(Wrong::TrustsSilence, 25);
 }
 
 #[test]
