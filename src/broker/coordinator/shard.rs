@@ -8,7 +8,7 @@ mod streams;
 
 use std::collections::BTreeMap;
 
-use strandline_common::ids::{ProducerId, Timestamp};
+use strandline_common::ids::{ProducerId, Timestamp, TopicPartition};
 use strandline_config::{ConfigValues, broker};
 use strandline_log::TxnVerificationGuard;
 use strandline_metadata::MetadataImage;
@@ -25,8 +25,8 @@ use super::groups::consumer::heartbeat::ConsumerGroupConfig;
 use super::groups::consumer::records::MemberStateEncoding;
 use super::groups::kind::{Group, GroupOperations};
 use super::groups::offsets::{
-    self, CommitOffsetsReply, CommitOffsetsRequest, DeleteOffsetsReply, FetchedTopicOffsets, OffsetFetchSelection,
-    OffsetStore,
+    self, CommitOffsetsReply, CommitOffsetsRequest, CommittedOffset, DeleteOffsetsReply, FetchedTopicOffsets,
+    OffsetFetchSelection, OffsetStore,
 };
 use super::groups::pending::PendingTxnOffsets;
 use super::groups::share::heartbeat::ShareGroupConfig;
@@ -531,6 +531,11 @@ impl GroupCoordinatorShard {
             offsets: self.offsets.committed(group.id()),
         };
         self.groups.values().map(Group::kind).map(progress).collect()
+    }
+
+    /// Returns the committed offsets of all groups, keyed by group and partition.
+    pub fn committed_offsets(&self) -> impl Iterator<Item = ((String, TopicPartition), &CommittedOffset)> {
+        self.offsets.iter()
     }
 
     /// Returns the groups with offsets that have expired by this time.

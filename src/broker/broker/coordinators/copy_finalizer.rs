@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
 use strandline_config::ConfigValues;
+use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::transactions::{TxnCoordinatorRpc, TxnCoordinatorRpcResult, TxnMarker};
 use strandline_coordinator::{
@@ -100,7 +101,7 @@ pub struct PointInTimeRestore {
     pub outcomes: BTreeMap<(TopicPartition, ProducerId), (bool, ProducerEpoch)>,
     /// The last offsets that groups have committed later, which a group without earlier ones gets. `None` if they belong to
     /// a transaction, whose records were removed too.
-    pub later: BTreeMap<(String, TopicPartition), Option<Offset>>,
+    pub later: BTreeMap<(String, TopicPartition), Option<CommittedOffset>>,
     /// The highest offset that each group has committed at any time, also in a transaction.
     pub highest: BTreeMap<(String, TopicPartition), Offset>,
 }
@@ -110,6 +111,11 @@ impl PointInTimeRestore {
     /// their earlier states.
     pub fn is_truncated(topic: &str) -> bool {
         topic != SHARE_STATE.name
+    }
+
+    /// Returns whether a job wrote its first state after the restored time.
+    fn precedes_job(&self, name: &str) -> bool {
+        self.cuts.get(&TopicPartition::new(format!("{name}-state"), 0)) == Some(&0)
     }
 
     /// Adds the offsets in a log of the offsets topic, before those from `cut` on are removed.
@@ -146,12 +152,11 @@ impl PointInTimeRestore {
                     if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
                         GroupRecord::decode(Bytes::copy_from_slice(key), value)
                     {
-                        let (key, committed) =
-                            ((group_id, TopicPartition::new(topic, partition)), value.map(|it| it.offset));
+                        let key = (group_id, TopicPartition::new(topic, partition));
                         let highest = self.highest.entry(key.clone()).or_default();
-                        *highest = committed.map_or(*highest, |committed| committed.max(*highest));
+                        *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
                         if batch.next_offset() > cut {
-                            self.later.insert(key, committed.filter(|_| !batch.is_transactional()));
+                            self.later.insert(key, value.filter(|_| !batch.is_transactional()));
                         }
                     }
                 }

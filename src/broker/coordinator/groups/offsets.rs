@@ -219,6 +219,15 @@ impl OffsetStore {
         self.of_group(group_id).map(committed).collect()
     }
 
+    /// Returns all stored offsets, keyed by group and partition.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ((String, TopicPartition), &CommittedOffset)> {
+        self.groups.keys().flat_map(|group_id| {
+            self.of_group(group_id).map(|(topic, partition, committed)| {
+                ((group_id.clone(), TopicPartition::new(topic, partition)), committed)
+            })
+        })
+    }
+
     /// Returns the number of stored offsets.
     pub(crate) fn len(&self) -> usize {
         self.groups.values().flat_map(|topics| topics.values()).map(BTreeMap::len).sum()

@@ -27,6 +27,8 @@ use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInpu
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
+/// The prefix of the offset metadata by which a job recognizes its own group.
+const JOB_TAG_PREFIX: &str = "strandline-";
 
 /// The positions of the groups of a cluster.
 #[derive(Debug, Default)]
@@ -75,7 +77,7 @@ impl ClusterSnapshotRecovery<'_> {
     }
 
     /// Sets committed offsets that are after the end of their partition to this end. If the logs were cut at a moment, groups
-    /// that had committed none get their later ones, with the same limit.
+    /// that had committed none get their later ones, with the same limit. Jobs that had not started lose their offsets.
     pub(super) fn limit_offsets(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
@@ -87,12 +89,7 @@ impl ClusterSnapshotRecovery<'_> {
             let Some(groups) = self.replayed::<GroupCoordinatorShard>(&partition, Offset::MAX, values)? else {
                 continue;
             };
-            let mut known = BTreeMap::new();
-            for group in groups.progress() {
-                known.extend(group.offsets.into_iter().map(|(id, offset)| ((group.group_id.clone(), id), offset)));
-            }
-            let end = |id: &TopicPartition| self.end(copy, id);
-            let ahead = known.iter().filter(|((_, id), offset)| **offset > end(id)).map(|(key, _)| (key, Offset::MAX));
+            let known: BTreeMap<_, _> = groups.committed_offsets().collect();
             let is_new = |key: &(String, TopicPartition)| {
                 !known.contains_key(key) && partition_for(&key.0, count) == index && copy.ends.contains_key(&key.1)
             };
@@ -102,11 +99,25 @@ impl ClusterSnapshotRecovery<'_> {
             for ((group, id), _) in later.clone().filter(|_| is_lossy) {
                 lost.entry(group).or_default().push(id.to_string());
             }
-            let later = later.filter_map(|(key, offset)| offset.map(|offset| (key, offset)));
-            let limited = |((group, id), offset): (&(String, TopicPartition), Offset)| {
-                offset_record(group, (id.clone(), offset.min(end(id)), String::new()), self.now)
-            };
-            let changed: Vec<GroupRecord> = ahead.chain(later).map(limited).collect();
+
+            let later = later.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
+            let mut changed = Vec::new();
+            for (key, committed) in known.iter().map(|(key, committed)| (key, *committed)).chain(later) {
+                let (group, id) = key;
+                let end = self.end(copy, id);
+                let is_job = committed.metadata.starts_with(JOB_TAG_PREFIX);
+
+                if is_job && copy.as_of.is_some_and(|as_of| as_of.precedes_job(group)) {
+                    changed.push(offset_tombstone(group, id));
+                } else if committed.offset > end {
+                    // An application's metadata describes the original offset, but a job's tag describes the group.
+                    let metadata = if is_job { committed.metadata.clone() } else { String::new() };
+                    changed.push(offset_record(group, (id.clone(), end, metadata), self.now));
+                } else if !known.contains_key(key) {
+                    let metadata = committed.metadata.clone();
+                    changed.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
+                }
+            }
             self.append_all::<GroupCoordinatorShard>(&partition, &changed)?;
             self.notes.extend(lost.into_iter().map(|(group, ids)| {
                 format!(
@@ -219,6 +230,10 @@ fn offset_record(group: &str, (id, offset, metadata): (TopicPartition, Offset, S
         topic_id: Uuid::ZERO,
     };
     GroupRecord::Offset { group_id: group.to_owned(), topic: id.topic, partition: id.partition, value: Some(value) }
+}
+
+fn offset_tombstone(group: &str, id: &TopicPartition) -> GroupRecord {
+    GroupRecord::Offset { group_id: group.to_owned(), topic: id.topic.clone(), partition: id.partition, value: None }
 }
 
 /// Adds an internal topic with one replica to the metadata.
