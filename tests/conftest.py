@@ -139,9 +139,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None, None, None]:
     """Fail a test during which a broker or client panicked, even if retries hid the panic."""
-    # The last test also tears down the session fixtures of earlier tests, which may run a peer's programs.
-    with guard(is_peer=True):
-        yield
+    yield
     if PANIC_LOG.exists():
         panics = PANIC_LOG.read_text()
         PANIC_LOG.unlink()

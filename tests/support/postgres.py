@@ -18,6 +18,7 @@ from unittest import mock
 import psycopg
 
 from support.brokers import Missing, free_port
+from support.peers import guard
 from support.waiting import until
 
 PASSWORD = "s3cret"
@@ -139,7 +140,9 @@ def postgres() -> Iterator[Postgres]:
             server.admin(f"CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'")
             yield server
         finally:
-            server.control("stop", "-m", "immediate")
+            # A session fixture stops during the last test, which may not have the marker `peer`.
+            with guard(is_peer=True):
+                server.control("stop", "-m", "immediate")
     finally:
         shutil.rmtree(server.folder)
 

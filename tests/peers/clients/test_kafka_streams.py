@@ -76,10 +76,11 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
 
 @pytest.mark.soak
 @side_by_side
-def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools) -> Transcript:
-    # The tasks of the killed process are free when its session has ended. The session must outlast a JVM pause on
-    # a busy machine, because Kafka Streams shuts down if it commits after being evicted.
-    group = ("--entity-type", "groups", "--entity-name", GROUP, "--add-config", "streams.session.timeout.ms=6000")
+def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools, side: str) -> Transcript:
+    # The tasks of the killed process are free when its session has ended. On a busy machine, Apache Kafka can evict
+    # a live member after 1.5 s, which shuts down the application.
+    session_timeout = f"streams.session.timeout.ms={6000 if side == 'kafka' else 1500}"
+    group = ("--entity-type", "groups", "--entity-name", GROUP, "--add-config", session_timeout)
     tools.java("configs", "--bootstrap-server", bootstrap, "--alter", *group).ok()
     counts = counted(bootstrap, tools)
 
