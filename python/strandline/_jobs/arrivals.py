@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.registry import STATUS_KEY
 from strandline.types import TopicPartition
 
@@ -85,7 +86,7 @@ class Arrivals:
     def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
         """Wait until a partition has a record at or after its offset in `ends`, for at most `seconds` or `look`."""
         # Heartbeats move the end of a state topic, which is not activity.
-        data_ends = {key: end for key, end in ends.items() if not key[0].endswith("-state")}
+        data_ends = {key: end for key, end in ends.items() if not key[0].endswith(STATE_SUFFIX)}
         if data_ends != self._ends or not ends:
             self._ends = data_ends
             self.look = LOOK
@@ -158,4 +159,4 @@ async def _has_news(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int]
 
 
 def _is_job_status(message: Message) -> bool:
-    return message.topic.endswith("-state") and (message.key or b"").startswith(STATUS_KEY)
+    return message.topic.endswith(STATE_SUFFIX) and (message.key or b"").startswith(STATUS_KEY)

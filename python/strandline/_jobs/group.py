@@ -17,15 +17,11 @@ if TYPE_CHECKING:
     from strandline._jobs.identity import JobId
 
 
-def _tag(job: JobId) -> str:
-    return f"strandline-{job.kind}"
-
-
 def tag_legacy_offsets(client: Connected, job: JobId) -> None:
     """Tag the commits of a job that was last run by a release without tags, unless consumers have used the group."""
     admin = client.admin()
     if admin._is_job_group(job.name, job.kind, is_legacy=True) and (offsets := admin.committed_offsets(job.name)):
-        tagged = {partition: commit._replace(metadata=_tag(job)) for partition, commit in offsets.items()}
+        tagged = {partition: commit._replace(metadata=job.tag) for partition, commit in offsets.items()}
         admin.alter_offsets(job.name, tagged)
 
 
@@ -53,5 +49,5 @@ class JobGroup:
             self._warn(f"{problem}: rename the job if Kafka tools should show its lag. {AFTER_RENAME}")
             return {}
         # An adopted group stays untagged, so that it outlives the job.
-        tag = _tag(self._job) if self.is_own() else ""
+        tag = self._job.tag if self.is_own() else ""
         return {TopicPartition(*partition): CommittedOffset(offset, tag) for partition, offset in positions.items()}

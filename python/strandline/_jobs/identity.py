@@ -9,6 +9,7 @@ from strandline.errors import JobError, PipelineError
 
 # Programs catch the errors of these kinds as `PipelineError`, which is a `JobError`.
 _WITH_PIPELINE_ERRORS = ("pipeline", "sink", "capture")
+STATE_SUFFIX = "-state"
 AFTER_RENAME = "A renamed job starts over, so use an empty output to avoid duplicates"
 
 
@@ -28,6 +29,11 @@ class JobId(NamedTuple):
         """The compacted topic with its state."""
         return state_topic_of(self.name)
 
+    @property
+    def tag(self) -> str:
+        """The metadata that marks a committed consumer group offset as a job's."""
+        return f"strandline-{self.kind}"
+
     def error(self, sentence: str) -> JobError:
         """Return the error that ends the job."""
         return PipelineError(sentence) if self.kind in _WITH_PIPELINE_ERRORS else JobError(sentence)
@@ -40,4 +46,4 @@ class JobId(NamedTuple):
 
 def state_topic_of(name: str) -> str:
     """Return the topic with the state of the job of this name."""
-    return f"{name}-state"
+    return name + STATE_SUFFIX

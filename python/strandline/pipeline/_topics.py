@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline import errors
 from strandline._jobs import topics
+from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import lineage_of
 from strandline._jobs.topics import configs_of, exists
@@ -97,10 +98,10 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
             sentence = f"input {name!r} of pipeline {spec.name!r} is its output {table.topic}, which keeps its rows"
             advice = "delete them with reset(clear=True), or use a strandline.state, which every reset clears"
             warnings.warn(f"{sentence}, so the next run may count rows twice: {advice}", stacklevel=3)
-    for state_topic in (it for it in client.topics() if it.endswith("-state") and it != spec.state_topic):
+    for state_topic in (it for it in client.topics() if it.endswith(STATE_SUFFIX) and it != spec.state_topic):
         # The topic may not be a pipeline's, or this client may not read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
-            reader = state_topic.removesuffix("-state")
+            reader = state_topic.removesuffix(STATE_SUFFIX)
             read = outputs & {topic for topic, _ in client.admin().list_offsets(reader)}
             state = (last_record(client.topic(state_topic)) if read else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
