@@ -11,7 +11,7 @@ use strandline_admin::{Admin, topics::NewTopic};
 use strandline_client::ConnectionFactory;
 use strandline_client::consumer::Consumer;
 use strandline_client::producer::{Producer, ProducerRecord};
-use strandline_cluster::{BrokerSettings, BrokerState, Links, LocalCluster, LocalError};
+use strandline_cluster::{BrokerSettings, BrokerState, LinkFaults, LocalCluster, LocalError};
 use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::NodeId;
 use strandline_common::transport::TcpTransport;
@@ -310,7 +310,7 @@ fn a_former_controller_forwards_requests() {
         while shore.controllers().iter().all(|id| *id == first) {
             tokio::task::yield_now().await;
         }
-        shore.cluster.change_links(Links::heal).await;
+        shore.cluster.change_links(LinkFaults::heal).await;
         let response = asking.await.unwrap().unwrap();
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE, "{:?}", response.topics[0].error_message);
         admin.close();
@@ -393,7 +393,7 @@ fn brokers_in_processes_of_their_own_are_a_cluster_too() {
         cluster.kill_broker(1).await.unwrap();
         assert_eq!((cluster.state(1).unwrap(), cluster.exit_code(1).unwrap()), (BrokerState::Stopped, Some(-9)));
         cluster.change_links(|links| links.partition(&[BTreeSet::from([1]), BTreeSet::from([0, 2])])).await;
-        cluster.change_links(Links::heal).await;
+        cluster.change_links(LinkFaults::heal).await;
         cluster.start_broker(1).await.unwrap();
         assert_ne!(cluster.pid(1).unwrap(), Some(pid));
         cluster.wait_healthy(PATIENCE).await.unwrap();

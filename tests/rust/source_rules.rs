@@ -73,7 +73,7 @@ const RESTRICTIONS: &[Restriction] = &[
             "src/base/common/supervisor.rs",
             "src/base/store/",
             "src/tools/cli/",
-            "src/formats/load/packed.rs",
+            "src/formats/load/compressed.rs",
             "src/wire/security/files.rs",
             "src/bindings/python/cluster/access.rs",
         ],

@@ -44,6 +44,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("strandline_broker::coordinators::txn_verification", "strandline::broker::coordinators::first_batches"),
     ("strandline_broker::coordinators::streams_topics", "strandline::broker::coordinators::program_topics"),
     ("strandline_broker::snapshot", "strandline::broker::cut"),
+    ("strandline_mirror::partition_copy", "strandline::client::mirror::lane"),
     ("strandline_broker::peers::broker_channel", "strandline::broker::peers::other_brokers"),
     ("strandline_broker::peers::controller_channel", "strandline::broker::peers::to_controller"),
     ("strandline_broker::shares::leader", "strandline::broker::shares::led"),

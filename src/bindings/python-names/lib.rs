@@ -8,13 +8,13 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
 /// An attribute of a module of the package, which is imported at its first use.
-pub struct Name {
+pub struct LazyAttribute {
     module: &'static str,
     attribute: &'static str,
     value: PyOnceLock<Py<PyAny>>,
 }
 
-impl Name {
+impl LazyAttribute {
     /// Returns the object.
     pub fn get<'a, 'py>(&'a self, py: Python<'py>) -> PyResult<&'a Bound<'py, PyAny>> {
         let import = || py.import(self.module)?.getattr(self.attribute).map(Bound::unbind);
@@ -35,8 +35,8 @@ macro_rules! names {
             pub mod $short {
                 $(
                     #[doc = concat!("`", $module, ".", stringify!($attribute), "`")]
-                    pub static $attribute: super::Name =
-                        super::Name { module: $module, attribute: stringify!($attribute), value: super::PyOnceLock::new() };
+                    pub static $attribute: super::LazyAttribute =
+                        super::LazyAttribute { module: $module, attribute: stringify!($attribute), value: super::PyOnceLock::new() };
                 )+
             }
         )+

@@ -19,10 +19,10 @@ use strandline_client as client;
 use strandline_client::producer::record_queue::RecordAcceptedCallback;
 use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::awaitable::{Awaiting, Settle, running_loop};
+use strandline_python_runtime::awaitable::{PendingFutures, SettleFuture, running_loop};
 use strandline_python_runtime::convert::untracked;
 use strandline_python_runtime::coroutine::thrown;
-use strandline_python_runtime::{Home, errors};
+use strandline_python_runtime::{ProcessLocal, errors};
 
 use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
 
@@ -49,7 +49,7 @@ use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, reduce};
 pub struct AsyncDelivery {
     event_loop: Py<PyAny>,
     /// Unset while the record waits in its topic's line.
-    sent: Home<OnceLock<Sent>>,
+    sent: ProcessLocal<OnceLock<Sent>>,
     state: Mutex<DeliveryState>,
 }
 
@@ -102,7 +102,7 @@ impl AsyncDelivery {
     #[inline]
     pub fn new(event_loop: Py<PyAny>, sent: Option<Sent>) -> AsyncDelivery {
         let sent = sent.map_or_else(OnceLock::new, OnceLock::from);
-        AsyncDelivery { event_loop, sent: Home::new("delivery", sent), state: Mutex::default() }
+        AsyncDelivery { event_loop, sent: ProcessLocal::new("delivery", sent), state: Mutex::default() }
     }
 
     /// Returns the function that sets the delivery of a record once the record leaves its topic's line.
@@ -440,7 +440,7 @@ const GROUPS_LIMIT: usize = 16;
 /// Settles `it`, which was sent, when its batch is done. Works without the GIL and in the runtime's threads, because
 /// the topic's line calls it too. While the interpreter exits it does nothing.
 fn join(it: Py<AsyncDelivery>) {
-    let (Ok(awaiting), Ok(groups)) = (runtime::local::<Awaiting>(), runtime::local::<Groups>()) else { return };
+    let (Ok(awaiting), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else { return };
     let Ok(sent) = it.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
@@ -463,7 +463,7 @@ fn join(it: Py<AsyncDelivery>) {
     sent.on_batch_done(move || awaiting.ready(group));
 }
 
-impl Settle for Group {
+impl SettleFuture for Group {
     fn event_loop(&self) -> &Py<PyAny> {
         &self.first.get().event_loop
     }

@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
-use strandline_codecs::declared::{Declaration, Declared, Fit, Warnings, language, latest_format};
+use strandline_codecs::declared::{Declaration, DeclaredSchema, FieldWarnings, TypeCoercion, language, latest_format};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_source::{self as source, Source};
+use strandline_python_source::{self as source, ClusterSource};
 use strandline_registry::SchemaType;
 
-use crate::producer_state::Inner;
+use crate::producer_state::ProducerState;
 use crate::{objects, send_table};
 
 /// How many schemas are kept for one topic. A program may create a new object for each call.
@@ -52,13 +52,14 @@ impl<'a, 'py> Encoding<'a, 'py> {
     /// Rejects an object that does not match its schema, whichever format the topic's subject turns out to have.
     fn check_any_format(
         &self,
-        plain: &Declared,
+        plain: &DeclaredSchema,
         schema: &Bound<'_, PyAny>,
         topic: &str,
         value: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let matches = |declared: &Declared| {
-            let written = objects::write(declared, value, Fit::Exact, &mut Vec::new(), &mut Warnings::new());
+        let matches = |declared: &DeclaredSchema| {
+            let written =
+                objects::write(declared, value, TypeCoercion::Exact, &mut Vec::new(), &mut FieldWarnings::new());
             written.is_ok_and(|result| result.is_ok())
         };
         let matches_as = |format| {
@@ -73,11 +74,11 @@ impl<'a, 'py> Encoding<'a, 'py> {
     }
 
     /// Compiles the schema.
-    pub(crate) fn compile(&self, schema: &Bound<'_, PyAny>, topic: &str) -> PyResult<Arc<Declared>> {
+    pub(crate) fn compile(&self, schema: &Bound<'_, PyAny>, topic: &str) -> PyResult<Arc<DeclaredSchema>> {
         self.language()?;
         let declaration = names::schemas::declaration.call(schema.py(), (schema, self.format, topic, self.is_key))?;
         let (text, format, message, imports, defaults, model) = declaration.extract()?;
-        let declared = Declared::new(Declaration { text, format, message, imports, defaults, model });
+        let declared = DeclaredSchema::new(Declaration { text, format, message, imports, defaults, model });
         declared.map(Arc::new).map_err(PyValueError::new_err)
     }
 }
@@ -87,7 +88,7 @@ struct Entry {
     format: Option<String>,
     /// The object that was given; `None` for the latest schema of the subject.
     schema: Option<Py<PyAny>>,
-    declared: Arc<Declared>,
+    declared: Arc<DeclaredSchema>,
 }
 
 /// The schemas of a producer.
@@ -100,13 +101,13 @@ pub(crate) struct Schemas {
 }
 
 impl Schemas {
-    fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<Declared>> {
+    fn known(&self, topic: &str, encoding: Encoding<'_, '_>) -> Option<Arc<DeclaredSchema>> {
         let own = (encoding.is_key, encoding.format, encoding.schema.map(Bound::as_ptr));
         let is_same = |it: &&Entry| (it.is_key, it.format.as_deref(), it.schema.as_ref().map(Py::as_ptr)) == own;
         self.by_topic.lock().get(topic)?.iter().rfind(is_same).map(|it| it.declared.clone())
     }
 
-    fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<Declared>) {
+    fn keep(&self, topic: &str, encoding: Encoding<'_, '_>, declared: &Arc<DeclaredSchema>) {
         let (format, schema) = (encoding.format.map(str::to_owned), encoding.schema.map(|it| it.clone().unbind()));
         let mut all = self.by_topic.lock();
         let entries = all.entry(topic.to_owned()).or_default();
@@ -118,7 +119,13 @@ impl Schemas {
     }
 
     /// Returns the format of a subject's latest schema, if there is one. It is requested once.
-    fn format(&self, py: Python<'_>, cluster: &Source, topic: &str, is_key: bool) -> PyResult<Option<&'static str>> {
+    fn format(
+        &self,
+        py: Python<'_>,
+        cluster: &ClusterSource,
+        topic: &str,
+        is_key: bool,
+    ) -> PyResult<Option<&'static str>> {
         let Some(registry) = cluster.registry() else { return Ok(None) };
         let subject = (topic.to_owned(), is_key);
         if let Some(format) = self.formats.lock().get(&subject) {
@@ -133,10 +140,10 @@ impl Schemas {
     /// own gets that of the topic's subject, and is plain JSON if there is none.
     pub(crate) fn declared(
         &self,
-        cluster: &Source,
+        cluster: &ClusterSource,
         topic: &str,
         encoding: Encoding<'_, '_>,
-    ) -> PyResult<Option<Arc<Declared>>> {
+    ) -> PyResult<Option<Arc<DeclaredSchema>>> {
         let Some(schema) = encoding.schema else { return Ok(None) };
         if let Some(known) = self.known(topic, encoding) {
             return Ok(Some(known));
@@ -156,7 +163,7 @@ impl Schemas {
     #[inline]
     pub(crate) fn payload<'a>(
         &self,
-        inner: &Inner,
+        inner: &ProducerState,
         topic: &str,
         value: Option<&'a Bound<'_, PyAny>>,
         encoding: Encoding<'_, '_>,
@@ -177,7 +184,7 @@ impl Schemas {
     /// Encodes an object without a registry request. Returns `None` if one is required.
     pub(crate) fn encode_offline(
         &self,
-        cluster: &Source,
+        cluster: &ClusterSource,
         topic: &str,
         encoding: Encoding<'_, '_>,
         value: &Bound<'_, PyAny>,
@@ -214,13 +221,13 @@ impl Schemas {
     /// if an object does not fit it.
     fn encode(
         &self,
-        cluster: &Source,
+        cluster: &ClusterSource,
         topic: &str,
         encoding: Encoding<'_, '_>,
         value: &Bound<'_, PyAny>,
     ) -> PyResult<Vec<u8>> {
         let (py, what) = (value.py(), if encoding.is_key { "key" } else { "value" });
-        let write = |declared: &Declared| write_object(declared, value, what);
+        let write = |declared: &DeclaredSchema| write_object(declared, value, what);
         let registry = || cluster.registry().ok_or_else(source::no_registry);
         if let Some(declared) = self.declared(cluster, topic, encoding)? {
             if declared.needs_id() {
@@ -233,7 +240,7 @@ impl Schemas {
             return Ok(bytes);
         }
         let kind = encoding.language()?.unwrap_or(SchemaType::Json);
-        let latest = runtime::wait(py, Declared::latest(registry()?, (topic, encoding.is_key), kind))?;
+        let latest = runtime::wait(py, DeclaredSchema::latest(registry()?, (topic, encoding.is_key), kind))?;
         let Some(latest) = latest.map_err(send_table::error)?.map(Arc::new) else {
             return Err(PyErr::from_value(
                 names::declared::undeclared.call(py, (topic, what, kind.to_string(), value))?,
@@ -254,12 +261,12 @@ fn array_as_json(value: &Bound<'_, PyAny>, is_key: bool) -> PyResult<Option<Stri
 }
 
 /// Encodes a key or value. The inner error means that it does not match the schema.
-fn write_object(declared: &Declared, value: &Bound<'_, PyAny>, what: &str) -> PyResult<PyResult<Vec<u8>>> {
+fn write_object(declared: &DeclaredSchema, value: &Bound<'_, PyAny>, what: &str) -> PyResult<PyResult<Vec<u8>>> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(declared.prefix());
     let misfit = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
-    let mut warnings = Warnings::new();
-    let written = objects::write(declared, value, Fit::Exact, &mut out, &mut warnings)?;
+    let mut warnings = FieldWarnings::new();
+    let written = objects::write(declared, value, TypeCoercion::Exact, &mut out, &mut warnings)?;
     if written.is_ok() && !warnings.is_empty() {
         source::warn(value.py(), &Vec::from_iter(warnings.into_values()))?;
     }

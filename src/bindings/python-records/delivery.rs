@@ -8,7 +8,7 @@ use pyo3::types::PyType;
 use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, convert, errors};
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
 
 /// The location and timestamp of a successfully written record.
 ///
@@ -92,7 +92,7 @@ impl From<DeliveredRecord> for RecordMetadata {
 pub struct Delivery(pub(super) Progress);
 
 pub(super) enum Progress {
-    Sent(Home<Sent>),
+    Sent(ProcessLocal<Sent>),
     /// The result in another process: a `RecordMetadata`, or an exception.
     Known(Py<PyAny>),
 }
@@ -100,7 +100,7 @@ pub(super) enum Progress {
 impl Delivery {
     #[inline]
     pub(crate) fn new(sent: Sent) -> Delivery {
-        Delivery(Progress::Sent(Home::new("delivery", sent)))
+        Delivery(Progress::Sent(ProcessLocal::new("delivery", sent)))
     }
 }
 

@@ -18,7 +18,7 @@ use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::convert::header_pairs;
-use strandline_python_runtime::{Home, convert, errors, objects};
+use strandline_python_runtime::{ProcessLocal, convert, errors, objects};
 use strandline_python_source as source;
 use strandline_record::records::RecordView;
 use strandline_registry::client::RegistryClient;
@@ -99,7 +99,7 @@ pub struct MessageBatch {
     partition: Arc<TopicPartition>,
     leader_epoch: LeaderEpoch,
     next_offset: Offset,
-    body: Home<Bytes>,
+    body: ProcessLocal<Bytes>,
     places: Vec<Position>,
     /// The registry with the schemas of the values, if the client has one.
     registry: Option<Arc<RegistryClient>>,
@@ -118,7 +118,7 @@ impl MessageBatch {
             partition: batch.partition().clone(),
             leader_epoch: batch.leader_epoch(),
             next_offset: batch.next_offset(),
-            body: Home::new("message", body.clone()),
+            body: ProcessLocal::new("message", body.clone()),
             places,
             registry,
             registry_urls: OnceLock::new(),
@@ -246,7 +246,7 @@ impl Message {
             partition: Arc::new(TopicPartition { topic, partition }),
             leader_epoch: leader_epoch.unwrap_or(-1),
             next_offset: offset.saturating_add(1),
-            body: Home::new("message", body.0.into()),
+            body: ProcessLocal::new("message", body.0.into()),
             places: vec![Position { offset, timestamp, key, value, headers }],
             registry: None,
             registry_urls: OnceLock::new(),

@@ -8,7 +8,9 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyType};
 use pyo3::{PyTypeInfo, intern};
-use strandline_codecs::declared::{Datum, Declared, Each, Fit, Parts, Place, Warnings, short_float};
+use strandline_codecs::declared::{
+    CompositeDatum, Datum, DeclaredSchema, EntryVisitor, FieldLookup, FieldWarnings, TypeCoercion, short_float,
+};
 use strandline_python_names as names;
 
 type Written = Result<(), String>;
@@ -26,11 +28,11 @@ static EPOCHS: PyOnceLock<[Py<PyAny>; 2]> = PyOnceLock::new();
 /// # Errors
 /// An interrupt, such as Ctrl-C.
 pub(crate) fn write(
-    declared: &Declared,
+    declared: &DeclaredSchema,
     value: &Bound<'_, PyAny>,
-    fit: Fit,
+    fit: TypeCoercion,
     out: &mut Vec<u8>,
-    warnings: &mut Warnings,
+    warnings: &mut FieldWarnings,
 ) -> PyResult<Written> {
     let visit = Visit { is_json: declared.is_json(), interrupt: RefCell::new(None) };
     let written = Object(value, &visit).visit(|datum| declared.write(datum, fit, out, warnings));
@@ -69,8 +71,8 @@ struct Visit {
 /// The bytes of an array of float32.
 struct Floats<'a>(&'a [u8], &'a Visit);
 
-impl Parts for Floats<'_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Floats<'_> {
+    fn each(&self, each: EntryVisitor<'_>) -> Written {
         let datum = |number: f32| if self.1.is_json { short_float(number) } else { Datum::Float(number.into()) };
         self.0.as_chunks().0.iter().try_for_each(|bytes| each(Datum::Null, datum(f32::from_le_bytes(*bytes))))
     }
@@ -89,21 +91,21 @@ struct ModelField<'py> {
 /// A model that is written with other fields or names than it has in Python.
 struct Model<'a, 'py>(Vec<ModelField<'py>>, &'a Visit);
 
-impl Parts for Model<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
-        self.each_field(&|_| Place::Unnamed, each)
+impl CompositeDatum for Model<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> Written {
+        self.each_field(&|_| FieldLookup::Unnamed, each)
     }
 
     /// A schema that was not generated from the model may have a field under its own name, may lack a computed one, and may
     /// require an excluded one.
-    fn each_field(&self, place: &dyn Fn(&str) -> Place, each: Each<'_>) -> Written {
-        let is_named = |name: &&String| matches!(place(name), Place::Required | Place::Optional);
+    fn each_field(&self, place: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> Written {
+        let is_named = |name: &&String| matches!(place(name), FieldLookup::Required | FieldLookup::Optional);
         for field in &self.0 {
             let name = [&field.written_name, &field.name].into_iter().find(is_named).unwrap_or(&field.written_name);
             let is_left_out = match place(name) {
-                Place::Required => false,
-                Place::Optional | Place::Unnamed => field.is_excluded,
-                Place::Lacking => field.is_excluded || field.is_computed,
+                FieldLookup::Required => false,
+                FieldLookup::Optional | FieldLookup::Unnamed => field.is_excluded,
+                FieldLookup::Lacking => field.is_excluded || field.is_computed,
             };
             if !is_left_out {
                 Object(&field.value, self.1).visit(|value| each(Datum::Text(name), value))?;
@@ -116,8 +118,8 @@ impl Parts for Model<'_, '_> {
 /// An object within a value.
 struct Object<'a, 'py>(&'a Bound<'py, PyAny>, &'a Visit);
 
-impl Parts for Object<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Object<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> Written {
         if let Some(items) = exact::<PyList>(self.0) {
             return items.iter().try_for_each(|it| Object(&it, self.1).visit(|item| each(Datum::Null, item)));
         }

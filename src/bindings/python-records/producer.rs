@@ -20,8 +20,8 @@ use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::convert::{header_pairs, untracked};
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::{Home, arg, convert, errors, kinds};
-use strandline_python_source::Source;
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
+use strandline_python_source::ClusterSource;
 use strandline_python_source::settings::Config;
 use strandline_record::Header;
 
@@ -29,7 +29,7 @@ use self::deferred::RecordPart;
 use crate::async_delivery::AsyncDelivery;
 use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
-use crate::producer_state::{GRACE, Inner};
+use crate::producer_state::{GRACE, ProducerState};
 use crate::retention::Retention;
 use crate::transaction::{AsyncTransaction, Transaction};
 
@@ -103,14 +103,14 @@ pub struct AsyncProducer(Shared);
 
 /// The state of both classes.
 struct Shared {
-    inner: Home<Arc<Inner>>,
+    inner: ProcessLocal<Arc<ProducerState>>,
     schemas: Arc<Schemas>,
 }
 
 impl Shared {
     fn new(
         py: Python<'_>,
-        source: &Arc<Source>,
+        source: &Arc<ClusterSource>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Shared> {
@@ -118,13 +118,13 @@ impl Shared {
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
         let (line, retention) = (ProducerBacklog::new(sender), Retention::default());
-        let inner = Arc::new(Inner { line, closed, closing, source: source.clone(), retention });
+        let inner = Arc::new(ProducerState { line, closed, closing, source: source.clone(), retention });
         source.register(&inner)?;
-        Ok(Shared { inner: Home::new("producer", inner), schemas: Arc::default() })
+        Ok(Shared { inner: ProcessLocal::new("producer", inner), schemas: Arc::default() })
     }
 
     #[inline]
-    fn inner(&self) -> PyResult<&Arc<Inner>> {
+    fn inner(&self) -> PyResult<&Arc<ProducerState>> {
         self.inner.get()
     }
 
@@ -150,7 +150,7 @@ impl Producer {
     /// Creates a producer for the cluster of `source`.
     pub fn make(
         py: Python<'_>,
-        source: &Arc<Source>,
+        source: &Arc<ClusterSource>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Producer> {
@@ -162,7 +162,7 @@ impl AsyncProducer {
     /// Creates a producer for the cluster of `source`.
     pub fn make(
         py: Python<'_>,
-        source: &Arc<Source>,
+        source: &Arc<ClusterSource>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<AsyncProducer> {
@@ -269,7 +269,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Producer> {
-            let source = Source::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
+            let source = ClusterSource::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
             Producer::make(py, &source, None, None)
         }
 
@@ -438,7 +438,7 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncProducer> {
-            let source = Source::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
+            let source = ClusterSource::with_configs(py, ConfigScope::Producer, bootstrap_servers, config.as_deref(), configs)?;
             AsyncProducer::make(py, &source, None, None)
         }
 

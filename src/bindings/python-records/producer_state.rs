@@ -10,8 +10,8 @@ use strandline_client::producer::{Producer as Sender, ProducerBacklog};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::log::Level;
-use strandline_python_runtime::{Close, Closing, log};
-use strandline_python_source::{self as source, Source};
+use strandline_python_runtime::{Close, CloseFuture, log};
+use strandline_python_source::{self as source, ClusterSource};
 
 use crate::retention::Retention;
 use crate::slow_close::SlowClose;
@@ -20,17 +20,17 @@ use crate::slow_close::SlowClose;
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// A producer, and the cluster that it may be the last user of.
-pub struct Inner {
+pub struct ProducerState {
     pub(crate) line: Arc<ProducerBacklog>,
     /// Set when closing begins.
     pub(crate) closed: AtomicBool,
     /// Held during closing.
     pub(crate) closing: tokio::sync::Mutex<()>,
-    pub(crate) source: Arc<Source>,
+    pub(crate) source: Arc<ClusterSource>,
     pub(crate) retention: Retention,
 }
 
-impl Inner {
+impl ProducerState {
     /// Returns the producer.
     #[inline]
     pub(crate) fn sender(&self) -> &Sender {
@@ -70,7 +70,7 @@ impl Inner {
     }
 }
 
-impl Inner {
+impl ProducerState {
     pub(crate) async fn end(&self, within: Duration) {
         self.closed.store(true, Ordering::Release);
         // A second call waits for the first. If its own time is over before, it gives the records up.
@@ -108,12 +108,12 @@ impl Inner {
     }
 }
 
-impl Close for Inner {
+impl Close for ProducerState {
     fn set_cause(&self, cause: &str) {
         self.sender().set_close_cause(cause);
     }
 
-    fn close(self: Arc<Self>, within: Duration) -> Closing {
+    fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             self.end(within).await;
             // Unless the program is exiting, it may be about to check the deliveries that it has kept.
@@ -144,7 +144,7 @@ impl FinalReport {
 }
 
 impl Close for FinalReport {
-    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+    fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
         let report = self.0.producer().failures().take_all();
         log_soon(report);
         Box::pin(async {})

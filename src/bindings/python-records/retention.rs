@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use strandline_admin::retention::{DEFAULT_RETENTION_MS, LOOKUP_TIMEOUT, TopicRetention};
 use strandline_common::ids::Timestamp;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 
 /// The age in milliseconds below which a record is not checked.
 const RECENT: i64 = 60_000;
@@ -25,7 +25,7 @@ pub(crate) struct Retention(Mutex<HashMap<String, (i64, Timestamp)>>);
 impl Retention {
     /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
     /// until then.
-    pub(crate) fn claim(&self, source: &Source, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
+    pub(crate) fn claim(&self, source: &ClusterSource, topic: &str, timestamp: Option<Timestamp>) -> Option<i64> {
         let timestamp = timestamp.filter(|timestamp| *timestamp >= 0)?;
         let now = source.now();
         let age = now.saturating_sub(timestamp);
@@ -41,7 +41,7 @@ impl Retention {
     }
 
     /// Returns the warning, if retention deletes a record of this age.
-    pub(crate) async fn check(&self, source: &Source, topic: &str, age: i64) -> Option<String> {
+    pub(crate) async fn check(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
         let (limit, lasts, setting) = match tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(topic)).await {
             Ok(Some(TopicRetention { max_age_ms: limit, .. })) => (limit, KNOWN, format!("is {limit}")),

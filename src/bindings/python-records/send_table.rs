@@ -12,16 +12,16 @@ use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 use strandline_client::producer::BulkProducer;
 use strandline_client::producer::bulk::BulkSendReport;
 use strandline_codecs::Error;
-use strandline_codecs::declared::{Declared, EncodedValues, Fit};
+use strandline_codecs::declared::{DeclaredSchema, EncodedValues, TypeCoercion};
 use strandline_common::ids::Timestamp;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::signals::Raised;
+use strandline_python_runtime::signals::SignalException;
 use strandline_python_runtime::{convert, errors, log};
 use strandline_python_scan::arrow_input;
-use strandline_python_scan::arrow_input::Interrupted;
-use strandline_python_scan::table_spec::{Batches, TableSpec, uuid_key_warning};
+use strandline_python_scan::arrow_input::InterruptibleIterator;
+use strandline_python_scan::table_spec::{InputBatches, TableSpec, uuid_key_warning};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
@@ -33,7 +33,7 @@ use strandline_scan::{
 
 use crate::declared::{Encoding, Schemas};
 use crate::objects;
-use crate::producer_state::Inner;
+use crate::producer_state::ProducerState;
 
 /// Converts Python's arguments, which say what each column is used for.
 pub(crate) fn options(
@@ -92,7 +92,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Where the schema of a table's keys or values comes from.
 enum Schema {
     None,
-    Declared(Arc<Declared>),
+    Declared(Arc<DeclaredSchema>),
     /// The subject has it. For values it is inferred if they do not fit.
     OfTopic(SchemaType),
 }
@@ -108,7 +108,7 @@ enum Rows {
 
 /// The columns of a table, and their use.
 struct Read {
-    batches: Batches,
+    batches: InputBatches,
     options: ArrowProduceOptions,
     /// The values if the rows were objects, and whether they have the column of timestamps as a field.
     values: Option<(EncodedValues, bool)>,
@@ -128,7 +128,7 @@ impl Read {
 
 /// A table that is ready to be sent.
 pub(crate) struct Table {
-    inner: Arc<Inner>,
+    inner: Arc<ProducerState>,
     topic: String,
     rows: Rows,
     /// Those of the keys and of the values.
@@ -153,7 +153,7 @@ impl Table {
     /// Checks the arguments, and begins to read the data. A caller that `waits` cannot change the data before it is sent,
     /// and has the time to read a whole scan; an event loop does not wait.
     pub(crate) fn new(
-        (inner, schemas): (&Arc<Inner>, &Schemas),
+        (inner, schemas): (&Arc<ProducerState>, &Schemas),
         data: &Bound<'_, PyAny>,
         arguments: Arguments<'_, '_>,
         waits: bool,
@@ -197,7 +197,7 @@ impl Table {
                 }
                 // Unlike for plain JSON, each object in a column keeps its own type.
                 (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-                let read = if is_list { of_objects(data, &spec, declared, Fit::Exact)? } else { None };
+                let read = if is_list { of_objects(data, &spec, declared, TypeCoercion::Exact)? } else { None };
                 read.map(Rows::Read)
             }
             Schema::OfTopic(kind)
@@ -232,7 +232,7 @@ impl Table {
     }
 
     /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
-    pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &Raised) -> PyResult<Bound<'py, PyAny>> {
+    pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &SignalException) -> PyResult<Bound<'py, PyAny>> {
         report(py, self.send(&Thread::Caller(py, raised))?)
     }
 
@@ -261,14 +261,14 @@ impl Table {
             Rows::Scan(scan, spec) => Python::attach(|py| Read::checked(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Inference reports a registry that refuses, after it has checked the rows.
-                let latest = match thread.wait(Declared::latest(registry()?, (&topic, false), kind))? {
+                let latest = match thread.wait(DeclaredSchema::latest(registry()?, (&topic, false), kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
-                    latest => latest.ok().flatten().filter(Declared::is_unambiguous).map(Arc::new),
+                    latest => latest.ok().flatten().filter(DeclaredSchema::is_unambiguous).map(Arc::new),
                 };
                 Python::attach(|py| {
                     let rows = rows.into_bound(py);
                     if let Some(latest) = latest
-                        && let Some(read) = of_objects(&rows, &spec, &latest, Fit::Inferred)?
+                        && let Some(read) = of_objects(&rows, &spec, &latest, TypeCoercion::SchemaOrigin)?
                     {
                         schemas[1] = Schema::Declared(latest);
                         return Ok(read);
@@ -284,7 +284,7 @@ impl Table {
             declared[at] = match schema {
                 Schema::Declared(own) => Some(own.clone()),
                 Schema::OfTopic(kind) if at == 0 => {
-                    let latest = thread.wait(Declared::latest(registry()?, (&topic, true), *kind))??;
+                    let latest = thread.wait(DeclaredSchema::latest(registry()?, (&topic, true), *kind))??;
                     let lacks = || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
                     Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(lacks()))?))
                 }
@@ -387,17 +387,17 @@ fn cancelled() -> Stopped {
 
 /// The thread that sends a table.
 enum Thread<'a> {
-    Caller(Python<'a>, &'a Raised),
+    Caller(Python<'a>, &'a SignalException),
     /// One of the runtime, with what its caller holds while it waits.
     Pool(Weak<()>),
 }
 
 impl Thread<'_> {
     /// Returns batches that end with the caller's Ctrl-C.
-    fn interruptible(&self, batches: Batches) -> Batches {
+    fn interruptible(&self, batches: InputBatches) -> InputBatches {
         let Thread::Caller(_, raised) = self else { return batches };
         let schema = batches.schema();
-        Box::new(RecordBatchIterator::new(Interrupted { batches, raised: (*raised).clone() }, schema))
+        Box::new(RecordBatchIterator::new(InterruptibleIterator { batches, raised: (*raised).clone() }, schema))
     }
 
     /// Waits for a future, until the call is interrupted or cancelled.
@@ -433,14 +433,20 @@ impl Thread<'_> {
 
 /// Writes the values of rows that are objects. Returns them with the columns that have other uses; `None` if
 /// inference must decide about a row.
-fn of_objects(rows: &Bound<'_, PyAny>, spec: &TableSpec, declared: &Arc<Declared>, fit: Fit) -> PyResult<Option<Read>> {
+fn of_objects(
+    rows: &Bound<'_, PyAny>,
+    spec: &TableSpec,
+    declared: &Arc<DeclaredSchema>,
+    fit: TypeCoercion,
+) -> PyResult<Option<Read>> {
     let (py, given) = (rows.py(), &spec.options);
     let mut others = spec.clone();
     others.options.value = KeyOrValueColumnMapping::Null;
     others.options.keeps_timestamp = false;
     let (used, left_out) = (Vec::from_iter(others.options.used()), Vec::from_iter(given.used()));
-    let kept = declared.fields().filter(|_| fit == Fit::Exact).unwrap_or_default();
-    let (is_alone, is_declared) = (matches!(given.value, KeyOrValueColumnMapping::Column(_)), fit == Fit::Exact);
+    let kept = declared.fields().filter(|_| fit == TypeCoercion::Exact).unwrap_or_default();
+    let (is_alone, is_declared) =
+        (matches!(given.value, KeyOrValueColumnMapping::Column(_)), fit == TypeCoercion::Exact);
     let split = names::declared::split
         .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
     let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {

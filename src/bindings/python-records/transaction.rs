@@ -11,11 +11,11 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::log::Level;
-use strandline_python_runtime::{Home, errors, log};
+use strandline_python_runtime::{ProcessLocal, errors, log};
 use strandline_python_scan::stream;
 
 use crate::consumer::group_offsets;
-use crate::producer_state::Inner;
+use crate::producer_state::ProducerState;
 
 /// A context manager that writes records atomically, returned by `Producer.transaction`.
 ///
@@ -61,14 +61,14 @@ pub struct AsyncTransaction(Shared);
 
 /// The state of both classes.
 struct Shared {
-    inner: Home<Arc<Inner>>,
+    inner: ProcessLocal<Arc<ProducerState>>,
     /// Set between the begin and the end of the transaction.
     is_open: Arc<AtomicBool>,
 }
 
 impl Shared {
-    fn new(inner: &Arc<Inner>) -> Shared {
-        Shared { inner: Home::new("transaction", inner.clone()), is_open: Arc::default() }
+    fn new(inner: &Arc<ProducerState>) -> Shared {
+        Shared { inner: ProcessLocal::new("transaction", inner.clone()), is_open: Arc::default() }
     }
 
     fn begin(&self, it: Py<PyAny>) -> PyResult<Call> {
@@ -108,7 +108,7 @@ impl Shared {
     }
 }
 
-impl Inner {
+impl ProducerState {
     /// Returns `PRODUCER_FENCED` instead of an error about an old epoch, if another producer is the reason.
     async fn with_reason(&self, error: ClientError) -> ClientError {
         if error.code() != Some(ErrorCode::INVALID_PRODUCER_EPOCH) || !self.sender().must_abort() {
@@ -143,14 +143,14 @@ impl Inner {
 
 impl Transaction {
     /// Creates a transaction, which begins when its block is entered.
-    pub fn new(inner: &Arc<Inner>) -> Transaction {
+    pub fn new(inner: &Arc<ProducerState>) -> Transaction {
         Transaction(Shared::new(inner))
     }
 }
 
 impl AsyncTransaction {
     /// Creates a transaction, which begins when its block is entered.
-    pub fn new(inner: &Arc<Inner>) -> AsyncTransaction {
+    pub fn new(inner: &Arc<ProducerState>) -> AsyncTransaction {
         AsyncTransaction(Shared::new(inner))
     }
 }

@@ -5,7 +5,7 @@
 //! each event loop all its finished futures in a single `call_soon_threadsafe`. So awaiting a hundred thousand futures
 //! at once costs only a few wakes: while that thread waits for the GIL, the list grows.
 //!
-//! Each finished future is [`Settle`]d in its loop's own thread, as asyncio requires. A loop that was closed meanwhile
+//! Each finished future is [`SettleFuture`]d in its loop's own thread, as asyncio requires. A loop that was closed meanwhile
 //! is left alone, because nothing awaits in it.
 
 use std::future::Future;
@@ -19,10 +19,10 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use tokio::task::AbortHandle;
 
-use crate::Home;
+use crate::ProcessLocal;
 
 /// Something that an event loop waits for.
-pub trait Settle: Send + Sync {
+pub trait SettleFuture: Send + Sync {
     /// The loop.
     fn event_loop(&self) -> &Py<PyAny>;
 
@@ -39,14 +39,14 @@ pub trait Settle: Send + Sync {
 
 /// All futures that the event loops of one process wait for.
 #[derive(Default)]
-pub struct Awaiting {
+pub struct PendingFutures {
     /// Finished futures, for the thread that notifies Python.
-    ready: Mutex<Vec<Arc<dyn Settle>>>,
+    ready: Mutex<Vec<Arc<dyn SettleFuture>>>,
 }
 
-impl Awaiting {
+impl PendingFutures {
     /// Passes `it` to its event loop soon. Any thread may call this, with the GIL or without.
-    pub fn ready(&'static self, it: Arc<dyn Settle>) {
+    pub fn ready(&'static self, it: Arc<dyn SettleFuture>) {
         let mut ready = self.ready.lock();
         ready.push(it);
         if ready.len() > 1 {
@@ -63,7 +63,7 @@ impl Awaiting {
         // While the interpreter exits there is nothing left to notify.
         let _ = Python::try_attach(|py| {
             let ready = std::mem::take(&mut *self.ready.lock());
-            let mut loops: Vec<Vec<Arc<dyn Settle>>> = Vec::new();
+            let mut loops: Vec<Vec<Arc<dyn SettleFuture>>> = Vec::new();
             for it in ready {
                 it.handed_over();
                 match loops.iter_mut().find(|these| these.iter().any(|one| one.event_loop().is(it.event_loop()))) {
@@ -85,7 +85,7 @@ impl Awaiting {
 /// The callback that runs in the event loop.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Ready")]
 struct Ready {
-    ready: Vec<Arc<dyn Settle>>,
+    ready: Vec<Arc<dyn SettleFuture>>,
 }
 
 #[pymethods]
@@ -114,7 +114,7 @@ pub fn running_loop(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
 
 /// A Rust future that runs, together with the asyncio future that is done when it ends. Dropping this aborts the Rust
 /// future.
-pub struct Running<T>(Home<Started<T>>);
+pub struct RunningFuture<T>(ProcessLocal<Started<T>>);
 
 struct Started<T> {
     end: Arc<End<T>>,
@@ -128,7 +128,7 @@ struct End<T> {
     output: Mutex<Option<T>>,
 }
 
-impl<T: Send> Settle for End<T> {
+impl<T: Send> SettleFuture for End<T> {
     fn event_loop(&self) -> &Py<PyAny> {
         &self.event_loop
     }
@@ -143,7 +143,7 @@ impl<T: Send> Settle for End<T> {
 }
 
 /// Notifies the event loop when it is dropped, so that a future that panics is reported too.
-struct Notifier<T: Send + 'static>(Arc<End<T>>, &'static Awaiting);
+struct Notifier<T: Send + 'static>(Arc<End<T>>, &'static PendingFutures);
 
 impl<T: Send> Drop for Notifier<T> {
     fn drop(&mut self) {
@@ -151,13 +151,13 @@ impl<T: Send> Drop for Notifier<T> {
     }
 }
 
-impl<T: Send + 'static> Running<T> {
+impl<T: Send + 'static> RunningFuture<T> {
     /// Runs `future` for the event loop of this thread. With `whole` the future continues when this is dropped.
     pub fn start(
         py: Python<'_>,
         future: impl Future<Output = T> + Send + 'static,
         whole: bool,
-    ) -> PyResult<Running<T>> {
+    ) -> PyResult<RunningFuture<T>> {
         let event_loop = running_loop(py)?;
         let awaited = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
         let end = Arc::new(End { event_loop: event_loop.unbind(), future: awaited, output: Mutex::new(None) });
@@ -168,7 +168,7 @@ impl<T: Send + 'static> Running<T> {
         };
         // Boxed, because the runtime's code for a task is compiled for each type of future.
         let task = crate::handle()?.spawn(task.boxed());
-        Ok(Running(Home::new("call", Started { end, task: (!whole).then(|| task.abort_handle()) })))
+        Ok(RunningFuture(ProcessLocal::new("call", Started { end, task: (!whole).then(|| task.abort_handle()) })))
     }
 
     /// Returns the asyncio future to await.
@@ -186,7 +186,7 @@ impl<T: Send + 'static> Running<T> {
     }
 }
 
-impl<T> Drop for Running<T> {
+impl<T> Drop for RunningFuture<T> {
     fn drop(&mut self) {
         // In a forked child the task belongs to the parent.
         if let Ok(Started { task: Some(task), .. }) = self.0.get() {

@@ -12,9 +12,9 @@ use pyo3::prelude::*;
 use pyo3::{IntoPyObjectExt, PyClass};
 use strandline_client as client;
 
-use crate::awaitable::Running;
+use crate::awaitable::RunningFuture;
 use crate::closing::LastCallback;
-use crate::coroutine::{Coroutine, Step};
+use crate::coroutine::{Coroutine, CoroutineStep};
 use crate::errors;
 
 /// Converts a result to a Python object.
@@ -83,11 +83,11 @@ struct Later {
     awaited: Option<LastCallback>,
     /// The exception of the first callback that raised one at once.
     failed: Option<PyErr>,
-    running: Option<Running<Conversion>>,
+    running: Option<RunningFuture<Conversion>>,
 }
 
 impl Later {
-    fn step(&mut self, py: Python<'_>) -> PyResult<Step> {
+    fn step(&mut self, py: Python<'_>) -> PyResult<CoroutineStep> {
         if let Some(callback) = self.awaited.take() {
             callback.succeed();
         }
@@ -96,20 +96,20 @@ impl Later {
                 Ok(None) => callback.succeed(),
                 Ok(Some(awaitable)) => {
                     self.awaited = Some(callback);
-                    return Ok(Step::Await(awaitable));
+                    return Ok(CoroutineStep::Await(awaitable));
                 }
                 Err(error) => self.failed = self.failed.take().or(Some(error)),
             }
         }
         if let Some(call) = self.call.take() {
-            let started = self.running.insert(Running::start(py, call.future, call.whole)?);
-            return Ok(Step::Await(started.awaited(py)));
+            let started = self.running.insert(RunningFuture::start(py, call.future, call.whole)?);
+            return Ok(CoroutineStep::Await(started.awaited(py)));
         }
         let output = match self.running.take() {
             Some(ended) => ended.output()?(py),
             None => py.None().into_py_any(py),
         };
-        self.failed.take().map_or(output, Err).map(Step::Done)
+        self.failed.take().map_or(output, Err).map(CoroutineStep::Done)
     }
 }
 

@@ -22,12 +22,12 @@ use crate::loops::LoopWatch;
 const GRACE: Duration = Duration::from_millis(500);
 
 /// A future that borrows nothing.
-pub type Closing = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub type CloseFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Something that its owner closes, or otherwise the interpreter's exit.
 pub trait Close: Send + Sync {
     /// Begins to close it, and returns the callback that must run before [`Close::close`].
-    fn begin_close(self: Arc<Self>, _py: Python<'_>, _ending: Ending) -> PyResult<Option<LastCallback>> {
+    fn begin_close(self: Arc<Self>, _py: Python<'_>, _ending: CloseCause) -> PyResult<Option<LastCallback>> {
         Ok(None)
     }
 
@@ -35,7 +35,7 @@ pub trait Close: Send + Sync {
     fn set_cause(&self, _cause: &str) {}
 
     /// Closes it, in about the given time; a second call does nothing.
-    fn close(self: Arc<Self>, within: Duration) -> Closing;
+    fn close(self: Arc<Self>, within: Duration) -> CloseFuture;
 
     /// Returns whether this is a broker. Clients are closed before brokers.
     fn is_broker(&self) -> bool {
@@ -45,7 +45,7 @@ pub trait Close: Send + Sync {
 
 /// What began an end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum CloseCause {
     /// A call of `close` or `unsubscribe`.
     Call,
     /// The end of a `with` block without an exception.
@@ -56,16 +56,16 @@ pub enum Ending {
     Exit,
 }
 
-impl Ending {
+impl CloseCause {
     /// Returns the ending for the arguments of `__exit__`.
-    pub fn of_block(exception: &Bound<'_, PyTuple>) -> Ending {
-        if exception.iter().all(|part| part.is_none()) { Ending::Block } else { Ending::Error }
+    pub fn of_block(exception: &Bound<'_, PyTuple>) -> CloseCause {
+        if exception.iter().all(|part| part.is_none()) { CloseCause::Block } else { CloseCause::Error }
     }
 }
 
 /// The thread or asyncio task that took the last messages of a client.
 #[derive(Default)]
-pub struct Taker {
+pub struct MessageRecipient {
     thread: AtomicU64,
     /// A `TaskEnd` of `_base/closing.py`.
     task: Mutex<Option<Py<PyAny>>>,
@@ -76,7 +76,7 @@ pub struct Taker {
     pub watch: LoopWatch,
 }
 
-impl Taker {
+impl MessageRecipient {
     /// Notes that this thread takes messages.
     #[inline]
     pub fn note_thread(&self) {
@@ -109,7 +109,7 @@ impl Taker {
     }
 
     /// Returns whether this end shows that the taker has finished its messages.
-    pub fn has_finished(&self, py: Python<'_>, ending: Ending) -> PyResult<bool> {
+    pub fn has_finished(&self, py: Python<'_>, ending: CloseCause) -> PyResult<bool> {
         if self.watch.has_raised() {
             return Ok(false);
         }
@@ -125,10 +125,10 @@ impl Taker {
             None => self.thread.load(Ordering::Relaxed) == this_thread(),
         };
         match ending {
-            Ending::Call if is_taker => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
-            Ending::Exit if is_taker => names::closing::has_program_returned.call(py, ())?.is_truthy(),
-            Ending::Block => Ok(is_taker),
-            Ending::Call | Ending::Exit | Ending::Error => Ok(false),
+            CloseCause::Call if is_taker => names::closing::is_orderly_call.call(py, ())?.is_truthy(),
+            CloseCause::Exit if is_taker => names::closing::has_program_returned.call(py, ())?.is_truthy(),
+            CloseCause::Block => Ok(is_taker),
+            CloseCause::Call | CloseCause::Exit | CloseCause::Error => Ok(false),
         }
     }
 }
@@ -210,9 +210,9 @@ impl Drop for LastCallback {
 
 /// Objects that may have to be closed. It holds only weak references.
 #[derive(Default)]
-pub struct Registry(Mutex<Vec<Weak<dyn Close>>>);
+pub struct CloseRegistry(Mutex<Vec<Weak<dyn Close>>>);
 
-impl Registry {
+impl CloseRegistry {
     /// Adds an object.
     pub fn add(&self, it: &Arc<impl Close + 'static>) {
         let it: Weak<dyn Close> = Arc::downgrade(&(it.clone() as Arc<dyn Close>));
@@ -222,7 +222,7 @@ impl Registry {
     }
 
     /// Begins to close all objects, and returns their callbacks.
-    pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
+    pub fn begin_close(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Vec<LastCallback>> {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         open.into_iter().filter_map(|it| it.begin_close(py, ending).transpose()).collect()
     }

@@ -3,7 +3,7 @@
 //! asyncio treats it like any coroutine: `await` it, or pass it to `create_task`, a `TaskGroup`, `gather` or
 //! `wait_for`. It does nothing before it is first driven. It takes its result only in the step that returns it: a
 //! message is removed from the buffer in that very step. So a task that is cancelled while it waits, or between its
-//! wake and its step, has taken nothing. A closure replaces the body of an `async def`: it returns one [`Step`] after
+//! wake and its step, has taken nothing. A closure replaces the body of an `async def`: it returns one [`CoroutineStep`] after
 //! another.
 
 use parking_lot::Mutex;
@@ -13,14 +13,14 @@ use pyo3::types::{PyTuple, PyType};
 use pyo3::{PyClass, intern};
 
 /// The next action of a coroutine.
-pub enum Step {
+pub enum CoroutineStep {
     /// Await a Python object, and take the next step when it has completed without an error.
     Await(Py<PyAny>),
     /// End with this result.
     Done(Py<PyAny>),
 }
 
-type Steps = Box<dyn FnMut(Python<'_>) -> PyResult<Step> + Send>;
+type Steps = Box<dyn FnMut(Python<'_>) -> PyResult<CoroutineStep> + Send>;
 
 /// A Python coroutine; see the module.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Coroutine")]
@@ -49,7 +49,7 @@ impl Coroutine {
     pub fn of<T: PyClass>(
         name: &'static str,
         owner: &Bound<'_, T>,
-        mut steps: impl FnMut(Python<'_>) -> PyResult<Step> + Send + 'static,
+        mut steps: impl FnMut(Python<'_>) -> PyResult<CoroutineStep> + Send + 'static,
     ) -> Coroutine {
         let owner = owner.as_any().clone().unbind();
         let steps = move |py: Python<'_>| {
@@ -62,7 +62,7 @@ impl Coroutine {
     /// Creates the coroutine of `__aenter__`, which waits for nothing and returns its owner.
     pub fn enters<T: PyClass>(name: &'static str, owner: &Bound<'_, T>) -> Coroutine {
         let it = owner.as_any().clone().unbind();
-        Coroutine::of(name, owner, move |py| Ok(Step::Done(it.clone_ref(py))))
+        Coroutine::of(name, owner, move |py| Ok(CoroutineStep::Done(it.clone_ref(py))))
     }
 
     fn drive<'py>(&self, py: Python<'py>, how: Drive) -> PyResult<Bound<'py, PyAny>> {
@@ -110,8 +110,8 @@ fn run<'py>(
         }
         how = Drive::On;
         match steps(py) {
-            Ok(Step::Await(it)) => *awaited = Some(it.call_method0(py, intern!(py, "__await__"))?),
-            Ok(Step::Done(value)) => return Err(PyStopIteration::new_err((value,))),
+            Ok(CoroutineStep::Await(it)) => *awaited = Some(it.call_method0(py, intern!(py, "__await__"))?),
+            Ok(CoroutineStep::Done(value)) => return Err(PyStopIteration::new_err((value,))),
             // A `StopIteration` would look like the coroutine's normal end.
             Err(error) if error.is_instance_of::<PyStopIteration>(py) => {
                 return Err(PyRuntimeError::new_err(format!("coroutine raised {error}")));

@@ -47,7 +47,7 @@ pub fn coded(code: ErrorCode, sentence: String) -> PyErr {
 }
 
 /// Creates an exception of a class of `strandline.errors` that has no code of its own.
-fn named(class: &names::Name, sentence: String) -> PyErr {
+fn named(class: &names::LazyAttribute, sentence: String) -> PyErr {
     if std::ptr::eq(class, &names::errors::ClosedError) || std::ptr::eq(class, &names::errors::ClusterFailedError) {
         crate::sleep_if_ending();
     }

@@ -74,12 +74,12 @@ impl Drop for Gil {
 }
 
 /// A value with objects of Python that another library owns, and may drop with or without the GIL.
-pub struct Lent<T>(Option<T>);
+pub struct ForeignOwned<T>(Option<T>);
 
-impl<T> Lent<T> {
+impl<T> ForeignOwned<T> {
     /// Wraps a value.
-    pub fn new(value: T) -> Lent<T> {
-        Lent(Some(value))
+    pub fn new(value: T) -> ForeignOwned<T> {
+        ForeignOwned(Some(value))
     }
 
     /// Runs `f` with the value, [unless the interpreter exits](unless_exiting).
@@ -88,7 +88,7 @@ impl<T> Lent<T> {
     }
 }
 
-impl<T> Drop for Lent<T> {
+impl<T> Drop for ForeignOwned<T> {
     fn drop(&mut self) {
         // On other threads, PyO3 releases the objects later.
         let _gil = is_thread_of_python().then(Gil::take);

@@ -5,7 +5,7 @@
 //!
 //! | event | what would go wrong | what is done |
 //! |---|---|---|
-//! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`Home`], which returns an error on use and forgets its value instead of dropping it |
+//! | `os.fork()` | the child has none of the runtime's threads, and their locks may be held for ever | the child leaks the old runtime and creates its own; an object from before the fork is a [`ProcessLocal`], which returns an error on use and forgets its value instead of dropping it |
 //! | Ctrl-C | Python runs its handler only in a thread that holds the GIL | a wait takes the GIL back every 100 ms to let the handler run; see [`handlers`] |
 //! | exit | a thread that takes the GIL back from an exiting interpreter is unwound through Rust's frames, which aborts | an `atexit` hook closes what is open ([`closing`]), in bounded time; a thread that comes back after that sleeps for ever, as Python 3.14 itself does. The threads of other libraries get an error instead; see [`foreign`] |
 //!
@@ -42,7 +42,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-pub use closing::{Close, Closing, Registry};
+pub use closing::{Close, CloseFuture, CloseRegistry};
 
 /// The longest delay before Ctrl-C is handled.
 const TICK: Duration = Duration::from_millis(100);
@@ -55,7 +55,7 @@ const EXIT_THREADS: Duration = Duration::from_secs(1);
 struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
-    open: Registry,
+    open: CloseRegistry,
     /// The values of [`local`].
     locals: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
 }
@@ -100,7 +100,7 @@ pub fn _after_fork() {
 pub fn _at_exit(py: Python<'_>) {
     handlers::end_interrupted_waits(py);
     if let Some(process) = process().filter(|_| !is_ending()) {
-        let errors = match process.open.begin_close(py, closing::Ending::Exit) {
+        let errors = match process.open.begin_close(py, closing::CloseCause::Exit) {
             Ok(callbacks) => callbacks.into_iter().filter_map(|callback| callback.run(py).err()).collect(),
             Err(error) => vec![error],
         };
@@ -149,7 +149,7 @@ fn start() -> PyResult<&'static Process> {
     let process: &'static Process = Box::leak(Box::new(Process {
         handle,
         runtime: Mutex::new(Some(runtime)),
-        open: Registry::default(),
+        open: CloseRegistry::default(),
         locals: Mutex::default(),
     }));
     let new = std::ptr::from_ref(process).cast_mut();
@@ -290,15 +290,15 @@ pub fn step_by_step<T: Send>(py: Python<'_>, mut step: impl FnMut(Duration) -> O
 }
 
 /// Work that runs on a thread of its own.
-pub type Apart<T> = tokio::task::JoinHandle<T>;
+pub type BackgroundWork<T> = tokio::task::JoinHandle<T>;
 
 /// Runs `f`, which may block, on a thread of its own.
-pub fn apart<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> PyResult<Apart<T>> {
+pub fn apart<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> PyResult<BackgroundWork<T>> {
     Ok(handle()?.spawn_blocking(f))
 }
 
 /// Waits for work that [`apart`] started, as [`wait`] does. If Ctrl-C ends the wait, the work continues.
-pub fn join<T: Send>(py: Python<'_>, work: &mut Apart<T>) -> PyResult<T> {
+pub fn join<T: Send>(py: Python<'_>, work: &mut BackgroundWork<T>) -> PyResult<T> {
     wait(py, work)?.map_err(|error| match error.try_into_panic() {
         Ok(panic) => std::panic::resume_unwind(panic),
         Err(_) => PyRuntimeError::new_err("the interpreter is shutting down"),
@@ -318,16 +318,16 @@ where
 }
 
 /// A value that is valid only in the process that created it, not in its forked children.
-pub struct Home<T> {
+pub struct ProcessLocal<T> {
     value: Option<T>,
     forks: u64,
     what: &'static str,
 }
 
-impl<T> Home<T> {
+impl<T> ProcessLocal<T> {
     /// Wraps a value of this process; `what` names it in the error ("producer").
-    pub fn new(what: &'static str, value: T) -> Home<T> {
-        Home { value: Some(value), forks: FORKS.load(Ordering::Relaxed), what }
+    pub fn new(what: &'static str, value: T) -> ProcessLocal<T> {
+        ProcessLocal { value: Some(value), forks: FORKS.load(Ordering::Relaxed), what }
     }
 
     /// Returns the value.
@@ -343,7 +343,7 @@ impl<T> Home<T> {
     }
 }
 
-impl<T> Home<T> {
+impl<T> ProcessLocal<T> {
     /// Returns the value, also in a forked child: for data that is only read there.
     #[inline]
     pub fn anywhere(&self) -> &T {
@@ -352,7 +352,7 @@ impl<T> Home<T> {
     }
 }
 
-impl<T> Drop for Home<T> {
+impl<T> Drop for ProcessLocal<T> {
     fn drop(&mut self) {
         if self.forks != FORKS.load(Ordering::Relaxed) {
             // Its locks may be held by threads that do not exist in this process, and its files belong to the parent.

@@ -13,9 +13,9 @@ use pyo3::types::PyTuple;
 
 /// The exception that a handler raised.
 #[derive(Clone, Default)]
-pub struct Raised(Arc<Mutex<Option<PyErr>>>);
+pub struct SignalException(Arc<Mutex<Option<PyErr>>>);
 
-impl Raised {
+impl SignalException {
     /// Returns whether a handler raised something.
     pub fn is_some(&self) -> bool {
         self.0.lock().is_some()
@@ -37,7 +37,7 @@ impl Raised {
 #[pyclass(frozen, module = "strandline._strandline")]
 struct Noting {
     handler: Py<PyAny>,
-    raised: Raised,
+    raised: SignalException,
 }
 
 #[pymethods]
@@ -50,8 +50,8 @@ impl Noting {
 
 /// Runs `f` and keeps the exceptions of signal handlers meanwhile. Python interrupts only the main thread, so in other
 /// threads there is nothing to keep.
-pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&Raised) -> PyResult<T>) -> PyResult<T> {
-    let raised = Raised::default();
+pub fn watched<T>(py: Python<'_>, f: impl FnOnce(&SignalException) -> PyResult<T>) -> PyResult<T> {
+    let raised = SignalException::default();
     let mut watch = Watch { module: py.import("_signal")?, replaced: Vec::new() };
     let result = watch.begin(&raised).and_then(|()| f(&raised));
     // An interrupt at this moment must not leave a replaced handler.
@@ -65,7 +65,7 @@ struct Watch<'py> {
 }
 
 impl Watch<'_> {
-    fn begin(&mut self, raised: &Raised) -> PyResult<()> {
+    fn begin(&mut self, raised: &SignalException) -> PyResult<()> {
         let py = self.module.py();
         let signals: Vec<i32> =
             self.module.call_method0("valid_signals")?.try_iter()?.map(|s| s?.extract()).collect::<PyResult<_>>()?;

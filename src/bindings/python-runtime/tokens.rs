@@ -17,24 +17,24 @@ use crate::convert;
 const MILLISECONDS: f64 = 1e11;
 
 /// A callable that returns tokens, or an object with a method `token`.
-pub struct Provider(Arc<Py<PyAny>>);
+pub struct PyTokenProvider(Arc<Py<PyAny>>);
 
-impl fmt::Debug for Provider {
+impl fmt::Debug for PyTokenProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Provider")
     }
 }
 
-impl Provider {
+impl PyTokenProvider {
     /// Returns the provider among the arguments of a client.
     pub fn among(
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Option<Arc<Provider>>> {
+    ) -> PyResult<Option<Arc<PyTokenProvider>>> {
         for given in keywords.into_iter().chain(config) {
             for name in convert::TOKEN_PROVIDERS {
                 if let Some(provider) = given.get_item(name)?.filter(|provider| !provider.is_none()) {
-                    return Provider::new(name, &provider).map(Some);
+                    return PyTokenProvider::new(name, &provider).map(Some);
                 }
             }
         }
@@ -42,13 +42,13 @@ impl Provider {
     }
 
     /// Wraps the callable that was given as the argument `name`.
-    pub fn new(name: &str, provider: &Bound<'_, PyAny>) -> PyResult<Arc<Provider>> {
+    pub fn new(name: &str, provider: &Bound<'_, PyAny>) -> PyResult<Arc<PyTokenProvider>> {
         if !provider.is_callable() && !provider.hasattr("token")? {
             let kind = provider.get_type().name()?;
             let must = "it must be a function that returns a token, or an object with a method token()";
             return Err(PyTypeError::new_err(format!("{name} is {kind}: {must}")));
         }
-        Ok(Arc::new(Provider(Arc::new(provider.clone().unbind()))))
+        Ok(Arc::new(PyTokenProvider(Arc::new(provider.clone().unbind()))))
     }
 
     /// Returns the object that the user gave.
@@ -57,7 +57,7 @@ impl Provider {
     }
 }
 
-impl OAuthTokenSource for Provider {
+impl OAuthTokenSource for PyTokenProvider {
     fn fetch<'a>(&'a self, _: &'a SharedTransport, _: &'a SharedClock) -> OAuthTokenFuture<'a> {
         let provider = self.0.clone();
         Box::pin(async move {

@@ -49,45 +49,49 @@ pub fn by_partition<'py, T>(
 
 /// A partition in an argument: a `TopicPartition` or any (topic, partition) pair.
 #[derive(PartialEq, Eq, Hash)]
-pub struct Named(pub TopicPartition);
+pub struct PartitionArgument(pub TopicPartition);
 
-impl<'py> FromPyObject<'_, 'py> for Named {
+impl<'py> FromPyObject<'_, 'py> for PartitionArgument {
     type Error = PyErr;
 
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Named> {
-        kinds::partition("partition", &object).map(Named)
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<PartitionArgument> {
+        kinds::partition("partition", &object).map(PartitionArgument)
     }
 }
 
 /// The argument `partitions`: one partition, or a list of them.
 #[derive(Default)]
-pub struct Partitions(Vec<TopicPartition>);
+pub struct PartitionsArgument(Vec<TopicPartition>);
 
-impl<'py> FromPyObject<'_, 'py> for Partitions {
+impl<'py> FromPyObject<'_, 'py> for PartitionsArgument {
     type Error = PyErr;
 
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Partitions> {
-        kinds::partitions("partitions", &object).map(Partitions)
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<PartitionsArgument> {
+        kinds::partitions("partitions", &object).map(PartitionsArgument)
     }
 }
 
 /// Returns the partitions of an argument.
-pub fn names(partitions: Partitions) -> Vec<TopicPartition> {
+pub fn names(partitions: PartitionsArgument) -> Vec<TopicPartition> {
     partitions.0
 }
 
 /// An offset to commit: a number, or a `CommittedOffset`.
-pub struct Commit(pub CommittedOffset);
+pub struct OffsetArgument(pub CommittedOffset);
 
-impl<'py> FromPyObject<'_, 'py> for Commit {
+impl<'py> FromPyObject<'_, 'py> for OffsetArgument {
     type Error = PyErr;
 
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Commit> {
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<OffsetArgument> {
         if object.hasattr("__index__")? {
             let offset: Offset = object.extract()?;
-            return Ok(Commit(CommittedOffset::new(offset)));
+            return Ok(OffsetArgument(CommittedOffset::new(offset)));
         }
         let (offset, metadata, epoch): (Offset, String, Option<LeaderEpoch>) = object.extract()?;
-        Ok(Commit(CommittedOffset { metadata, leader_epoch: epoch.unwrap_or(-1), ..CommittedOffset::new(offset) }))
+        Ok(OffsetArgument(CommittedOffset {
+            metadata,
+            leader_epoch: epoch.unwrap_or(-1),
+            ..CommittedOffset::new(offset)
+        }))
     }
 }

@@ -1,7 +1,7 @@
 //! Imports record batches from any object with Arrow's PyCapsule interface.
 //!
 //! An Arrow stream turns an exception of the code behind it into text. So batches of a pyarrow reader are read through
-//! its own Python method, which keeps the exception. [`Interrupted`] keeps interrupts that the code behind a stream has
+//! its own Python method, which keeps the exception. [`InterruptibleIterator`] keeps interrupts that the code behind a stream has
 //! dropped.
 
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_columns::encoder;
 use strandline_python_names as names;
-use strandline_python_runtime::signals::Raised;
+use strandline_python_runtime::signals::SignalException;
 use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy};
 
 use crate::capsules;
-use crate::table_spec::{Batches, TableSpec};
+use crate::table_spec::{InputBatches, TableSpec};
 
 /// Returns the batches of a table, for records that `spec` describes. Frames of pandas and polars are converted in
 /// `python/strandline/_sending/frames.py`, because their own export changes some columns.
 ///
 /// # Errors
 /// `TypeError` or `ValueError` if the object is not a table, or has a column that cannot be converted.
-pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
+pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<InputBatches> {
     let options = &spec.options;
     let mut whole: Vec<&String> = options.headers.iter().chain(&options.tombstones).collect();
     whole.extend([&options.key, &options.value].into_iter().filter_map(|made| match made {
@@ -58,7 +58,7 @@ pub fn import(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Batches> {
 }
 
 /// Returns the batches of an object with Arrow's PyCapsule interface.
-pub fn read(data: &Bound<'_, PyAny>) -> PyResult<Batches> {
+pub fn read(data: &Bound<'_, PyAny>) -> PyResult<InputBatches> {
     let wrong = |cause: ArrowError| {
         let kind = data.get_type().name().map_or_else(|_| "?".to_owned(), |name| name.to_string());
         PyValueError::new_err(format!("data is {kind}, which is not a table: {cause}"))
@@ -114,14 +114,14 @@ fn next_batch(reader: &Bound<'_, PyAny>) -> PyResult<Option<Result<RecordBatch, 
 /// An iterator that raises an interrupt that occurred in the code behind it, even if that code dropped the exception.
 ///
 /// Code that catches an interrupt on purpose may still return one last batch and end: then nothing is raised.
-pub struct Interrupted {
+pub struct InterruptibleIterator {
     /// The batches of the table.
-    pub batches: Batches,
+    pub batches: InputBatches,
     /// The exception that a signal handler raised while they were read.
-    pub raised: Raised,
+    pub raised: SignalException,
 }
 
-impl Iterator for Interrupted {
+impl Iterator for InterruptibleIterator {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Apart, Home, errors, foreign};
+use strandline_python_runtime::{BackgroundWork, ProcessLocal, errors, foreign};
 use strandline_python_source as source;
 use strandline_scan::{DecodeWarnings, ScanError, ScanProgress, ScanReader, TopicScan};
 
@@ -53,19 +53,19 @@ fn exiting() -> ArrowError {
 }
 
 /// A reader for code that may not be Python: at its end it warns about fields that have no column.
-pub struct Warning {
+pub struct WarningReader {
     topic: String,
     reader: ScanReader,
     ended: bool,
 }
 
-impl Warning {
-    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> Warning {
-        Warning { topic: scan.topic().to_owned(), reader, ended: false }
+impl WarningReader {
+    pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> WarningReader {
+        WarningReader { topic: scan.topic().to_owned(), reader, ended: false }
     }
 }
 
-impl Iterator for Warning {
+impl Iterator for WarningReader {
     type Item = Result<RecordBatch, ArrowError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -87,7 +87,7 @@ impl Iterator for Warning {
     }
 }
 
-impl RecordBatchReader for Warning {
+impl RecordBatchReader for WarningReader {
     fn schema(&self) -> SchemaRef {
         self.reader.schema()
     }
@@ -96,7 +96,7 @@ impl RecordBatchReader for Warning {
 /// An iterator over the batches of a scan.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeBatches {
-    inner: Home<Batches>,
+    inner: ProcessLocal<Batches>,
     progress: Arc<ScanProgress>,
     topic: String,
     outgrown: AtomicBool,
@@ -106,7 +106,7 @@ pub struct NativeBatches {
 impl NativeBatches {
     pub(crate) fn new(scan: &TopicScan, reader: ScanReader) -> NativeBatches {
         let (progress, topic) = (reader.progress(), scan.topic().to_owned());
-        let inner = Home::new("scan", Batches::new(reader));
+        let inner = ProcessLocal::new("scan", Batches::new(reader));
         NativeBatches { inner, progress, topic, outgrown: AtomicBool::new(false), is_quiet: AtomicBool::new(false) }
     }
 }
@@ -116,7 +116,7 @@ type Next = Result<Option<RecordBatch>, ScanError>;
 struct Batches {
     reader: Arc<Mutex<ScanReader>>,
     /// The batch that was being read when Ctrl-C ended the wait: it is the next one.
-    coming: Mutex<Option<Apart<Next>>>,
+    coming: Mutex<Option<BackgroundWork<Next>>>,
 }
 
 impl Batches {
@@ -199,7 +199,7 @@ impl NativeBatches {
     fn guarded<'py>(reader: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyCapsule>> {
         let batches = arrow_input::read(reader)?;
         let schema = batches.schema();
-        let mut batches = foreign::Lent::new(batches);
+        let mut batches = foreign::ForeignOwned::new(batches);
         // An exception needs Python to become text, so that happens behind the gate too.
         let as_text = |error: ArrowError| match error {
             ArrowError::ExternalError(cause) => ArrowError::ExternalError(cause.to_string().into()),

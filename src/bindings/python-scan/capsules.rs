@@ -14,7 +14,7 @@ use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 
-use crate::table_spec::Batches;
+use crate::table_spec::InputBatches;
 
 pub(crate) const SCHEMA: &CStr = c"arrow_schema";
 
@@ -48,7 +48,7 @@ pub(crate) fn batch(data: &Bound<'_, PyAny>) -> PyResult<Result<RecordBatch, Arr
 
 /// Returns the batches of an object with `__arrow_c_stream__`.
 #[allow(unsafe_code)]
-pub(crate) fn batches(data: &Bound<'_, PyAny>) -> PyResult<Result<Batches, ArrowError>> {
+pub(crate) fn batches(data: &Bound<'_, PyAny>) -> PyResult<Result<InputBatches, ArrowError>> {
     let capsule = data.call_method0("__arrow_c_stream__")?.cast_into::<PyCapsule>()?;
     // SAFETY: a capsule of this name holds an ArrowArrayStream that no other code uses. It is moved out, and its old
     // place is marked as released, so that the capsule frees nothing.
@@ -58,7 +58,7 @@ pub(crate) fn batches(data: &Bound<'_, PyAny>) -> PyResult<Result<Batches, Arrow
 
 /// Reads the schema of a stream, and returns its batches. The box keeps the stream at one address for all calls.
 #[allow(unsafe_code)]
-fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<Batches, ArrowError> {
+fn read(mut stream: Box<FFI_ArrowArrayStream>) -> Result<InputBatches, ArrowError> {
     let (Some(_), Some(get_schema), Some(get_next)) = (stream.release(), stream.get_schema(), stream.get_next()) else {
         return Err(ArrowError::CDataInterface("its stream was already released".to_owned()));
     };

@@ -13,7 +13,7 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, errors, log};
+use strandline_python_runtime::{ProcessLocal, arg, errors, log};
 use strandline_python_source::temporary::TemporaryDir;
 use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 use strandline_scan::source::SharedScanSource;
@@ -23,8 +23,8 @@ use strandline_scan::{LocalLogSource, ScanOptions, ScanSource as _, TopicScan};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{RemoteTopicCatalog, is_store};
 
-use crate::find::{Finished, NativeSearch};
-use crate::origin::{Location, Origin, dir_topic};
+use crate::find::{NativeSearch, SearchOutcome};
+use crate::origin::{TopicLocation, TopicOrigin, dir_topic};
 use crate::scan::ScanArguments;
 use crate::scannable;
 use crate::store_logs::StoreLocation;
@@ -100,11 +100,11 @@ pub fn open_log(
         let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
         let place = StoreLocation { url, options, cluster_id };
         if let Some(dir) = place.data_dir(py)? {
-            let logs = Logs::Dir(dir, Location::Store(place), None);
-            return Ok(DataDir { inner: Home::new("data dir", Arc::new(logs)) });
+            let logs = Logs::Dir(dir, TopicLocation::Store(place), None);
+            return Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) });
         }
         let topics = place.list(py)?;
-        return Ok(DataDir { inner: Home::new("object store", Arc::new(Logs::Store(topics, place))) });
+        return Ok(DataDir { inner: ProcessLocal::new("object store", Arc::new(Logs::Store(topics, place))) });
     }
     if let Some(name) = options.keys().next().map_or(cluster_id.as_ref().map(|_| "cluster_id"), |name| Some(name)) {
         let sentence =
@@ -119,14 +119,14 @@ pub fn open_log(
     }
     let root = unpacked.as_ref().map_or(data_dir.as_path(), |folder| folder.path());
     let opened = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), root));
-    let logs = Logs::Dir(opened.map_err(errors::storage)?, Location::DataDir(root.to_owned()), unpacked);
-    Ok(DataDir { inner: Home::new("data dir", Arc::new(logs)) })
+    let logs = Logs::Dir(opened.map_err(errors::storage)?, TopicLocation::DataDir(root.to_owned()), unpacked);
+    Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) })
 }
 
 /// Where logs are that no broker is asked for.
 enum Logs {
     /// With the folder of an unpacked snapshot, which is deleted with the last topic in it.
-    Dir(ReadOnlyDataDir, Location, Option<Arc<TemporaryDir>>),
+    Dir(ReadOnlyDataDir, TopicLocation, Option<Arc<TemporaryDir>>),
     Store(RemoteTopicCatalog, StoreLocation),
 }
 
@@ -143,7 +143,7 @@ enum Logs {
 /// ['orders']
 #[pyclass(frozen, module = "strandline")]
 pub struct DataDir {
-    inner: Home<Arc<Logs>>,
+    inner: ProcessLocal<Arc<Logs>>,
 }
 
 /// Returns the number of partitions of each topic in the data dir.
@@ -182,7 +182,7 @@ impl DataDir {
     }
 
     /// Return the result of a search.
-    fn _found(&self, py: Python<'_>, search: &NativeSearch) -> PyResult<Finished> {
+    fn _found(&self, py: Python<'_>, search: &NativeSearch) -> PyResult<SearchOutcome> {
         search.finish(|| self.groups(py))
     }
 
@@ -237,7 +237,7 @@ impl DataDir {
             Logs::Dir(dir, place, unpacked) => (dir, place.clone(), unpacked.clone()),
             Logs::Store(topics, place) => {
                 let source = store_logs::topic(py, topics, name)?;
-                return Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Store(source, place.clone())) });
+                return Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Store(source, place.clone())) });
             }
         };
         let Some(source) = dir_topic(py, dir, &place, name)? else {
@@ -253,7 +253,7 @@ impl DataDir {
             Some(folder) => source.keeping(folder),
             None => source,
         };
-        Ok(DataDirTopic { inner: Home::new("topic", TopicLogs::Dir(source, dir.clone(), place)) })
+        Ok(DataDirTopic { inner: ProcessLocal::new("topic", TopicLogs::Dir(source, dir.clone(), place)) })
     }
 
     fn __repr__(&self) -> PyResult<String> {
@@ -279,7 +279,7 @@ impl DataDir {
 
 /// The logs of a topic.
 enum TopicLogs {
-    Dir(DataDirTopicSource, ReadOnlyDataDir, Location),
+    Dir(DataDirTopicSource, ReadOnlyDataDir, TopicLocation),
     Store(ObjectStoreSource, StoreLocation),
 }
 
@@ -300,7 +300,7 @@ enum TopicLogs {
 /// 1
 #[pyclass(frozen, module = "strandline")]
 pub struct DataDirTopic {
-    inner: Home<TopicLogs>,
+    inner: ProcessLocal<TopicLogs>,
 }
 
 impl DataDirTopic {
@@ -311,10 +311,10 @@ impl DataDirTopic {
         })
     }
 
-    fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
+    fn origin(&self) -> PyResult<(TopicOrigin<'_>, &str)> {
         Ok(match self.inner.get()? {
-            TopicLogs::Dir(logs, dir, place) => (Origin::Logs(logs, dir, place), logs.name()),
-            TopicLogs::Store(source, place) => (Origin::Store(source, place), source.topic()),
+            TopicLogs::Dir(logs, dir, place) => (TopicOrigin::Logs(logs, dir, place), logs.name()),
+            TopicLogs::Store(source, place) => (TopicOrigin::Store(source, place), source.topic()),
         })
     }
 }

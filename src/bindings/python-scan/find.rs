@@ -5,23 +5,23 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, errors};
-use strandline_python_source::Source;
+use strandline_python_runtime::{ProcessLocal, errors};
+use strandline_python_source::ClusterSource;
 use strandline_scan::ScanError;
 use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, TopicSearcher};
 use strandline_scan::scan::ScanBound;
 
 use crate::batches::NativeBatch;
-use crate::origin::Origin;
+use crate::origin::TopicOrigin;
 use crate::{position, scan};
 
 /// The table of hits, the topics that may not be read, and the warnings.
-pub type Finished = (NativeBatch, Vec<String>, Vec<String>);
+pub type SearchOutcome = (NativeBatch, Vec<String>, Vec<String>);
 
 /// A search of topics for a text, in steps.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeSearch {
-    finder: Home<Arc<Mutex<TopicSearcher>>>,
+    finder: ProcessLocal<Arc<Mutex<TopicSearcher>>>,
     start: Option<Py<PyAny>>,
     end: Option<Py<PyAny>>,
 }
@@ -38,7 +38,7 @@ impl NativeSearch {
     }
 
     /// Adds a topic, and fixes its offsets.
-    pub fn add(&self, py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<()> {
+    pub fn add(&self, py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<()> {
         let parse = |given: &Option<Py<PyAny>>, what, default| {
             given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
         };
@@ -49,7 +49,7 @@ impl NativeSearch {
     }
 
     /// Returns the result. `groups` is called only if there are hits.
-    pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<GroupOffsetsByTopic>>) -> PyResult<Finished> {
+    pub fn finish(&self, groups: impl FnOnce() -> PyResult<Option<GroupOffsetsByTopic>>) -> PyResult<SearchOutcome> {
         let found = self.finder.get()?.lock().finish();
         let groups = if found.hits.is_empty() { None } else { groups()? };
         let table = found.table(groups.as_ref()).map_err(|error| errors::scan(error.into()))?;
@@ -58,7 +58,7 @@ impl NativeSearch {
     }
 
     /// Returns the result, with the groups of a cluster.
-    pub fn finish_in(&self, py: Python<'_>, source: &Source) -> PyResult<Finished> {
+    pub fn finish_in(&self, py: Python<'_>, source: &ClusterSource) -> PyResult<SearchOutcome> {
         self.finish(|| {
             runtime::wait(py, GroupOffsetsByTopic::of_cluster(source.admin()?))?.map(Some).map_err(errors::client)
         })
@@ -71,7 +71,7 @@ impl NativeSearch {
     #[pyo3(signature = (text, start, end, limit))]
     fn new(text: &str, start: Option<Py<PyAny>>, end: Option<Py<PyAny>>, limit: Option<usize>) -> PyResult<Self> {
         let finder = TopicSearcher::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
-        Ok(NativeSearch { finder: Home::new("search", Arc::new(Mutex::new(finder))), start, end })
+        Ok(NativeSearch { finder: ProcessLocal::new("search", Arc::new(Mutex::new(finder))), start, end })
     }
 
     /// Search the next record batches; return the number of offsets so far and their total, or `None` at the end.

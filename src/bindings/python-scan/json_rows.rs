@@ -6,7 +6,7 @@ use arrow_array::builder::LargeBinaryBuilder;
 use arrow_array::{ArrayRef, RecordBatch};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_columns::encoder::{Format, Objects};
+use strandline_columns::encoder::{Format, ObjectEncoder};
 use strandline_json::write::{Options, Style};
 
 use crate::arrow_input;
@@ -28,7 +28,7 @@ fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
     let mut texts = LargeBinaryBuilder::new();
     let mut text = Vec::new();
     for batch in batches {
-        let objects = Objects::new(batch.schema_ref().fields(), batch.columns(), format);
+        let objects = ObjectEncoder::new(batch.schema_ref().fields(), batch.columns(), format);
         let objects = objects.ok_or("a column has a type that JSON does not support: cast it to text or a number")?;
         for row in 0..batch.num_rows() {
             text.clear();

@@ -17,8 +17,8 @@ pub(crate) fn stack<'py>(
     unit: usize,
     mut row_size: Option<usize>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let shape = ScanSchema::of(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
-    let mut reader = scan.with_shape(shape).map_err(errors::scan)?.reader();
+    let scan_schema = ScanSchema::of(&[ScanColumn::Value, ScanColumn::Partition, ScanColumn::Offset]);
+    let mut reader = scan.with_shape(scan_schema).map_err(errors::scan)?.reader();
     let mut batches = Vec::new();
     loop {
         // Each batch is a separate call, so that Ctrl-C interrupts the read.

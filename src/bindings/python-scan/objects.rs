@@ -10,7 +10,7 @@ use object_store::{Error, ObjectStoreExt, PutPayload};
 use pyo3::exceptions::{PyConnectionError, PyFileNotFoundError, PyOSError, PyPermissionError, PyValueError};
 use pyo3::prelude::*;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::Home;
+use strandline_python_runtime::ProcessLocal;
 use strandline_store::Store;
 
 /// The size of the parts of a large object. One request may take 30 s.
@@ -19,7 +19,7 @@ const PART_BYTES: usize = 8 << 20;
 /// A folder in S3, GCS or Azure. A request that may succeed later raises `ConnectionError`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeObjects {
-    store: Home<Store>,
+    store: ProcessLocal<Store>,
 }
 
 #[pymethods]
@@ -28,7 +28,7 @@ impl NativeObjects {
     fn new(url: &str, options: BTreeMap<String, String>) -> PyResult<NativeObjects> {
         let store = Store::open(url, &options.into_iter().collect());
         let store = store.map_err(|error| PyValueError::new_err(error.to_string()))?;
-        Ok(NativeObjects { store: Home::new("object store", store) })
+        Ok(NativeObjects { store: ProcessLocal::new("object store", store) })
     }
 
     /// Return the options for another library that accesses this store, including the current credentials.

@@ -10,46 +10,46 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
-use strandline_scan::{Binary, Form, LocalLogSource, ScanError, ValueSchemas};
+use strandline_scan::{Binary, ColumnForm, LocalLogSource, ScanError, ValueSchemas};
 
 use crate::store_logs::StoreLocation;
 
 /// Where the records of a topic are.
-pub enum Origin<'a> {
+pub enum TopicOrigin<'a> {
     /// On the brokers of a cluster.
-    Cluster(&'a Arc<Source>),
+    Cluster(&'a Arc<ClusterSource>),
     /// In the logs of this data dir, which another process finds at this location.
-    Logs(&'a DataDirTopicSource, &'a ReadOnlyDataDir, &'a Location),
+    Logs(&'a DataDirTopicSource, &'a ReadOnlyDataDir, &'a TopicLocation),
     /// In this object store.
     Store(&'a ObjectStoreSource, &'a StoreLocation),
 }
 
-impl Origin<'_> {
+impl TopicOrigin<'_> {
     /// Returns the schemas of the topic's values or keys.
-    pub(crate) fn schemas(&self, py: Python<'_>, form: Form) -> PyResult<Arc<ValueSchemas>> {
+    pub(crate) fn schemas(&self, py: Python<'_>, form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
         match self {
-            Origin::Cluster(source) => match source.registry() {
+            TopicOrigin::Cluster(source) => match source.registry() {
                 Some(registry) => Ok(ValueSchemas::new(registry.clone(), runtime::handle()?.clone(), form)),
-                None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+                None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
                 None => Err(source::no_registry()),
             },
-            Origin::Logs(_, dir, _) => schemas(py, dir, form),
-            Origin::Store(..) => store_schemas(form),
+            TopicOrigin::Logs(_, dir, _) => schemas(py, dir, form),
+            TopicOrigin::Store(..) => store_schemas(form),
         }
     }
 
     /// Returns where the schemas are, if there are any.
     pub(crate) fn catalog(&self) -> PyResult<SchemaLookup> {
         Ok(match self {
-            Origin::Cluster(source) => {
+            TopicOrigin::Cluster(source) => {
                 let (registry, runtime) = (source.registry().cloned(), runtime::handle()?.clone());
                 Arc::new(move |form| Ok(registry.clone().map(|it| ValueSchemas::new(it, runtime.clone(), form))))
             }
-            Origin::Logs(_, dir, _) => {
+            TopicOrigin::Logs(_, dir, _) => {
                 let dir = (*dir).clone();
                 Arc::new(move |form| {
                     let opened = LocalLogSource::in_dir(&dir, SCHEMAS_TOPIC);
@@ -57,25 +57,25 @@ impl Origin<'_> {
                     opened.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
                 })
             }
-            Origin::Store(..) => Arc::new(|_| Ok(None)),
+            TopicOrigin::Store(..) => Arc::new(|_| Ok(None)),
         })
     }
 
     /// Returns how another process finds the topic.
-    pub fn place(&self) -> Location {
+    pub fn place(&self) -> TopicLocation {
         match self {
-            Origin::Cluster(source) => {
-                Location::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
+            TopicOrigin::Cluster(source) => {
+                TopicLocation::Cluster { bootstrap: source.bootstrap().into(), config: source.config().into() }
             }
-            Origin::Logs(_, _, place) => (*place).clone(),
-            Origin::Store(_, place) => Location::Store((*place).clone()),
+            TopicOrigin::Logs(_, _, place) => (*place).clone(),
+            TopicOrigin::Store(_, place) => TopicLocation::Store((*place).clone()),
         }
     }
 }
 
 /// Returns the schemas for a topic in an object store, which has none: the topic with the schemas is compacted.
-pub(crate) fn store_schemas(form: Form) -> PyResult<Arc<ValueSchemas>> {
-    if form == Form::Debezium {
+pub(crate) fn store_schemas(form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
+    if form == ColumnForm::Debezium {
         return Ok(ValueSchemas::of_plain_changes());
     }
     let must = "scan the topic of a running cluster, which has a schema registry";
@@ -98,12 +98,12 @@ pub(crate) fn layout(binary: &str) -> PyResult<Binary> {
 pub(crate) fn dir_topic(
     py: Python<'_>,
     dir: &ReadOnlyDataDir,
-    place: &Location,
+    place: &TopicLocation,
     name: &str,
 ) -> PyResult<Option<DataDirTopicSource>> {
     let options = match place {
-        Location::Store(store) => store.options.clone().into_iter().collect(),
-        Location::Cluster { .. } | Location::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
+        TopicLocation::Store(store) => store.options.clone().into_iter().collect(),
+        TopicLocation::Cluster { .. } | TopicLocation::DataDir(_) => strandline_store::ObjectStoreOptions::default(),
     };
     let (dir, name, handle) = (dir.clone(), name.to_owned(), runtime::handle()?.clone());
     let opening = move || DataDirTopicSource::open(&dir, &name, &options, &handle);
@@ -111,11 +111,11 @@ pub(crate) fn dir_topic(
 }
 
 /// Returns the schemas in a data dir, for the values or keys of its topics.
-pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: Form) -> PyResult<Arc<ValueSchemas>> {
+pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
     let opened = runtime::outside(py, || LocalLogSource::in_dir(dir, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
         Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
-        None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+        None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
             Err(PyValueError::new_err(sentence))
@@ -125,7 +125,7 @@ pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: Form) -> PyRe
 
 /// How another process finds the topic.
 #[derive(Clone)]
-pub enum Location {
+pub enum TopicLocation {
     /// At these servers, with these config keys for its clients.
     Cluster {
         /// `host:port,...`

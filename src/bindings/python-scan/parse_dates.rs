@@ -26,15 +26,15 @@ pub(crate) fn to_python(py: Python<'_>, fields: &DateFields) -> PyResult<Py<PyAn
 
 /// Returns a warning for each named field that was not parsed. With `may_be_absent`, a field may belong to another topic.
 pub(crate) fn warnings(scan: &TopicScan, may_be_absent: bool) -> Vec<String> {
-    let shape = scan.shape();
-    let DateFields::Named(names) = &shape.date_fields else { return Vec::new() };
-    let values = shape.json.as_ref().map(|schema| schema.fields());
+    let scan_schema = scan.scan_schema();
+    let DateFields::Named(names) = &scan_schema.date_fields else { return Vec::new() };
+    let values = scan_schema.json.as_ref().map(|schema| schema.fields());
     // An empty topic has no fields yet.
     let may_be_absent = may_be_absent || values.is_some_and(|fields| fields.is_empty());
     let mut warnings = Vec::new();
     for name in names {
         let lookup = |fields: &Fields| find(fields, name).or_else(|| find(fields, name.strip_prefix("value.")?));
-        let problem = match values.and_then(lookup).or_else(|| shape.key_json.as_ref().and_then(lookup)) {
+        let problem = match values.and_then(lookup).or_else(|| scan_schema.key_json.as_ref().and_then(lookup)) {
             Some(kind) if may_hold_dates(&kind) => continue,
             Some(_) => {
                 "was not parsed: its type must be inferred from JSON, and all its values must be ISO 8601 strings"

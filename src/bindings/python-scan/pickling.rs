@@ -19,15 +19,15 @@ use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
-use strandline_python_source::Source;
-use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_python_source::ClusterSource;
+use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    FieldPath, Form, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanSchema,
-    SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
+    ColumnForm, FieldPath, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat, ScanColumn, ScanError,
+    ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
 };
 
-use crate::origin::Location;
+use crate::origin::TopicLocation;
 use crate::store_logs::StoreLocation;
 use crate::{origin, store_logs};
 
@@ -37,21 +37,21 @@ const FORMAT: u32 = 1;
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(
     py: Python<'py>,
-    place: &Location,
+    place: &TopicLocation,
     scan: &TopicScan,
     auto: bool,
 ) -> PyResult<Bound<'py, PyDict>> {
-    let TopicScanSpec { topic, topic_id, ranges, shape, batch_rows, limit, read_committed, times, selection } =
+    let TopicScanSpec { topic, topic_id, ranges, scan_schema, batch_rows, limit, read_committed, times, selection } =
         scan.parts();
     let dict = PyDict::new(py);
     dict.set_item("format", FORMAT)?;
     match place {
-        Location::Cluster { bootstrap, config } => {
+        TopicLocation::Cluster { bootstrap, config } => {
             dict.set_item("bootstrap_servers", &**bootstrap)?;
             dict.set_item("config", PyList::new(py, config.iter())?)?;
         }
-        Location::DataDir(path) => dict.set_item("data_dir", path.as_os_str())?,
-        Location::Store(StoreLocation { url, options, cluster_id }) => {
+        TopicLocation::DataDir(path) => dict.set_item("data_dir", path.as_os_str())?,
+        TopicLocation::Store(StoreLocation { url, options, cluster_id }) => {
             dict.set_item("object_store", url)?;
             dict.set_item("options", options.clone())?;
             dict.set_item("cluster_id", cluster_id)?;
@@ -67,7 +67,7 @@ pub(crate) fn write<'py>(
     let ranges = ranges.iter().map(|range| (range.partition, range.start, range.end));
     dict.set_item("ranges", PyList::new(py, ranges.collect::<Vec<_>>())?)?;
     let columns = PyList::empty(py);
-    for (name, column) in &shape.columns {
+    for (name, column) in &scan_schema.columns {
         match column {
             ScanColumn::Field(index) => columns.append((name, index))?,
             ScanColumn::Path(index) => columns.append((name, (index,)))?,
@@ -75,20 +75,20 @@ pub(crate) fn write<'py>(
         }
     }
     dict.set_item("columns", columns)?;
-    dict.set_item("paths", shape.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
-    dict.set_item("key", shape.key.name())?;
-    dict.set_item("value", shape.value.name())?;
-    let json = shape.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
+    dict.set_item("paths", scan_schema.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
+    dict.set_item("key", scan_schema.key.name())?;
+    dict.set_item("value", scan_schema.value.name())?;
+    let json = scan_schema.json.as_deref().map(schema_bytes).transpose().map_err(arrow)?;
     dict.set_item("json", json.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
-    dict.set_item("inferred", shape.inferred.name())?;
-    dict.set_item("parse_dates", crate::parse_dates::to_python(py, &shape.date_fields)?)?;
-    dict.set_item("schemas", shape.schemas.as_ref().map(|schemas| schemas.form() == Form::Debezium))?;
-    let key = shape.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
+    dict.set_item("inferred", scan_schema.inferred.name())?;
+    dict.set_item("parse_dates", crate::parse_dates::to_python(py, &scan_schema.date_fields)?)?;
+    dict.set_item("schemas", scan_schema.schemas.as_ref().map(|schemas| schemas.form() == ColumnForm::Debezium))?;
+    let key = scan_schema.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
     dict.set_item("key_type", key.transpose().map_err(arrow)?.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
-    let key = shape.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
+    let key = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
     dict.set_item("key_json", key.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
-    dict.set_item("binary", if auto { "auto" } else { shape.binary.name() })?;
-    dict.set_item("errors", shape.on_error.name())?;
+    dict.set_item("binary", if auto { "auto" } else { scan_schema.binary.name() })?;
+    dict.set_item("errors", scan_schema.on_error.name())?;
     dict.set_item("batch_rows", batch_rows)?;
     dict.set_item("limit", limit)?;
     dict.set_item("read_committed", read_committed)?;
@@ -98,7 +98,7 @@ pub(crate) fn write<'py>(
 }
 
 /// Returns the scan of a dict, the place of its topic, and whether the user left the layout to `auto`.
-pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicScan, Location, bool)> {
+pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicScan, TopicLocation, bool)> {
     let format: u32 = item(dict, "format")?;
     if format != FORMAT {
         return Err(PyValueError::new_err(format!(
@@ -112,7 +112,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicS
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let paths: Vec<(usize, Vec<String>)> =
         dict.get_item("paths")?.map(|it| it.extract()).transpose()?.unwrap_or_default();
-    let shape = ScanSchema {
+    let scan_schema = ScanSchema {
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
@@ -121,7 +121,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicS
         schemas: None,
         key_schemas: None,
         key_json: key_json.map(|bytes| schema(&bytes)).transpose().map_err(arrow)?.map(|schema| schema.fields),
-        inferred: Inferred::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
+        inferred: SchemaOrigin::parse(&item::<String>(dict, "inferred")?).unwrap_or_default(),
         date_fields: crate::parse_dates::from_python(dict.get_item("parse_dates")?.as_ref())?,
         binary: origin::layout(&binary)?,
         on_error: DecodeErrorPolicy::parse(&errors).map_err(errors::scan)?,
@@ -140,56 +140,57 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<(TopicS
             .into_iter()
             .map(|(partition, start, end)| PartitionOffsetRange { partition, start, end })
             .collect(),
-        shape,
+        scan_schema,
         batch_rows: item(dict, "batch_rows")?,
         limit: item(dict, "limit")?,
         read_committed: item(dict, "read_committed")?,
     };
-    let form = item::<Option<bool>>(dict, "schemas")?.map(|changes| if changes { Form::Debezium } else { Form::Value });
+    let form = item::<Option<bool>>(dict, "schemas")?
+        .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key: Option<Vec<u8>> = item(dict, "key_type")?;
     let (place, source, schemas) = open(py, dict, &parts)?;
     let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
-    parts.shape.schemas = form.map(&schemas).transpose()?;
+    parts.scan_schema.schemas = form.map(&schemas).transpose()?;
     if let Some(bytes) = key {
         let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
-        parts.shape.key_schemas = Some((schemas(Form::Key)?, kind));
+        parts.scan_schema.key_schemas = Some((schemas(ColumnForm::Key)?, kind));
     }
     let scan = TopicScan::of_parts(source, parts).map_err(errors::scan)?;
     Ok((scan, place, binary == "auto"))
 }
 
 /// The place of a topic, its records, and a function that returns the schemas of its values or keys.
-type Opened<'a> = (Location, SharedScanSource, Box<dyn Fn(Form) -> PyResult<Arc<ValueSchemas>> + 'a>);
+type Opened<'a> = (TopicLocation, SharedScanSource, Box<dyn Fn(ColumnForm) -> PyResult<Arc<ValueSchemas>> + 'a>);
 
 /// Opens the topic in this process: at the cluster's address, or in the data dir.
 fn open<'py>(py: Python<'py>, dict: &Bound<'_, PyDict>, parts: &TopicScanSpec) -> PyResult<Opened<'py>> {
     if let Some(path) = dict.get_item("data_dir")? {
         let path: PathBuf = path.extract()?;
         let dir = runtime::outside(py, || ReadOnlyDataDir::open(RealFs::shared(), &path)).map_err(errors::storage)?;
-        return open_in_dir(py, dir, Location::DataDir(path), &parts.topic);
+        return open_in_dir(py, dir, TopicLocation::DataDir(path), &parts.topic);
     }
     if let Some(url) = dict.get_item("object_store")? {
         let (options, cluster_id) = (item(dict, "options")?, item(dict, "cluster_id")?);
         let place = StoreLocation { url: url.extract()?, options, cluster_id };
         if let Some(dir) = place.data_dir(py)? {
-            return open_in_dir(py, dir, Location::Store(place), &parts.topic);
+            return open_in_dir(py, dir, TopicLocation::Store(place), &parts.topic);
         }
         let source = store_logs::topic(py, &place.list(py)?, &parts.topic)?;
-        return Ok((Location::Store(place), Arc::new(source), Box::new(origin::store_schemas)));
+        return Ok((TopicLocation::Store(place), Arc::new(source), Box::new(origin::store_schemas)));
     }
     let bootstrap: String = item(dict, "bootstrap_servers")?;
     let config: Vec<(String, String)> = item(dict, "config")?;
-    let source = Source::new(py, bootstrap.clone(), config.clone(), None, None)?;
+    let source = ClusterSource::new(py, bootstrap.clone(), config.clone(), None, None)?;
     let admin = source.admin()?;
     let fetched = KafkaFetchSource::new(admin.network().clone(), &parts.topic, admin.timeout()).with_id(parts.topic_id);
     let fetched = store_logs::joined(&source, fetched)?;
-    let schemas = move |form| origin::Origin::Cluster(&source).schemas(py, form);
-    let place = Location::Cluster { bootstrap: bootstrap.into(), config: config.into() };
+    let schemas = move |form| origin::TopicOrigin::Cluster(&source).schemas(py, form);
+    let place = TopicLocation::Cluster { bootstrap: bootstrap.into(), config: config.into() };
     Ok((place, fetched, Box::new(schemas)))
 }
 
-fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDataDir, place: Location, topic: &str) -> PyResult<Opened<'py>> {
+fn open_in_dir<'py>(py: Python<'py>, dir: ReadOnlyDataDir, place: TopicLocation, topic: &str) -> PyResult<Opened<'py>> {
     let Some(logs) = origin::dir_topic(py, &dir, &place, topic)? else {
         let sentence = format!("topic {topic} is no longer in {}", dir.root().display());
         return Err(errors::coded(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, sentence));

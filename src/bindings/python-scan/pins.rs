@@ -12,11 +12,11 @@ use strandline_common::ids::Offset;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, errors};
-use strandline_python_source::{self as source, Source};
+use strandline_python_source::{self as source, ClusterSource};
 use strandline_scan::scan::ScanBound;
 use strandline_scan::{PartitionOffsetRange, TopicScan};
 
-use crate::origin::Origin;
+use crate::origin::TopicOrigin;
 use crate::position;
 
 /// The largest integers of common types, which programs pass to mean "no end".
@@ -27,12 +27,12 @@ const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::
 pub(crate) struct RangeCheck {
     is_strict: bool,
     /// The cluster that knows the topic's cleanup policy, if there is one.
-    cluster: Weak<Source>,
+    cluster: Weak<ClusterSource>,
 }
 
 impl RangeCheck {
-    pub(crate) fn new(origin: &Origin<'_>, is_strict: bool) -> RangeCheck {
-        let cluster = if let Origin::Cluster(source) = origin { Arc::downgrade(source) } else { Weak::new() };
+    pub(crate) fn new(origin: &TopicOrigin<'_>, is_strict: bool) -> RangeCheck {
+        let cluster = if let TopicOrigin::Cluster(source) = origin { Arc::downgrade(source) } else { Weak::new() };
         RangeCheck { is_strict, cluster }
     }
 

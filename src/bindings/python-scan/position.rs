@@ -19,7 +19,7 @@ use strandline_scan::scan::ScanBound;
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{ScanError, ScanOptions, TopicScan};
 
-use crate::origin::Origin;
+use crate::origin::TopicOrigin;
 
 /// Text of digits is a time from this number of milliseconds on, which is in 1973.
 const LEAST_MILLIS: i64 = 100_000_000_000;
@@ -35,7 +35,7 @@ pub fn group(given: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
 /// Parses the position `what` for these partitions of a topic: an offset, offsets by partition, a time, a duration back
 /// from now, "earliest", "latest", or the committed offsets of a group.
 pub fn parse(
-    origin: &Origin<'_>,
+    origin: &TopicOrigin<'_>,
     (topic, partitions): (&str, Option<&[i32]>),
     given: &Bound<'_, PyAny>,
     what: &str,
@@ -45,8 +45,8 @@ pub fn parse(
         return offset(given, what).map(ScanBound::Offset);
     }
     let now = match origin {
-        Origin::Cluster(source) => source.now(),
-        Origin::Logs(..) | Origin::Store(..) => SystemClock::shared().now(),
+        TopicOrigin::Cluster(source) => source.now(),
+        TopicOrigin::Logs(..) | TopicOrigin::Store(..) => SystemClock::shared().now(),
     };
     if let Ok(text) = given.cast::<PyString>() {
         if let Some(position) = of_text(text.to_str()?, now, what)? {
@@ -66,7 +66,7 @@ pub fn parse(
         return Ok(ScanBound::Time(now.saturating_sub((seconds * 1000.0).round() as i64)));
     }
     if let Some(group) = group(given)? {
-        let Origin::Cluster(source) = origin else {
+        let TopicOrigin::Cluster(source) = origin else {
             return Err(PyValueError::new_err(format!(
                 "{what} is committed({group:?}), which needs a running cluster: use offsets instead"
             )));
@@ -88,7 +88,7 @@ pub fn parse(
 }
 
 /// Parses the time `what`, in the forms of a position; an integer is milliseconds since 1970.
-pub fn time(origin: &Origin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
+pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
     if convert::is_integer(given)? {
         return convert::timestamp(given);
     }

@@ -18,23 +18,23 @@ use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors};
+use strandline_python_runtime::{ProcessLocal, convert, errors};
 use strandline_python_source as source;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 use strandline_python_source::sharing::OwnerCheck;
 use strandline_scan::formats::{DetectedPayloadFormat, SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, INFERRED_FROM, ScanBound};
-use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    Binary, Form, KafkaFetchSource, LatestByKeySearch, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
+    Binary, ColumnForm, KafkaFetchSource, LatestByKeySearch, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
     ScanSchema, TopicScan,
 };
 
-use crate::batches::{NativeBatches, Warning};
+use crate::batches::{NativeBatches, WarningReader};
 use crate::capsules::{SCHEMA, STREAM};
 use crate::columns::{columns, imported, lacks, misspelled, parse_schema, selects_field, with_field_value};
-use crate::origin::{Location, Origin, layout};
+use crate::origin::{TopicLocation, TopicOrigin, layout};
 use crate::pins::RangeCheck;
 use crate::position::Resumed;
 use crate::{numpy, parse_dates, pickling, position, store_logs};
@@ -81,27 +81,27 @@ pub(crate) struct Fixed {
 /// Fixes the offsets of a scan of `topic`, and wraps it in the public class.
 pub fn make<'py>(
     py: Python<'py>,
-    origin: &Origin<'_>,
+    origin: &TopicOrigin<'_>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let group = match (origin, given.start.map(position::group).transpose()?.flatten()) {
-        (Origin::Cluster(source), Some(group)) => Some(Home::new("scan", (Arc::clone(source), group))),
+        (TopicOrigin::Cluster(source), Some(group)) => Some(ProcessLocal::new("scan", (Arc::clone(source), group))),
         _ => None,
     };
     let [is_key_unnamed, is_value_unnamed] = [given.key.is_none(), given.value.is_none()];
     let range_check = RangeCheck::new(origin, given.strict);
     let Fixed { scan, auto, least, .. } = fix(py, origin, topic, given)?;
-    let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.shape().json.is_none()], origin.catalog()?));
+    let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.scan_schema().json.is_none()], origin.catalog()?));
     let native = NativeScan {
-        scan: Home::new("scan", scan),
+        scan: ProcessLocal::new("scan", scan),
         auto,
         place: origin.place(),
         group: group.map(Arc::new),
         least,
         unnamed,
         range_check,
-        owner: if let Origin::Cluster(source) = origin { source.owner_check() } else { OwnerCheck::default() },
+        owner: if let TopicOrigin::Cluster(source) = origin { source.owner_check() } else { OwnerCheck::default() },
     };
     names::scan::Scan.call(py, (native,))
 }
@@ -109,7 +109,7 @@ pub fn make<'py>(
 /// Fixes the offsets of a scan of `topic`.
 pub(crate) fn fix<'py>(
     py: Python<'py>,
-    origin: &Origin<'_>,
+    origin: &TopicOrigin<'_>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Fixed> {
@@ -117,7 +117,7 @@ pub(crate) fn fix<'py>(
     let columns = given.columns.map(columns).transpose()?;
     let key = for_reading(given.key.unwrap_or("binary"));
     let value = for_reading(given.value.unwrap_or(if selects_field(columns.as_deref()) { "auto" } else { "binary" }));
-    let mut shape = ScanSchema {
+    let mut scan_schema = ScanSchema {
         key: match key {
             "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
             key => decoding("key_format", key, "json, schema, auto")?,
@@ -131,7 +131,7 @@ pub(crate) fn fix<'py>(
         on_error: DecodeErrorPolicy::parse(given.errors).map_err(errors::scan)?,
         ..ScanSchema::default()
     };
-    shape.columns.extend(given.tombstones.map(|name| (name, ScanColumn::Tombstone)));
+    scan_schema.columns.extend(given.tombstones.map(|name| (name, ScanColumn::Tombstone)));
     let open_start = if given.follows { ScanBound::Latest } else { ScanBound::Earliest };
     let read = (topic, given.partitions.as_deref());
     // `latest` and `sql` fix their records first, and pass that scan as the start.
@@ -145,7 +145,7 @@ pub(crate) fn fix<'py>(
         start: start.clone(),
         end: end.clone(),
         partitions: given.partitions,
-        shape: shape.clone(),
+        scan_schema: scan_schema.clone(),
         batch_rows: given.batch_rows.unwrap_or(BATCH_ROWS),
         limit: given.limit,
         read_committed: match given.isolation {
@@ -170,11 +170,11 @@ pub(crate) fn fix<'py>(
         }
     };
     let mut schemas = match value {
-        "schema" => Some(origin.schemas(py, Form::Value)?),
-        "debezium" => Some(origin.schemas(py, Form::Debezium)?),
+        "schema" => Some(origin.schemas(py, ColumnForm::Value)?),
+        "debezium" => Some(origin.schemas(py, ColumnForm::Debezium)?),
         _ => None,
     };
-    let of_keys = (key == "schema").then(|| origin.schemas(py, Form::Key)).transpose()?;
+    let of_keys = (key == "schema").then(|| origin.schemas(py, ColumnForm::Key)).transpose()?;
     let mut infer = value == "json" || schemas.is_some();
     let (has_json_keys, has_auto_keys, has_auto_values) = (key == "json", key == "auto", value == "auto");
     let catalog = origin.catalog()?;
@@ -191,8 +191,8 @@ pub(crate) fn fix<'py>(
         let columns = as_given.clone().map(with_field_value);
         let sample = || match follows {
             true => {
-                let (partitions, shape) = (partitions.clone(), scan.shape().clone());
-                TopicScan::new(source.clone(), ScanOptions { partitions, shape, ..ScanOptions::default() })
+                let (partitions, scan_schema) = (partitions.clone(), scan.scan_schema().clone());
+                TopicScan::new(source.clone(), ScanOptions { partitions, scan_schema, ..ScanOptions::default() })
             }
             false => Ok(scan.clone()),
         };
@@ -200,17 +200,17 @@ pub(crate) fn fix<'py>(
             Some(schemas) => Some((schemas.clone(), sample()?.infer_key(&schemas, Some(INFERRED_FROM))?)),
             None => None,
         };
-        shape.key_schemas = key_schemas;
+        scan_schema.key_schemas = key_schemas;
         if has_json_keys {
-            shape.key_json = Some(sample()?.infer_json_key(Some(INFERRED_FROM))?);
+            scan_schema.key_json = Some(sample()?.infer_json_key(Some(INFERRED_FROM))?);
         } else if has_auto_keys {
-            shape = sample()?.auto_shape(shape, [true, false], &catalog, Some(INFERRED_FROM))?;
+            scan_schema = sample()?.auto_shape(scan_schema, [true, false], &catalog, Some(INFERRED_FROM))?;
         }
         if has_auto_values {
-            match sample()?.format(Form::Value, &catalog, Some(INFERRED_FROM))? {
+            match sample()?.format(ColumnForm::Value, &catalog, Some(INFERRED_FROM))? {
                 DetectedPayloadFormat::Schema(found) => (schemas, infer) = (Some(found), true),
                 DetectedPayloadFormat::Json => infer = true,
-                DetectedPayloadFormat::Text if schema.is_none() => shape.value = PrimitiveSerdeFormat::Utf8,
+                DetectedPayloadFormat::Text if schema.is_none() => scan_schema.value = PrimitiveSerdeFormat::Utf8,
                 DetectedPayloadFormat::Text | DetectedPayloadFormat::Binary => {}
             }
         }
@@ -227,21 +227,23 @@ pub(crate) fn fix<'py>(
             warnings.extend(if follows || sampled.is_empty() { sampled } else { check(&scan, None) });
         }
         let (mut json, inferred) = match (schema, &schemas) {
-            (Some(fields), Some(schemas)) => (Some(schemas.declared(fields)), Inferred::No),
-            (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), Inferred::Fields),
-            (fields, _) => (fields, Inferred::No),
+            (Some(fields), Some(schemas)) => (Some(schemas.declared(fields)), SchemaOrigin::No),
+            (None, _) if infer => (Some(fields_of(&sample()?, Some(INFERRED_FROM))?), SchemaOrigin::Fields),
+            (fields, _) => (fields, SchemaOrigin::No),
         };
         // A field that is named may be too rare for the sample, or for the scan.
-        let lacks_named = |json: &Option<Schema>| inferred != Inferred::No && lacks(json.as_ref(), columns.as_deref());
+        let lacks_named =
+            |json: &Option<Schema>| inferred != SchemaOrigin::No && lacks(json.as_ref(), columns.as_deref());
         if lacks_named(&json) && !follows {
             json = Some(fields_of(&scan, None)?);
         }
         if lacks_named(&json) {
             let read_committed = scan.parts().read_committed;
-            let whole = ScanOptions { read_committed, shape: scan.shape().clone(), ..ScanOptions::default() };
+            let whole =
+                ScanOptions { read_committed, scan_schema: scan.scan_schema().clone(), ..ScanOptions::default() };
             json = Some(fields_of(&TopicScan::new(source.clone(), whole)?, None)?);
         }
-        let lacks_fields = inferred != Inferred::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
+        let lacks_fields = inferred != SchemaOrigin::No && json.as_ref().is_some_and(|json| json.fields().is_empty());
         // The columns of a stream with schemas are fixed when it starts.
         if follows && lacks_fields && schemas.is_some() {
             let sentence = "the topic is empty, and its subject has no schema: register one first";
@@ -249,10 +251,10 @@ pub(crate) fn fix<'py>(
         }
         let has_value = json.as_ref().is_some_and(|json| json.column_with_name("value").is_some());
         let columns = if has_value || (follows && lacks_fields) { columns } else { as_given };
-        let shape = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..shape };
-        let mut shape = shape.choose(columns.as_deref())?;
-        shape.columns.retain(|(_, column)| headers || *column != ScanColumn::Headers);
-        Ok((scan.with_shape(shape)?, lacks_fields, columns, warnings, least))
+        let scan_schema = ScanSchema { json: json.map(Arc::new), schemas, inferred, ..scan_schema };
+        let mut scan_schema = scan_schema.choose(columns.as_deref())?;
+        scan_schema.columns.retain(|(_, column)| headers || *column != ScanColumn::Headers);
+        Ok((scan.with_shape(scan_schema)?, lacks_fields, columns, warnings, least))
     })?;
     let (scan, lacks_fields, columns, warnings, least) = runtime::join(py, &mut fixing)?.map_err(errors::scan)?;
     position::check_offset(&scan, &end, "end")?;
@@ -288,11 +290,11 @@ fn decoding(what: &str, name: &str, others: &str) -> PyResult<PrimitiveSerdeForm
 
 /// Opens the source of a topic's records: the logs of a cluster in this process or of a data dir, otherwise fetch
 /// requests, and requests to the object store for remote records.
-pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult<SharedScanSource> {
+pub(crate) fn open(py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<SharedScanSource> {
     let source = match origin {
-        Origin::Cluster(source) => source,
-        Origin::Logs(logs, ..) => return Ok(logs.source()),
-        Origin::Store(source, _) => return Ok(Arc::new((*source).clone())),
+        TopicOrigin::Cluster(source) => source,
+        TopicOrigin::Logs(logs, ..) => return Ok(logs.source()),
+        TopicOrigin::Store(source, _) => return Ok(Arc::new((*source).clone())),
     };
     if let Some(opening) = source.log_source(topic) {
         match runtime::wait(py, opening)? {
@@ -315,11 +317,11 @@ pub(crate) fn open(py: Python<'_>, origin: &Origin<'_>, topic: &str) -> PyResult
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeScan {
-    scan: Home<TopicScan>,
+    scan: ProcessLocal<TopicScan>,
     /// Whether the user left the layout of bytes to `auto`.
     auto: bool,
     /// How another process finds the topic.
-    place: Location,
+    place: TopicLocation,
     group: Option<Arc<StartGroup>>,
     /// See [`Resumed::least`].
     least: BTreeMap<i32, Offset>,
@@ -330,7 +332,7 @@ pub struct NativeScan {
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
-type StartGroup = Home<(Arc<Source>, String)>;
+type StartGroup = ProcessLocal<(Arc<ClusterSource>, String)>;
 
 impl NativeScan {
     /// Returns the scan for a call that contacts the broker.
@@ -341,7 +343,7 @@ impl NativeScan {
 
     fn with(&self, scan: TopicScan) -> NativeScan {
         NativeScan {
-            scan: Home::new("scan", scan),
+            scan: ProcessLocal::new("scan", scan),
             auto: self.auto,
             place: self.place.clone(),
             group: None,
@@ -353,8 +355,8 @@ impl NativeScan {
     }
 
     /// Returns the same rows with other columns.
-    fn reshaped(&self, shape: ScanSchema) -> PyResult<NativeScan> {
-        let scan = self.scan.get()?.with_shape(shape).map_err(errors::scan)?;
+    fn reshaped(&self, scan_schema: ScanSchema) -> PyResult<NativeScan> {
+        let scan = self.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?;
         Ok(NativeScan { group: self.group.clone(), ..self.with(scan) })
     }
 
@@ -364,7 +366,7 @@ impl NativeScan {
         if views || !self.auto {
             return Ok(scan.clone());
         }
-        scan.with_shape(ScanSchema { binary: Binary::Large, ..scan.shape().clone() }).map_err(errors::scan)
+        scan.with_shape(ScanSchema { binary: Binary::Large, ..scan.scan_schema().clone() }).map_err(errors::scan)
     }
 }
 
@@ -394,8 +396,8 @@ impl NativeScan {
     /// The columns: the name and the content of each.
     #[getter]
     fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
-        let shape = self.scan.get()?.shape();
-        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+        let scan_schema = self.scan.get()?.scan_schema();
+        Ok(scan_schema.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
     }
 
     /// Return an Arrow schema in a capsule; with `views`, binary columns have view types unless the scan has another
@@ -420,7 +422,7 @@ impl NativeScan {
             None => scan.reader(),
             Some(capsule) => scan.reader_in(&imported(capsule)?).map_err(errors::scan)?,
         };
-        let reader: Box<dyn RecordBatchReader + Send> = Box::new(Warning::new(&scan, reader));
+        let reader: Box<dyn RecordBatchReader + Send> = Box::new(WarningReader::new(&scan, reader));
         PyCapsule::new_with_value(py, FFI_ArrowArrayStream::new(reader), STREAM)
     }
 
@@ -439,51 +441,53 @@ impl NativeScan {
     /// Return the same scan with only these of its columns, in this order.
     fn select(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
         let mut scan = self.scan.get()?.clone();
-        let is_known = |name: &String| scan.shape().columns.iter().any(|(known, _)| known == name);
-        if scan.shape().inferred == Inferred::Fields && !names.iter().all(is_known) {
+        let is_known = |name: &String| scan.scan_schema().columns.iter().any(|(known, _)| known == name);
+        if scan.scan_schema().inferred == SchemaOrigin::Fields && !names.iter().all(is_known) {
             // The field may be too rare for the sample.
             scan = self.widened(py)?.scan.get()?.clone();
         }
-        let own = &scan.shape().columns;
+        let own = &scan.scan_schema().columns;
         let found = names.iter().map(|name| {
             let column = own.iter().find(|(known, _)| known == name);
             column.cloned().ok_or_else(|| {
                 let known: Vec<_> = own.iter().map(|(known, _)| known.as_str()).collect();
                 let known = known.join(", ");
-                let advice = scan.shape().missing_column_advice();
+                let advice = scan.scan_schema().missing_column_advice();
                 PyValueError::new_err(format!("there is no column {name:?}: the columns are {known}. {advice}"))
             })
         });
         let columns = found.collect::<PyResult<_>>()?;
-        self.reshaped(scan.shape().clone().only(columns))
+        self.reshaped(scan.scan_schema().clone().only(columns))
     }
 
     /// Return the same scan without these of its columns. Fields that only later records have still become columns.
     fn without(&self, py: Python<'_>, names: Vec<String>) -> PyResult<NativeScan> {
-        let mut shape = self.scan.get()?.shape().clone();
-        let is_own = |name: &String| shape.columns.iter().any(|(it, of)| it == name && shape.field_of(*of).is_none());
+        let mut scan_schema = self.scan.get()?.scan_schema().clone();
+        let is_own = |name: &String| {
+            scan_schema.columns.iter().any(|(it, of)| it == name && scan_schema.field_of(*of).is_none())
+        };
         if !names.iter().all(is_own) {
             // A field without a column would count as new, so all fields are fixed first.
-            if shape.inferred == Inferred::Fields {
-                shape = self.widened(py)?.scan.get()?.shape().clone();
+            if scan_schema.inferred == SchemaOrigin::Fields {
+                scan_schema = self.widened(py)?.scan.get()?.scan_schema().clone();
             }
-            self.reshaped(shape.clone())?.select(py, names.clone())?;
-            let columns = shape.columns.clone();
-            shape = shape.only(columns);
+            self.reshaped(scan_schema.clone())?.select(py, names.clone())?;
+            let columns = scan_schema.columns.clone();
+            scan_schema = scan_schema.only(columns);
         }
-        shape.columns.retain(|(name, _)| !names.contains(name));
-        self.reshaped(shape)
+        scan_schema.columns.retain(|(name, _)| !names.contains(name));
+        self.reshaped(scan_schema)
     }
 
     /// Return the same scan with the fields of its `schema` as if they were inferred, so that records can outgrow them.
     fn continued(&self) -> PyResult<NativeScan> {
-        self.reshaped(ScanSchema { inferred: Inferred::Fields, ..self.scan.get()?.shape().clone() })
+        self.reshaped(ScanSchema { inferred: SchemaOrigin::Fields, ..self.scan.get()?.scan_schema().clone() })
     }
 
     /// The formats of its keys and its values.
     #[getter]
     fn formats(&self) -> PyResult<(&'static str, &'static str)> {
-        Ok(self.scan.get()?.shape().formats())
+        Ok(self.scan.get()?.scan_schema().formats())
     }
 
     /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
@@ -541,13 +545,13 @@ impl NativeScan {
     /// Return the rows of another scan of its topic, with the columns and formats of this one. `more` adds columns of
     /// the record that this scan lacks: the name and the content of each.
     fn over(&self, records: &NativeScan, more: Vec<(String, String)>) -> PyResult<NativeScan> {
-        let mut shape = self.scan.get()?.shape().clone();
+        let mut scan_schema = self.scan.get()?.scan_schema().clone();
         for (name, content) in more {
             let column = ScanColumn::ALL.into_iter().find(|column| column.name() == content);
             let column = column.ok_or_else(|| PyValueError::new_err(format!("a record has no column {content}")))?;
-            shape.columns.push((name, column));
+            scan_schema.columns.push((name, column));
         }
-        Ok(self.with(records.scan.get()?.with_shape(shape).map_err(errors::scan)?))
+        Ok(self.with(records.scan.get()?.with_shape(scan_schema).map_err(errors::scan)?))
     }
 
     /// Return the same rows with only their partition, offset and timestamp.
@@ -564,7 +568,7 @@ impl NativeScan {
     /// Whether the types of columns were inferred from a sample.
     #[getter]
     fn is_inferred(&self) -> PyResult<bool> {
-        Ok(self.scan.get()?.shape().is_inferred())
+        Ok(self.scan.get()?.scan_schema().is_inferred())
     }
 
     /// Its end in milliseconds since 1970, if it is a time.
@@ -650,7 +654,7 @@ impl NativeScan {
 
     /// Return an entry of the declared schema's metadata.
     fn declared_metadata(&self, key: &str) -> PyResult<Option<String>> {
-        Ok(self.scan.get()?.shape().json.as_ref().and_then(|schema| schema.metadata().get(key).cloned()))
+        Ok(self.scan.get()?.scan_schema().json.as_ref().and_then(|schema| schema.metadata().get(key).cloned()))
     }
 
     /// Return the same scan without the records before this time.
@@ -686,7 +690,7 @@ impl NativeScan {
     fn restore(py: Python<'_>, state: &Bound<'_, PyDict>) -> PyResult<NativeScan> {
         let (scan, place, auto) = pickling::read(py, state)?;
         Ok(NativeScan {
-            scan: Home::new("scan", scan),
+            scan: ProcessLocal::new("scan", scan),
             auto,
             place,
             group: None,

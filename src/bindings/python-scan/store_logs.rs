@@ -10,7 +10,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::joined::ObjectStoreThenBrokerSource;
@@ -76,7 +76,7 @@ fn error(error: RemoteTopicLookupError) -> PyErr {
 }
 
 /// Returns the same records, but the old ones are read from the cluster's object store, if the client knows it.
-pub(crate) fn joined(cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
+pub(crate) fn joined(cluster: &ClusterSource, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
     Ok(match cluster.store()? {
         Some(files) => Arc::new(ObjectStoreThenBrokerSource::new(brokers, files.clone(), runtime::handle()?.clone())),
         None => Arc::new(brokers),
@@ -84,7 +84,11 @@ pub(crate) fn joined(cluster: &Source, brokers: KafkaFetchSource) -> PyResult<Sh
 }
 
 /// Does the same, and checks that the store can be read. Otherwise it warns the user, and the brokers send all records.
-pub(crate) fn checked(py: Python<'_>, cluster: &Source, brokers: KafkaFetchSource) -> PyResult<SharedScanSource> {
+pub(crate) fn checked(
+    py: Python<'_>,
+    cluster: &ClusterSource,
+    brokers: KafkaFetchSource,
+) -> PyResult<SharedScanSource> {
     let Some(files) = cluster.store()? else { return Ok(Arc::new(brokers)) };
     let source = ObjectStoreThenBrokerSource::new(brokers.clone(), files.clone(), runtime::handle()?.clone());
     let checking = source.clone();

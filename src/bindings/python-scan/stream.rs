@@ -23,17 +23,17 @@ use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
-use strandline_python_runtime::closing::{Ending, LastCallback, Taker};
+use strandline_python_runtime::closing::{CloseCause, LastCallback, MessageRecipient};
 use strandline_python_runtime::loops::Loop;
-use strandline_python_runtime::{Close, Closing, Home, convert, errors, handlers, types};
-use strandline_python_source::Source;
+use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, convert, errors, handlers, types};
+use strandline_python_source::ClusterSource;
 use strandline_scan::follow::{MAX_WAIT, TopicTailReader};
 use strandline_scan::{Binary, ScanError, ScanSchema, TopicScanSpec};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use crate::batches::NativeBatch;
 use crate::capsules::SCHEMA;
-use crate::origin::Origin;
+use crate::origin::TopicOrigin;
 use crate::scan::{Fixed, ScanArguments};
 use crate::{batches, scan};
 
@@ -48,7 +48,7 @@ struct Inner {
     /// The partitions that the callbacks know as assigned.
     announced: Mutex<BTreeSet<TopicPartition>>,
     /// The thread that has the last batch.
-    taker: Taker,
+    taker: MessageRecipient,
     /// Set when an end has shown that the last batch is not finished. Nothing is committed then.
     is_unfinished: AtomicBool,
     /// Set when an end begins. No more rows are returned then, but `on_revoke` can still commit.
@@ -56,7 +56,7 @@ struct Inner {
     /// Whether `on_revoke` is running for an end.
     is_revoking: watch::Sender<bool>,
     /// The columns and the positions after the last batch, which any thread may read.
-    shape: Mutex<ScanSchema>,
+    scan_schema: Mutex<ScanSchema>,
     positions: Mutex<BTreeMap<i32, Offset>>,
     closed: AtomicBool,
     /// Whether the reader closed it, rather than its cluster.
@@ -99,7 +99,7 @@ impl Inner {
         mut follow: OwnedMutexGuard<TopicTailReader>,
         batch: Option<&RecordBatch>,
     ) -> PyResult<()> {
-        self.shape.lock().clone_from(follow.shape());
+        self.scan_schema.lock().clone_from(follow.scan_schema());
         self.positions.lock().clone_from(follow.positions());
         let mut known = self.warned.lock();
         let new = follow.notices().left_out.iter().filter(|(field, _)| !known.contains(*field));
@@ -119,15 +119,16 @@ impl Inner {
     /// Handles columns of fields that had no value when the types were inferred. While this holds for all named fields,
     /// the next batch decides. Otherwise they are text; returns each that has its first value of another type.
     fn check_untyped(&self, follow: &mut TopicTailReader, batch: &RecordBatch) -> Vec<String> {
-        let shape = follow.shape();
-        let Some(json) = &shape.json else { return Vec::new() };
-        let mut fields = shape.columns.iter().filter_map(|(_, column)| json.fields().get(shape.field_of(*column)?));
+        let scan_schema = follow.scan_schema();
+        let Some(json) = &scan_schema.json else { return Vec::new() };
+        let mut fields =
+            scan_schema.columns.iter().filter_map(|(_, column)| json.fields().get(scan_schema.field_of(*column)?));
         if self.named.is_some() && fields.all(|field| field.data_type().is_null()) {
             follow.infer_from_first_rows(self.named.clone());
             return Vec::new();
         }
         let mut known = self.as_text.lock();
-        shape.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
+        scan_schema.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
     /// Ends the waits for rows.
@@ -155,7 +156,7 @@ impl Inner {
 }
 
 impl Close for Inner {
-    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
         let partitions: Vec<_> = std::mem::take(&mut *self.announced.lock()).into_iter().collect();
         let is_due = !partitions.is_empty() && !self.is_ending.load(Ordering::Acquire);
         let Some(on_revoke) = self.on_revoke.as_ref().filter(|_| is_due) else { return Ok(None) };
@@ -171,7 +172,7 @@ impl Close for Inner {
         Ok(Some(callback))
     }
 
-    fn close(self: Arc<Self>, within: Duration) -> Closing {
+    fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         self.stop_reading();
         let closing = async move {
             let _ = self.is_revoking.subscribe().wait_for(|is_revoking| !is_revoking).await;
@@ -184,7 +185,7 @@ impl Close for Inner {
 
 /// The arguments of `Topic.stream` that `Topic.scan` lacks, unchecked.
 #[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
-pub struct Following<'a, 'py> {
+pub struct StreamArguments<'a, 'py> {
     pub max_wait: Option<f64>,
     pub group_id: Option<&'a str>,
     pub commit: bool,
@@ -195,10 +196,10 @@ pub struct Following<'a, 'py> {
 /// Follows `topic` from the given start.
 pub fn make<'py>(
     py: Python<'py>,
-    source: &Arc<Source>,
+    source: &Arc<ClusterSource>,
     topic: &str,
     given: ScanArguments<'_, 'py>,
-    following: Following<'_, 'py>,
+    following: StreamArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     let all = given.partitions.is_none();
     let isolation = given.isolation.to_owned();
@@ -224,14 +225,15 @@ pub fn make<'py>(
             PyValueError::new_err(format!("max_wait is {seconds}: it must be a non-negative number of seconds"))
         })?,
     };
-    let Fixed { scan, auto, lacks_fields, columns, least } = scan::fix(py, &Origin::Cluster(source), topic, given)?;
+    let Fixed { scan, auto, lacks_fields, columns, least } =
+        scan::fix(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
     for range in &mut parts.ranges {
         range.start = least.get(&range.partition).map_or(range.start, |least| range.start.max(*least));
     }
     if auto {
         // The layout that pyarrow can process.
-        parts.shape.binary = Binary::Large;
+        parts.scan_schema.binary = Binary::Large;
     }
     // If retention has removed the next records, a member of a group resets its position; a stream without a group
     // returns an error.
@@ -247,7 +249,7 @@ pub fn make<'py>(
     let own: Vec<_> = own.into_iter().chain([("group.id", following.group_id.unwrap_or_default())]).collect();
     let values = source.values(py, ConfigScope::Consumer, None, None, &own)?;
     let consumer = Consumer::new(source.connector()?, &values).map_err(errors::client)?;
-    let shape = parts.shape.clone();
+    let scan_schema = parts.scan_schema.clone();
     let mut follow = TopicTailReader::new(consumer, &parts, all, max_wait, following.commit).map_err(errors::scan)?;
     if lacks_fields {
         follow.infer_from_first_rows(columns.clone());
@@ -260,11 +262,11 @@ pub fn make<'py>(
         follow: Arc::new(tokio::sync::Mutex::new(follow)),
         on_revoke: following.callbacks[1].clone().map(Bound::unbind),
         announced: Mutex::default(),
-        taker: Taker::default(),
+        taker: MessageRecipient::default(),
         is_unfinished: AtomicBool::new(false),
         is_ending: AtomicBool::new(false),
         is_revoking: watch::Sender::new(false),
-        shape: Mutex::new(shape),
+        scan_schema: Mutex::new(scan_schema),
         closed: AtomicBool::new(false),
         left: AtomicBool::new(false),
         closing: Notify::new(),
@@ -274,7 +276,7 @@ pub fn make<'py>(
     });
     source.register(&inner)?;
     let native = NativeStream {
-        inner: Home::new("stream", inner),
+        inner: ProcessLocal::new("stream", inner),
         topic: topic.to_owned(),
         group_id: following.group_id.map(ToOwned::to_owned),
     };
@@ -293,7 +295,7 @@ pub fn offsets_to_send(
 /// A followed topic; the native part of `strandline.Stream`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeStream {
-    inner: Home<Arc<Inner>>,
+    inner: ProcessLocal<Arc<Inner>>,
     topic: String,
     group_id: Option<String>,
 }
@@ -315,8 +317,8 @@ impl NativeStream {
     /// The columns: the name and the content of each.
     #[getter]
     fn columns(&self) -> PyResult<Vec<(String, &'static str)>> {
-        let shape = self.inner.get()?.shape.lock();
-        Ok(shape.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
+        let scan_schema = self.inner.get()?.scan_schema.lock();
+        Ok(scan_schema.columns.iter().map(|(name, column)| (name.clone(), column.name())).collect())
     }
 
     /// The offset after the returned rows of each partition.
@@ -327,7 +329,7 @@ impl NativeStream {
 
     /// Return an Arrow schema in a capsule.
     fn schema<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {
-        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.shape.lock().schema().as_ref());
+        let schema = FFI_ArrowSchema::try_from(self.inner.get()?.scan_schema.lock().schema().as_ref());
         PyCapsule::new_with_value(py, schema.map_err(|cause| errors::scan(ScanError::Arrow(cause)))?, SCHEMA)
     }
 
@@ -428,7 +430,7 @@ impl NativeStream {
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         let inner = self.inner.get()?;
         inner.left.store(true, Ordering::Release);
-        let callback = inner.clone().begin_close(py, Ending::Call)?;
+        let callback = inner.clone().begin_close(py, CloseCause::Call)?;
         Call::raw(inner.clone().close(CLOSE), nothing).after(callback).wait(py).map(drop)
     }
 

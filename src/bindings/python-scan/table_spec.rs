@@ -10,7 +10,7 @@ use strandline_scan::plan::{KeyOrValueColumnMapping, PartitioningStrategy, with_
 use strandline_scan::{ArrowProduceOptions, ReplayRate};
 
 /// The batches of a table or stream.
-pub type Batches = Box<dyn RecordBatchReader + Send>;
+pub type InputBatches = Box<dyn RecordBatchReader + Send>;
 
 /// The name of the column that is added for keys as text.
 const TEXT_KEY: &str = "__key_as_text__";
@@ -74,7 +74,7 @@ impl TableSpec {
     }
 
     /// Returns the batches to send and the use of their columns: a key as text is a column of its own.
-    pub fn apply(&self, batches: Batches) -> PyResult<(Batches, ArrowProduceOptions)> {
+    pub fn apply(&self, batches: InputBatches) -> PyResult<(InputBatches, ArrowProduceOptions)> {
         let (schema, mut options) = (batches.schema(), self.options.clone());
         let (true, KeyOrValueColumnMapping::Column(name)) = (self.has_text_key, &self.options.key) else {
             return Ok((batches, options));

@@ -7,32 +7,32 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use strandline_cluster::{Access, LocalCluster};
+use strandline_cluster::{ClusterAccess, LocalCluster};
 use strandline_common::ids::NodeId;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Close, Closing};
+use strandline_python_runtime::{Close, CloseFuture};
 
 use crate::temporary::TemporaryDir;
-use crate::time::Time;
+use crate::time::ClusterTime;
 
 /// The data of a cluster that is deleted when the cluster is closed.
-pub struct Temporary {
+pub struct TemporaryData {
     dir: TemporaryDir,
     /// Whether its remote segments and tables are deleted too.
     is_fork: bool,
 }
 
 /// The brokers of a cluster on this machine.
-pub struct Brokers {
+pub struct LocalBrokers {
     /// The running brokers.
     pub local: Arc<LocalCluster>,
     /// Dropped, and so deleted, once the brokers have stopped.
-    temporary: Mutex<Option<Temporary>>,
+    temporary: Mutex<Option<TemporaryData>>,
     /// The folder with the data of all brokers.
     pub data_dir: PathBuf,
     /// The certificates and users of the cluster.
-    pub access: Access,
-    pub(crate) time: Time,
+    pub access: ClusterAccess,
+    pub(crate) time: ClusterTime,
     /// The faults that refuse requests, each with its broker.
     pub refusals: Mutex<Vec<(NodeId, u64)>>,
     /// The clients from `open_cluster` that keep the brokers running.
@@ -40,18 +40,18 @@ pub struct Brokers {
     closed: AtomicBool,
 }
 
-impl Brokers {
+impl LocalBrokers {
     /// Holds the brokers of a cluster that has started.
     pub fn new(
         local: Arc<LocalCluster>,
         temporary: Option<TemporaryDir>,
         data_dir: PathBuf,
-        access: Access,
-        time: Time,
-    ) -> PyResult<Arc<Brokers>> {
-        let temporary = temporary.map(|dir| Temporary { dir, is_fork: false });
+        access: ClusterAccess,
+        time: ClusterTime,
+    ) -> PyResult<Arc<LocalBrokers>> {
+        let temporary = temporary.map(|dir| TemporaryData { dir, is_fork: false });
         let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
-        let brokers = Arc::new(Brokers {
+        let brokers = Arc::new(LocalBrokers {
             local,
             temporary,
             data_dir,
@@ -73,7 +73,7 @@ impl Brokers {
     }
 
     /// What a client needs to connect.
-    pub fn access(&self) -> &Access {
+    pub fn access(&self) -> &ClusterAccess {
         &self.access
     }
 
@@ -93,7 +93,7 @@ impl Brokers {
     }
 
     /// Returns the clock that the brokers use.
-    pub fn time(&self) -> &Time {
+    pub fn time(&self) -> &ClusterTime {
         &self.time
     }
 
@@ -103,7 +103,7 @@ impl Brokers {
     }
 
     /// Stops the brokers, then deletes a temporary data dir.
-    pub async fn stop(local: Arc<LocalCluster>, temporary: Option<Temporary>) -> Result<(), String> {
+    pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), String> {
         let failure = local.failure().or_else(|| local.panic());
         let stopped = match temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             true => local.discard().await,
@@ -120,18 +120,18 @@ impl Brokers {
     }
 
     /// Returns the brokers and the temporary data dir to close, on the first call only.
-    pub fn take(&self) -> Option<(Arc<LocalCluster>, Option<Temporary>)> {
+    pub fn take(&self) -> Option<(Arc<LocalCluster>, Option<TemporaryData>)> {
         let first = !self.closed.swap(true, Ordering::AcqRel);
         first.then(|| (self.local.clone(), self.temporary.lock().take()))
     }
 }
 
-impl Close for Brokers {
-    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+impl Close for LocalBrokers {
+    fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
         let taken = self.take();
         Box::pin(async move {
             let Some((local, temporary)) = taken else { return };
-            if let Err(error) = Brokers::stop(local, temporary).await {
+            if let Err(error) = LocalBrokers::stop(local, temporary).await {
                 tracing::error!("could not close the cluster: {error}");
             }
         })
@@ -142,11 +142,11 @@ impl Close for Brokers {
     }
 }
 
-impl Drop for Brokers {
+impl Drop for LocalBrokers {
     fn drop(&mut self) {
         let Some((local, temporary)) = self.take() else { return };
         if let Some(handle) = runtime::running() {
-            handle.spawn(Brokers::stop(local, temporary));
+            handle.spawn(LocalBrokers::stop(local, temporary));
         }
     }
 }

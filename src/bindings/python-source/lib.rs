@@ -24,13 +24,13 @@ use strandline_common::clock::{SharedClock, SystemClock};
 use strandline_common::ids::Timestamp;
 use strandline_config::adopt::NormalizedClientSettings;
 use strandline_config::{ConfigScope, ConfigValues, find};
-use strandline_console::Served;
+use strandline_console::ConsoleServer;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::closing::{Ending, LastCallback};
-use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Close, Closing, Registry, closing, convert, errors, kinds, log};
+use strandline_python_runtime::closing::{CloseCause, LastCallback};
+use strandline_python_runtime::tokens::PyTokenProvider;
+use strandline_python_runtime::{Close, CloseFuture, CloseRegistry, closing, convert, errors, kinds, log};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 use strandline_scan::LocalLogSource;
@@ -38,7 +38,7 @@ use strandline_security::ClientSecurity;
 use strandline_security::token::OAuthTokenSource;
 use strandline_tiered::RemoteSegmentStore;
 
-use crate::brokers::Brokers;
+use crate::brokers::LocalBrokers;
 use crate::sharing::WatchedTcp;
 
 static COMMITS_SOON: AtomicBool = AtomicBool::new(false);
@@ -50,17 +50,17 @@ pub fn _commit_soon() {
 }
 
 /// A cluster, as its clients see it.
-pub struct Source {
+pub struct ClusterSource {
     bootstrap: String,
     config: Vec<(String, String)>,
     /// The brokers, if they run in this process: they keep running while a client exists, unless they are closed.
-    brokers: Option<Arc<Brokers>>,
+    brokers: Option<Arc<LocalBrokers>>,
     /// The clock of the clients.
     clock: SharedClock,
-    clients: Registry,
-    consoles: Mutex<Vec<Arc<Open>>>,
+    clients: CloseRegistry,
+    consoles: Mutex<Vec<Arc<OpenConsole>>>,
     admin: Admin,
-    tokens: Option<Arc<Provider>>,
+    tokens: Option<Arc<PyTokenProvider>>,
     /// The client of the schema registry, if one is configured.
     registry: Option<Arc<RegistryClient>>,
     /// The object store with remote records of the topics, if it is known.
@@ -68,13 +68,13 @@ pub struct Source {
     transport: Arc<WatchedTcp>,
 }
 
-/// The [`Source`] of a `Cluster` or a `Client`, for functions that take either.
+/// The [`ClusterSource`] of a `Cluster` or a `Client`, for functions that take either.
 #[pyclass(frozen, module = "strandline._strandline")]
-pub struct SourceHandle(pub Arc<Source>);
+pub struct SourceHandle(pub Arc<ClusterSource>);
 
-impl Source {
+impl ClusterSource {
     /// Returns the state that the clients of the cluster share.
-    pub fn of_brokers(brokers: &Arc<Brokers>, py: Python<'_>) -> PyResult<Arc<Source>> {
+    pub fn of_brokers(brokers: &Arc<LocalBrokers>, py: Python<'_>) -> PyResult<Arc<ClusterSource>> {
         let mut own = brokers.access.own_client();
         let urls = brokers.local.schema_registries();
         if !urls.is_empty() {
@@ -87,7 +87,7 @@ impl Source {
         if let Some((url, options)) = brokers.local.store_of_remote_segments() {
             own.extend(store_keys::client_keys(&url, store_keys::options(&options)?)?);
         }
-        Source::new(py, brokers.local.bootstrap_servers(), own, Some(brokers.clone()), None)
+        ClusterSource::new(py, brokers.local.bootstrap_servers(), own, Some(brokers.clone()), None)
     }
 
     /// Creates the state for the cluster at these servers, with config keys for all its clients.
@@ -95,9 +95,9 @@ impl Source {
         py: Python<'_>,
         bootstrap: String,
         config: Vec<(String, String)>,
-        brokers: Option<Arc<Brokers>>,
-        tokens: Option<Arc<Provider>>,
-    ) -> PyResult<Arc<Source>> {
+        brokers: Option<Arc<LocalBrokers>>,
+        tokens: Option<Arc<PyTokenProvider>>,
+    ) -> PyResult<Arc<ClusterSource>> {
         log::show();
         closing::watch_exit(py)?;
         let values = |scope| {
@@ -115,8 +115,8 @@ impl Source {
         let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
         let registry = settings.map(registries::open);
-        let (clients, consoles, store) = (Registry::default(), Mutex::default(), store_keys::of_client(&config)?);
-        Ok(Arc::new(Source {
+        let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::of_client(&config)?);
+        Ok(Arc::new(ClusterSource {
             bootstrap,
             config,
             brokers,
@@ -139,8 +139,8 @@ impl Source {
         bootstrap_servers: Option<&Bound<'_, PyAny>>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Arc<Source>> {
-        Source::with_services(py, scope, bootstrap_servers, Vec::new(), config, keywords)
+    ) -> PyResult<Arc<ClusterSource>> {
+        ClusterSource::with_services(py, scope, bootstrap_servers, Vec::new(), config, keywords)
     }
 
     /// Does the same with keys for the schema registry and the object store, which override those in the settings.
@@ -151,14 +151,14 @@ impl Source {
         services: Vec<(String, String)>,
         config: Option<&Bound<'_, PyDict>>,
         keywords: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<Arc<Source>> {
+    ) -> PyResult<Arc<ClusterSource>> {
         // The clients of confluent-kafka take their settings as the first argument.
         if let Some(first) = bootstrap_servers.filter(|first| first.cast::<PyMapping>().is_ok()) {
             let all = kinds::mapping("bootstrap_servers", first)?.copy()?;
             config.map(|config| all.update(config.as_mapping())).transpose()?;
-            return Source::with_services(py, scope, None, services, Some(&all), keywords);
+            return ClusterSource::with_services(py, scope, None, services, Some(&all), keywords);
         }
-        let tokens = Provider::among(config, keywords)?;
+        let tokens = PyTokenProvider::among(config, keywords)?;
         let NormalizedClientSettings { pairs, registry: mut of_registry, notices } =
             settings::adopted(scope, config, keywords)?;
         warn(py, &notices)?;
@@ -174,7 +174,7 @@ impl Source {
         };
         of_registry.extend(services);
         let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(of_registry).collect();
-        Source::new(py, bootstrap, config, None, tokens)
+        ClusterSource::new(py, bootstrap, config, None, tokens)
     }
 
     /// Returns the callable that provides tokens, if the user gave one.
@@ -221,7 +221,7 @@ impl Source {
     }
 
     /// Returns the brokers, if they run in this process.
-    pub fn brokers(&self) -> Option<&Arc<Brokers>> {
+    pub fn brokers(&self) -> Option<&Arc<LocalBrokers>> {
         self.brokers.as_ref()
     }
 
@@ -256,8 +256,8 @@ impl Source {
     }
 
     /// Returns the same admin client, for a call that may outlive its caller.
-    pub fn asker(self: &Arc<Self>) -> PyResult<Asker> {
-        self.admin().map(|_| Asker(self.clone()))
+    pub fn asker(self: &Arc<Self>) -> PyResult<SourceAdmin> {
+        self.admin().map(|_| SourceAdmin(self.clone()))
     }
 
     /// Returns a client's configuration. In order of precedence: the keywords, `config`, `own`, the settings for all
@@ -297,7 +297,7 @@ impl Source {
     }
 
     /// Keeps a console open until it, the cluster or the client is closed, even if Python drops its object.
-    pub fn keep(&self, console: &Arc<Open>) -> PyResult<()> {
+    pub fn keep(&self, console: &Arc<OpenConsole>) -> PyResult<()> {
         let mut consoles = self.consoles.lock();
         consoles.retain(|known| !known.is_closed());
         consoles.push(console.clone());
@@ -305,7 +305,7 @@ impl Source {
     }
 
     /// Begins to close all registered clients, and returns their callbacks.
-    pub fn begin_close(&self, py: Python<'_>, ending: Ending) -> PyResult<Vec<LastCallback>> {
+    pub fn begin_close(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Vec<LastCallback>> {
         self.clients.begin_close(py, ending)
     }
 
@@ -323,9 +323,9 @@ impl Source {
 }
 
 /// An admin client that keeps the cluster's state alive.
-pub struct Asker(Arc<Source>);
+pub struct SourceAdmin(Arc<ClusterSource>);
 
-impl std::ops::Deref for Asker {
+impl std::ops::Deref for SourceAdmin {
     type Target = Admin;
 
     fn deref(&self) -> &Admin {
@@ -333,7 +333,7 @@ impl std::ops::Deref for Asker {
     }
 }
 
-impl Drop for Source {
+impl Drop for ClusterSource {
     fn drop(&mut self) {
         self.admin.close();
     }
@@ -349,7 +349,7 @@ pub fn no_registry() -> PyErr {
 fn connector(
     transport: &Arc<WatchedTcp>,
     clock: &SharedClock,
-    tokens: &Option<Arc<Provider>>,
+    tokens: &Option<Arc<PyTokenProvider>>,
 ) -> PyResult<ConnectionFactory> {
     let tokens = tokens.clone().map(|tokens| tokens as Arc<dyn OAuthTokenSource>);
     Ok(ConnectionFactory {
@@ -380,22 +380,22 @@ pub fn warn(py: Python<'_>, notices: &[String]) -> PyResult<()> {
 }
 
 /// A page that is served until it is closed, or its cluster or client is.
-pub struct Open {
+pub struct OpenConsole {
     /// The address of the page.
     pub url: String,
     /// The server of the page; `None` once it is closed.
-    pub served: Mutex<Option<Served>>,
+    pub served: Mutex<Option<ConsoleServer>>,
 }
 
-impl Open {
+impl OpenConsole {
     /// Returns whether the page was closed.
     pub fn is_closed(&self) -> bool {
         self.served.lock().is_none()
     }
 }
 
-impl Close for Open {
-    fn close(self: Arc<Self>, _within: Duration) -> Closing {
+impl Close for OpenConsole {
+    fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
         let served = self.served.lock().take();
         Box::pin(async move {
             if let Some(served) = served {
@@ -406,11 +406,16 @@ impl Close for Open {
 }
 
 /// The result of `__reduce__`: a callable that recreates the object, and its arguments.
-pub type Reduced<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
+pub type PickleReduction<'py> = (Bound<'py, PyAny>, Bound<'py, PyTuple>);
 
 /// Returns what pickle stores for an object that `method` of a `Client` creates: another process opens its own
 /// connections.
-pub fn reduced<'py>(py: Python<'py>, source: &Arc<Source>, method: &str, name: Option<&str>) -> PyResult<Reduced<'py>> {
+pub fn reduced<'py>(
+    py: Python<'py>,
+    source: &Arc<ClusterSource>,
+    method: &str,
+    name: Option<&str>,
+) -> PyResult<PickleReduction<'py>> {
     let class = names::extension::Client.get(py)?;
     let client = class.call_method1("_of", (SourceHandle(source.clone()),))?;
     Ok((client.getattr(method)?, PyTuple::new(py, name)?))

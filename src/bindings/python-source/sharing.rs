@@ -11,8 +11,8 @@ use strandline_cluster::owner::DirectoryOwner;
 use strandline_common::transport::{BoxStream, IoFuture, TcpTransport, Transport, TransportListener};
 use strandline_python_runtime::{self as runtime, errors};
 
-use crate::Source;
-use crate::brokers::Brokers;
+use crate::ClusterSource;
+use crate::brokers::LocalBrokers;
 
 /// How often a client checks that the directory's owner is still running.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,13 +25,13 @@ struct WatchedOwner {
     has_left: AtomicBool,
 }
 
-impl Source {
-    /// Returns a source that keeps the brokers running until [`Source::release`], or `None` if they have stopped.
-    pub fn share(brokers: &Arc<Brokers>, py: Python<'_>) -> PyResult<Option<Arc<Source>>> {
+impl ClusterSource {
+    /// Returns a source that keeps the brokers running until [`ClusterSource::release`], or `None` if they have stopped.
+    pub fn share(brokers: &Arc<LocalBrokers>, py: Python<'_>) -> PyResult<Option<Arc<ClusterSource>>> {
         if brokers.is_closed() {
             return Ok(None);
         }
-        let source = Source::of_brokers(brokers, py)?;
+        let source = ClusterSource::of_brokers(brokers, py)?;
         let sharer = Arc::downgrade(&source);
 
         let mut sharers = brokers.sharers.lock();
@@ -50,7 +50,7 @@ impl Source {
             if sharers.is_empty() { brokers.take() } else { None }
         });
         match unused {
-            Some((local, temporary)) => Brokers::stop(local, temporary).await,
+            Some((local, temporary)) => LocalBrokers::stop(local, temporary).await,
             None => Ok(()),
         }
     }
@@ -76,7 +76,7 @@ impl Source {
         self.owner_check().check()
     }
 
-    /// Returns [`Source::check_owner`] for an object that may outlive this source.
+    /// Returns [`ClusterSource::check_owner`] for an object that may outlive this source.
     pub fn owner_check(&self) -> OwnerCheck {
         OwnerCheck(self.transport.clone())
     }

@@ -12,19 +12,19 @@ pub const LAST: Timestamp = 253_402_300_799_999;
 
 /// The clock that a cluster uses.
 #[derive(Clone)]
-pub enum Time {
+pub enum ClusterTime {
     /// The machine's clock.
     System,
     /// A clock that only `advance` moves.
     Manual(Arc<ManualClock>),
 }
 
-impl Time {
+impl ClusterTime {
     /// Returns the clock with this name.
-    pub fn named(name: &str) -> PyResult<Time> {
+    pub fn named(name: &str) -> PyResult<ClusterTime> {
         match name {
-            "system" => Ok(Time::System),
-            "manual" => Ok(Time::Manual(ManualClock::new(SystemClock::shared().now()))),
+            "system" => Ok(ClusterTime::System),
+            "manual" => Ok(ClusterTime::Manual(ManualClock::new(SystemClock::shared().now()))),
             other => {
                 let sentence = format!("clock is {other:?}: it must be 'system' or 'manual'");
                 Err(PyValueError::new_err(sentence))
@@ -35,16 +35,18 @@ impl Time {
     /// Returns the clock of the cluster's clients: the cluster's time of day, but waits in the machine's time.
     pub(crate) fn of_clients(&self) -> SharedClock {
         match self {
-            Time::System => SystemClock::shared(),
-            Time::Manual(clock) => Arc::new(WallClockOverride { day: clock.clone(), waits: SystemClock::shared() }),
+            ClusterTime::System => SystemClock::shared(),
+            ClusterTime::Manual(clock) => {
+                Arc::new(WallClockOverride { day: clock.clone(), waits: SystemClock::shared() })
+            }
         }
     }
 
     /// Returns the cluster's current time.
     pub fn now(&self) -> Timestamp {
         match self {
-            Time::System => SystemClock::shared().now(),
-            Time::Manual(clock) => clock.now(),
+            ClusterTime::System => SystemClock::shared().now(),
+            ClusterTime::Manual(clock) => clock.now(),
         }
     }
 }

@@ -96,7 +96,7 @@ mod _strandline {
 }
 
 /// Runs the query of `strandline sql` in DuckDB.
-fn sql(query: strandline_cli::Query) -> Result<strandline_cli::Results, String> {
+fn sql(query: strandline_cli::Query) -> Result<strandline_cli::QueryResults, String> {
     let strandline_cli::Query { text, keywords, data_dir, options, limit } = query;
     // As a `pathlib.Path`, a URL would lose a slash.
     let data_dir = data_dir.map(std::path::PathBuf::into_os_string);

@@ -64,7 +64,7 @@ const AWAKE: Duration = Duration::from_millis(100);
 pub(super) struct ActiveController {
     pub(super) node: Arc<LocalNode>,
     pub(super) metadata: Arc<ClusterMetadata>,
-    others: Arc<InterBrokerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     sessions: Mutex<BrokerSessions>,
     /// Notified when the first deadline may have become earlier.
     deadline: Notify,
@@ -99,11 +99,11 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
 }
 
 impl ActiveController {
-    pub(super) fn new(metadata: Arc<ClusterMetadata>, others: Arc<InterBrokerChannel>) -> ActiveController {
+    pub(super) fn new(metadata: Arc<ClusterMetadata>, broker_channel: Arc<InterBrokerChannel>) -> ActiveController {
         ActiveController {
             node: metadata.node.clone(),
             metadata,
-            others,
+            broker_channel,
             sessions: Mutex::default(),
             deadline: Notify::new(),
             log_ends: Arc::default(),
@@ -384,9 +384,9 @@ impl ActiveController {
     }
 
     async fn is_gone(&self, id: NodeId) -> bool {
-        let Some((host, port)) = self.others.address_of(id) else { return false };
+        let Some((host, port)) = self.broker_channel.address_of(id) else { return false };
         tokio::select! {
-            gone = probe::is_gone(self.others.connector(), &host, port) => gone,
+            gone = probe::is_gone(self.broker_channel.connector(), &host, port) => gone,
             () = self.node.shutdown.begun() => false,
         }
     }

@@ -33,7 +33,7 @@ async fn watch_for_damage(partitions: Arc<LocalPartitions>, lifecycle: Arc<Broke
     let LocalPartitions { node, metadata, replicas, .. } = &*partitions;
     let finishing = Arc::new(tokio::sync::Mutex::new(()));
     loop {
-        replicas.dir().handles().integrity().tick();
+        replicas.dir().file_cache().integrity().tick();
         if node.shutdown.unless_begun(node.socket_clock.sleep(TICK)).await.is_none() {
             return;
         }

@@ -196,7 +196,7 @@ impl Broker {
             let configured = configured.map(|voter| (voter.host.clone(), voter.port));
             let (host, port) = configured.or(options.controller_listener).unwrap_or_default();
             let node = QuorumNode { id: node_id, directory_id: meta.directory_id, host, port };
-            let others = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
+            let other_voters = options.voters.iter().filter(|voter| voter.id != node_id).cloned();
             // Their ids are not known yet, so each gets a different placeholder.
             let unknown = (2..).zip(&servers).map(|(id, (host, port))| QuorumNode {
                 id: -id,
@@ -204,7 +204,7 @@ impl Broker {
                 port: *port,
                 ..Default::default()
             });
-            let others = others.chain(unknown).collect();
+            let other_voters = other_voters.chain(unknown).collect();
             let quorum = ControllerOptions {
                 voters: match options.voters.is_empty() && servers.is_empty() {
                     true => vec![node.clone()],
@@ -285,12 +285,12 @@ impl Broker {
             let for_segments =
                 object_store.clone().filter(|_| node.properties.get(key::REMOTE_LOG_STORAGE_SYSTEM_ENABLE));
             if for_segments.is_none() {
-                let fs = replicas.dir().handles().fs().as_ref();
+                let fs = replicas.dir().file_cache().fs().as_ref();
                 metadata
                     .read(|image| tiered::check_topics(image, fs, replicas.root()))
                     .map_err(BrokerStartError::Unsupported)?;
             }
-            let fs = replicas.dir().handles().fs().clone();
+            let fs = replicas.dir().file_cache().fs().clone();
             let store_checkpoint = object_store.clone().map(|store| {
                 Arc::new(crate::ObjectStoreCheckpoint::read(fs.clone(), replicas.root(), store, metadata.clone()))
             });
@@ -309,12 +309,15 @@ impl Broker {
             let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), connector_to_brokers));
             let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
             let access = Arc::new(AccessControl::new(metadata.clone(), authorizer));
-            let handle =
-                BrokerHandle { partitions: partitions.clone(), others: other_brokers.clone(), access: access.clone() };
+            let handle = BrokerHandle {
+                partitions: partitions.clone(),
+                broker_channel: other_brokers.clone(),
+                access: access.clone(),
+            };
             let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
             let tables = tables.transpose().map_err(BrokerStartError::Unsupported)?;
             let broker = Arc::new_cyclic(|broker| {
-                let connection = ControllerConnection::new(connector, others);
+                let connection = ControllerConnection::new(connector, other_voters);
                 let to_controller =
                     Arc::new(ControllerChannel::new(broker.clone(), node.clone(), metadata.clone(), connection));
                 let telemetry = Arc::new(ClientMetricsManager::new(metadata.clone()));
@@ -507,9 +510,9 @@ impl DataDirOpenParams {
     ) -> Result<(LogDir, MetaProperties), BrokerStartError> {
         let DataDirOpenParams { node_id, cluster_id, alone, may_vote, itself, cache_budget, now } = self;
         let dir = only_data_dir(dirs).map_err(BrokerStartError::Unsupported)?;
-        let handles = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT).with_cache_budget(cache_budget);
+        let file_cache = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT).with_cache_budget(cache_budget);
         let root = PathBuf::from(dir);
-        let is_new = MetaProperties::read(handles.fs().as_ref(), &root)?.is_none();
+        let is_new = MetaProperties::read(file_cache.fs().as_ref(), &root)?.is_none();
         if is_new && !alone && itself.is_none() && cluster_id.is_none() {
             // Otherwise each node would create a cluster id of its own.
             let sentence = format!(
@@ -518,17 +521,17 @@ impl DataDirOpenParams {
             );
             return Err(BrokerStartError::Unsupported(sentence));
         }
-        let dir = LogDir::open(handles, &root, &std::process::id().to_string())?;
+        let dir = LogDir::open(file_cache, &root, &std::process::id().to_string())?;
         if let Some((host, port)) = itself.filter(|_| is_new) {
             // There is no other node to find, so the dir is formatted for a single node.
             let directory_id = Uuid::random();
             let cluster_id = cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
-            let fs = dir.handles().fs().as_ref();
+            let fs = dir.file_cache().fs().as_ref();
             controller::format_dir(fs, &root, &[QuorumNode { id: node_id, directory_id, host, port }], &[], now)?;
             MetaProperties { cluster_id, node_id, directory_id }.write(fs, &root)?;
         }
         let mut meta = dir.claim(cluster_id.as_deref(), node_id)?;
-        let fs = dir.handles().fs().as_ref();
+        let fs = dir.file_cache().fs().as_ref();
         if alone && !is_new && controller::has_lost_metadata(fs, &root)? {
             let message = format!(
                 "the metadata log in {} is missing, and no other node has a copy. Restore the data directory from a \

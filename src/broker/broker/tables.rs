@@ -56,7 +56,7 @@ type SharedIcebergSinkService = Arc<dyn IcebergSinkService>;
 #[derive(Debug)]
 pub struct BrokerHandle {
     pub(crate) partitions: Arc<LocalPartitions>,
-    pub(crate) others: Arc<InterBrokerChannel>,
+    pub(crate) broker_channel: Arc<InterBrokerChannel>,
     pub(crate) access: Arc<AccessControl>,
 }
 
@@ -102,11 +102,11 @@ impl BrokerHandle {
 
     /// Returns what opens connections to the other brokers.
     pub fn connector(&self) -> &ConnectionFactory {
-        self.others.connector()
+        self.broker_channel.connector()
     }
 
     /// Returns the address of this broker's listener for other brokers.
     pub fn address(&self) -> Option<(String, u16)> {
-        self.others.address_of(self.node().id)
+        self.broker_channel.address_of(self.node().id)
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn own_dir(fs: &dyn FileSystem, dir: &Path) -> Result<PathBuf, Storag
 
 /// Returns the log of this node: `found` itself, or the one that continues it if Kafka has not run since.
 pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.handles().fs(), found.dir().join(OWN));
+    let (fs, own) = (dir.file_cache().fs(), found.dir().join(OWN));
     let path = own.join(KAFKA_END);
     let Some(text) = read_file(fs.as_ref(), &path, 64).map_err(StorageError::io("reading", &path))? else {
         return Ok(found);
@@ -52,7 +52,7 @@ pub(super) fn continue_beside(
     end: Offset,
     now: Timestamp,
 ) -> Result<Log, StorageError> {
-    let (fs, own) = (dir.handles().fs(), kafkas.dir().join(OWN));
+    let (fs, own) = (dir.file_cache().fs(), kafkas.dir().join(OWN));
     kafkas.close(now)?;
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
         fs.remove_dir_all(&own).map_err(StorageError::io("removing", &own))?;

@@ -149,7 +149,7 @@ impl MetadataLog {
             log.set_topic_id(Uuid::METADATA_TOPIC)?;
         }
         let mut log = from_kafka::own_log(dir, log, now)?;
-        let fs = dir.handles().fs().clone();
+        let fs = dir.file_cache().fs().clone();
         let newest = snapshot::newest(fs.as_ref(), log.dir())?;
         if let Some((id, _)) = &newest
             && log.log_end_offset() < id.offset

@@ -223,7 +223,7 @@ impl Controller {
                 }
                 opened => opened?,
             };
-            let generations = in_place(|| staleness::load(dir.handles().fs().as_ref(), &journal, &node))?;
+            let generations = in_place(|| staleness::load(dir.file_cache().fs().as_ref(), &journal, &node))?;
 
             // The machine's own name is only a guess at how others reach it, so a name in the settings comes first.
             let is_bootstrap_server = |own: &QuorumNode| {
@@ -241,7 +241,7 @@ impl Controller {
 
             let tasks = Shutdown::new();
             let store = Arc::new(SharedMetadataLog {
-                fs: dir.handles().fs().clone(),
+                fs: dir.file_cache().fs().clone(),
                 dir: journal.folder(),
                 journal: DiskMutex::new(journal),
                 clock,

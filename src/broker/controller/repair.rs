@@ -39,7 +39,7 @@ pub(super) struct MetadataRepairPeerFinder {
 impl MetadataRepairPeerFinder {
     /// Sets the metadata directory aside, or fails with advice if no peer can replace it.
     pub(super) async fn run(self, log_dir: &LogDir, damage: ControllerError) -> Result<(), ControllerError> {
-        let fs = log_dir.handles().fs().as_ref();
+        let fs = log_dir.file_cache().fs().as_ref();
         let dir = from_kafka::own_dir(fs, &metadata_dir(log_dir.root()))?;
         if log_dir.was_clean() {
             // If this startup ends here, the next one must not take the damage for a torn write and truncate it.

@@ -27,7 +27,7 @@ use super::{from_kafka, vote};
 
 /// Returns [`ControllerError::Damaged`] for the first damaged file. Changes no file.
 pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
-    let fs = log_dir.handles().fs().as_ref();
+    let fs = log_dir.file_cache().fs().as_ref();
     let outer_dir = metadata_dir(log_dir.root());
     let dir = from_kafka::own_dir(fs, &outer_dir)?;
     let files = match fs.list(&dir) {

@@ -92,7 +92,7 @@ impl Log {
         self.append(batches, leader_epoch, AppendOrigin::Client, now)
     }
 
-    /// Appends batches under the rules of `admission`. They get the next offsets and `leader_epoch`.
+    /// Appends batches under the rules of `append_options`. They get the next offsets and `leader_epoch`.
     ///
     /// # Errors
     /// As [`Log::append_as_leader`].
@@ -100,10 +100,10 @@ impl Log {
         &mut self,
         batches: Bytes,
         leader_epoch: LeaderEpoch,
-        admission: impl Into<AppendOptions>,
+        append_options: impl Into<AppendOptions>,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
-        let result = self.append_frames(&mut split_frames(&batches), leader_epoch, admission.into(), now);
+        let result = self.append_frames(&mut split_frames(&batches), leader_epoch, append_options.into(), now);
 
         // Only single appends count as a rejection, because a failed coalesced append is repeated batch by batch.
         if let Err(AppendError::RetriableSequenceGap { producer_id, .. }) = result {
@@ -127,7 +127,7 @@ impl Log {
         &mut self,
         batches: &[Bytes],
         leader_epoch: LeaderEpoch,
-        admission: AppendOptions,
+        append_options: AppendOptions,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
@@ -142,14 +142,14 @@ impl Log {
             return Err(AppendError::RecordListTooLarge { size, limit: self.config.segment_bytes });
         }
 
-        self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, admission, now)
+        self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, append_options, now)
     }
 
     fn append_frames(
         &mut self,
         frames: &mut dyn Iterator<Item = Result<Bytes, AppendError>>,
         leader_epoch: LeaderEpoch,
-        admission: AppendOptions,
+        append_options: AppendOptions,
         now: Timestamp,
     ) -> Result<AppendInfo, AppendError> {
         self.prepare_for_write()?;
@@ -164,7 +164,7 @@ impl Log {
         let mut scratch = Vec::new();
 
         for frame in frames {
-            let frame = self.validate_and_convert(frame?, admission.origin, now, &mut scratch)?;
+            let frame = self.validate_and_convert(frame?, append_options.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
             let last_offset = next_offset + i64::from(batch.last_offset_delta());
             let producer = producer_batch(&batch, next_offset).map(|batch| ProducerBatch { leader_epoch, ..batch });
@@ -172,7 +172,7 @@ impl Log {
 
             if let Some(producer) = &producer
                 && let SequenceCheckResult::Duplicate(original) =
-                    self.check_producer(producer, marker, &producers, admission)?
+                    self.check_producer(producer, marker, &producers, append_options)?
             {
                 return Ok(AppendInfo {
                     first_offset: original.first_offset(),
@@ -333,14 +333,15 @@ impl Log {
         batch: &ProducerBatch,
         marker: Option<EndTxnMarker>,
         earlier: &[ProducerBatch],
-        admission: AppendOptions,
+        append_options: AppendOptions,
     ) -> Result<SequenceCheckResult, AppendError> {
-        let verified =
-            || batch.transactional.then(|| self.verifications.verified(batch.producer_id, admission.guard)).flatten();
+        let verified = || {
+            batch.transactional.then(|| self.verifications.verified(batch.producer_id, append_options.guard)).flatten()
+        };
 
-        match (marker, admission.origin) {
+        match (marker, append_options.origin) {
             (Some(marker), _) => {
-                self.producers.check_marker(batch, marker.coordinator_epoch, admission.transaction_version)?;
+                self.producers.check_marker(batch, marker.coordinator_epoch, append_options.transaction_version)?;
             }
             (None, AppendOrigin::Client) => {
                 let result = self.producers.check(batch, earlier, verified())?;
@@ -523,7 +524,7 @@ impl Log {
 
         // A new epoch is written to its file with its first batch. If that fails, the next append tries again. The file
         // is not synced, because recovery also finds the epoch in the batches.
-        let _ = self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Lazy);
+        let _ = self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Lazy);
         if self.log_end - self.recovery_point >= self.config.flush_messages {
             self.flush(now)?;
         }
@@ -554,7 +555,12 @@ impl Log {
                 if let Some(completed_txn) = completed_txn.filter(|completed_txn| completed_txn.aborted) {
                     let last_stable_offset = self.producers.first_open_txn().unwrap_or(batch.last_offset + 1);
                     let aborted = AbortedTxn::new(completed_txn, last_stable_offset);
-                    transaction_index::append(&self.handles, &self.dir, self.active_segment().base_offset(), &aborted)?;
+                    transaction_index::append(
+                        &self.file_cache,
+                        &self.dir,
+                        self.active_segment().base_offset(),
+                        &aborted,
+                    )?;
                     self.active_segment().mark_has_aborted();
                     self.shared.aborted.write().push(aborted);
                 }

@@ -55,7 +55,7 @@ pub struct CompactionJob {
     dirty: (Offset, Offset),
     ratio: f64,
     config: LogConfig,
-    handles: FileCache,
+    file_cache: FileCache,
     dir: PathBuf,
     aborted: Vec<AbortedTxn>,
     /// The first offset of each aborted transaction, by its producer and last offset.
@@ -155,7 +155,7 @@ impl Log {
             ratio,
             segments: self.segments[..end].to_vec(),
             config: self.config.clone(),
-            handles: self.handles.clone(),
+            file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
             aborted_starts: aborted.iter().map(|txn| ((txn.producer_id, txn.last_offset), txn.first_offset)).collect(),
             aborted,
@@ -212,7 +212,7 @@ impl Log {
         let same = current.is_some_and(|current| current.iter().zip(&cleaned.old).all(|(a, b)| Arc::ptr_eq(a, b)));
         let (true, Some(range), false) = (same, range, self.closed || self.failed) else {
             let path = &cleaned.path;
-            remove_if_exists(self.handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
+            remove_if_exists(self.file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
             return Ok(None);
         };
         if self.active_segment().size() == 0 {
@@ -230,11 +230,11 @@ impl Log {
             producer_snapshot::files(&self.dir, base).into_iter().chain([segment::path(&self.dir, base, TXN_INDEX)])
         });
         let extra = extra.collect();
-        Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.handles.fs().clone() }))
+        Ok(Some(RemovedSegments { segments: cleaned.old, extra, expired: 0, fs: self.file_cache.fs().clone() }))
     }
 
     fn swap(&self, cleaned: &CleanedSegments) -> Result<Segment, StorageError> {
-        let (fs, base) = (self.handles.fs(), cleaned.old[0].base_offset());
+        let (fs, base) = (self.file_cache.fs(), cleaned.old[0].base_offset());
         let path = segment::path(&self.dir, base, LOG);
         let swap = with_suffix(&path, ".swap");
         let end = self.segments.iter().map(|segment| segment.base_offset());
@@ -248,7 +248,7 @@ impl Log {
         // The index must be complete before the segment is in place. Otherwise a crash in between would bring back
         // the aborted records after the end of this run.
         if is_indexed {
-            transaction_index::replace(&self.handles, &self.dir, base, &aborted)?;
+            transaction_index::replace(&self.file_cache, &self.dir, base, &aborted)?;
         }
         self.forget_producers_before(cleaned.effects.last_removed)?;
         let steps = || -> io::Result<Segment> {
@@ -258,7 +258,8 @@ impl Log {
                 old.add_suffix(".deleted")?;
             }
             fs.rename(&swap, &path)?;
-            let segment = Segment::open_unindexed(&self.handles, &self.dir, base, cleaned.size, self.shape());
+            let segment =
+                Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
             let (offsets, times) = cleaned.indexes.clone();
             segment.set_indexes(offsets, times);
             segment.set_summary(ExpectedSegmentContents { end_offset: end, ..cleaned.summary.clone() }, true);
@@ -277,7 +278,7 @@ impl Log {
     /// Removes the producer snapshots up to a marker that is about to be removed. A transaction that is open in such a
     /// snapshot would stay open if the state were restored from it.
     fn forget_producers_before(&self, marker: Option<Offset>) -> Result<(), StorageError> {
-        let (Some(marker), fs) = (marker, self.handles.fs().as_ref()) else { return Ok(()) };
+        let (Some(marker), fs) = (marker, self.file_cache.fs().as_ref()) else { return Ok(()) };
         let files = fs.list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let snapshots = files.iter().filter_map(|file| producer_snapshot::offset_of(&file.name));
         for path in snapshots.filter(|offset| *offset <= marker).flat_map(|at| producer_snapshot::files(&self.dir, at))

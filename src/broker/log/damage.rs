@@ -79,7 +79,7 @@ impl LogReader {
 impl Log {
     /// Returns the first damage that has been found so far.
     pub fn damage(&self) -> Option<CorruptSegmentRange> {
-        self.handles.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
+        self.file_cache.integrity().has_found_damage().then(|| self.reader().damage().into_iter().next())?
     }
 
     /// Treats missing oldest segments as if retention had deleted them, if the cleanup policy allows deletion. Returns the
@@ -91,7 +91,7 @@ impl Log {
         let Some(mut damage) = self.damage().filter(|_| self.config.delete) else { return Ok(None) };
         let Some(start) = self.reader().missing_before() else { return Ok(None) };
 
-        let mut removed = RemovedSegments::none(self.handles.fs());
+        let mut removed = RemovedSegments::none(self.file_cache.fs());
         while self.segments[0].base_offset() < start {
             self.remove_first(&mut removed)?;
         }

@@ -44,7 +44,7 @@ pub const LOCK: &str = ".lock";
 #[derive(Debug)]
 pub struct LogDir {
     root: PathBuf,
-    handles: FileCache,
+    file_cache: FileCache,
     lock: Box<dyn FileLock>,
     name_rules: FileNameRules,
     clean: bool,
@@ -61,7 +61,7 @@ pub struct LogDir {
 #[must_use = "the directory stays until it is deleted"]
 pub struct LogPendingDeletion {
     dir: PathBuf,
-    handles: FileCache,
+    file_cache: FileCache,
     segments: Vec<Arc<Segment>>,
 }
 
@@ -72,7 +72,7 @@ impl LogPendingDeletion {
     /// Remaining files are removed when the log dir is opened next.
     pub fn delete(&self) -> Result<(), StorageError> {
         self.segments.iter().for_each(|segment| segment.mark_removed());
-        self.handles.fs().remove_dir_all(&self.dir).map_err(StorageError::io("removing", &self.dir))
+        self.file_cache.fs().remove_dir_all(&self.dir).map_err(StorageError::io("removing", &self.dir))
     }
 }
 
@@ -82,8 +82,8 @@ impl LogDir {
     ///
     /// # Errors
     /// [`StorageError::Locked`] if another broker has locked it, and file system errors.
-    pub fn open(handles: FileCache, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
-        let fs = handles.fs().clone();
+    pub fn open(file_cache: FileCache, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
+        let fs = file_cache.fs().clone();
         make_root(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
         let path = root.join(LOCK);
         let lock = match fs.lock(&path) {
@@ -103,7 +103,7 @@ impl LogDir {
         lock.set_holder(holder).map_err(StorageError::io("writing", &path))?;
         let mut dir = LogDir {
             root: root.to_owned(),
-            handles,
+            file_cache,
             lock,
             name_rules: FileNameRules::beside(fs.as_ref(), &path).map_err(StorageError::io("reading", root))?,
             clean: false,
@@ -123,7 +123,7 @@ impl LogDir {
     }
 
     fn fs(&self) -> &dyn FileSystem {
-        self.handles.fs().as_ref()
+        self.file_cache.fs().as_ref()
     }
 
     fn take_clean_shutdown(&mut self) -> Result<(), StorageError> {
@@ -139,7 +139,7 @@ impl LogDir {
     }
 
     fn read_checkpoint(&mut self, name: &str) -> Result<CheckpointOffsets, StorageError> {
-        match checkpoint::read(self.handles.fs().as_ref(), &self.root, name) {
+        match checkpoint::read(self.file_cache.fs().as_ref(), &self.root, name) {
             Err(StorageError::Damaged { path, damage }) => {
                 self.notes.push(format!("{}: {damage}; treated as empty", path.display()));
                 Ok(CheckpointOffsets::new())
@@ -154,8 +154,8 @@ impl LogDir {
     }
 
     /// The pool of open files.
-    pub fn handles(&self) -> &FileCache {
-        &self.handles
+    pub fn file_cache(&self) -> &FileCache {
+        &self.file_cache
     }
 
     /// How the volume treats the names of folders.
@@ -303,8 +303,13 @@ impl LogDir {
         let Some(base) = bases.max() else { return Ok(Some("it has no segment".to_owned())) };
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
-        let last =
-            Segment::open(&self.handles, &dir, base, size, SegmentConfig { map_len: size, index_interval: usize::MAX });
+        let last = Segment::open(
+            &self.file_cache,
+            &dir,
+            base,
+            size,
+            SegmentConfig { map_len: size, index_interval: usize::MAX },
+        );
         let end = if size == 0 { Ok(base) } else { last.reopen().and_then(|()| last.next_offset()) };
         last.close();
         match end {
@@ -371,7 +376,7 @@ impl LogDir {
         let offset = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
         LogOptions {
             dir: self.path_of(&partition),
-            handles: self.handles.clone(),
+            file_cache: self.file_cache.clone(),
             recovery_point: if self.is_remote() { Offset::MAX } else { offset(&self.recovery_points) },
             log_start_offset: offset(&self.log_starts),
             cleaned_to: offset(&self.cleaned),
@@ -396,7 +401,7 @@ impl LogDir {
     ) -> Result<Log, StorageError> {
         let options = LogOptions {
             dir: self.path_of(&partition),
-            handles: self.handles.clone(),
+            file_cache: self.file_cache.clone(),
             recovery_point: 0,
             log_start_offset: 0,
             cleaned_to: 0,
@@ -424,7 +429,7 @@ impl LogDir {
         log.rename_dir(dir.clone())?;
         let segments = log.segments.clone();
         log.end();
-        Ok(LogPendingDeletion { dir, handles: self.handles.clone(), segments })
+        Ok(LogPendingDeletion { dir, file_cache: self.file_cache.clone(), segments })
     }
 
     /// Ends an open log and renames its folder to `to`, where it stays.

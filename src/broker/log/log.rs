@@ -32,7 +32,7 @@ use super::verification::TxnVerifications;
 pub struct Log {
     pub(super) partition: TopicPartition,
     pub(super) dir: PathBuf,
-    pub(super) handles: FileCache,
+    pub(super) file_cache: FileCache,
     pub(super) config: LogConfig,
     pub(super) shared: Arc<SharedLogState>,
     pub(super) segments: Vec<Arc<Segment>>,
@@ -153,7 +153,7 @@ pub struct LogOptions {
     /// The log's configuration.
     pub config: LogConfig,
     /// The pool of open files.
-    pub handles: FileCache,
+    pub file_cache: FileCache,
     /// From `recovery-point-offset-checkpoint`: everything before this offset is synced. 0 if unknown.
     pub recovery_point: Offset,
     /// From `log-start-offset-checkpoint`: the log start offset, if it is inside the first segment. 0 if unknown.
@@ -280,12 +280,12 @@ impl Log {
 
     /// Returns the topic id in `partition.metadata`, or `None` if there is no readable one.
     pub fn topic_id(&self) -> Result<Option<Uuid>, StorageError> {
-        partition_metadata::read(self.handles.fs().as_ref(), &self.dir)
+        partition_metadata::read(self.file_cache.fs().as_ref(), &self.dir)
     }
 
     /// Writes `partition.metadata`.
     pub fn set_topic_id(&self, topic_id: Uuid) -> Result<(), StorageError> {
-        partition_metadata::write(self.handles.fs().as_ref(), &self.dir, topic_id)
+        partition_metadata::write(self.file_cache.fs().as_ref(), &self.dir, topic_id)
     }
 
     /// Returns whether a write has failed and could not be undone, so that the log must be opened again.
@@ -298,15 +298,15 @@ impl Log {
     /// # Errors
     /// If it fails, the folder keeps its name.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
-        self.handles.fs().rename(&self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
+        self.file_cache.fs().rename(&self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
         self.segments.iter().for_each(|segment| segment.set_dir(&to));
         self.dir = to;
         Ok(())
     }
 
     /// The part of the configuration that a new segment needs.
-    pub(super) fn shape(&self) -> SegmentConfig {
-        shape(&self.config)
+    pub(super) fn segment_config(&self) -> SegmentConfig {
+        segment_config(&self.config)
     }
 
     /// The active segment.
@@ -371,6 +371,6 @@ impl Log {
 }
 
 /// The part of a configuration that a segment needs.
-pub(super) fn shape(config: &LogConfig) -> SegmentConfig {
+pub(super) fn segment_config(config: &LogConfig) -> SegmentConfig {
     SegmentConfig { map_len: config.map_len(), index_interval: config.index_interval_bytes }
 }

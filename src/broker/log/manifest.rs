@@ -280,7 +280,7 @@ impl Log {
     /// Makes the log maintain a manifest. An object store needs none, because its journal lists and checksums every file.
     pub fn enable_manifest(&mut self, topic_id: Uuid) {
         self.manifest.topic_id = topic_id;
-        self.manifest.is_enabled = self.handles.fs().remote().is_none();
+        self.manifest.is_enabled = self.file_cache.fs().remote().is_none();
     }
 
     /// Records whether the partition has other replicas, so that offline tools know whether it can be repaired.
@@ -300,7 +300,7 @@ impl Log {
         let manifest = self.capture_manifest();
         let crc = manifest.crc();
         if !manifest.is_empty() && self.manifest.stored_crc != Some(crc) {
-            manifest.write(self.handles.fs().as_ref(), &self.dir)?;
+            manifest.write(self.file_cache.fs().as_ref(), &self.dir)?;
             self.manifest.stored_crc = Some(crc);
             self.manifest.stored_start = manifest.offsets.start;
         }
@@ -321,7 +321,7 @@ impl Log {
     /// Removes the manifest. Call it before synced files are deleted or replaced.
     pub(super) fn invalidate_manifest(&mut self) -> Result<(), StorageError> {
         if self.manifest.stored_crc.is_some() {
-            LogManifest::remove(self.handles.fs().as_ref(), &self.dir)?;
+            LogManifest::remove(self.file_cache.fs().as_ref(), &self.dir)?;
             self.manifest.stored_crc = None;
         }
         Ok(())

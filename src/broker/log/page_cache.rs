@@ -152,7 +152,7 @@ impl Log {
     /// Drops the pages before the window of a follower, if its last append of `size` bytes has completed a step.
     pub(super) fn keep_to_follower_window(&self, size: usize) {
         if self.active_segment().size() % STEP < size as u64 {
-            let due = self.handles.budget().lock().narrow(&self.shared.readers);
+            let due = self.file_cache.budget().lock().narrow(&self.shared.readers);
             self.drop_pages(due);
         }
     }
@@ -167,12 +167,12 @@ impl Log {
             end: self.log_end,
             readers: Arc::clone(&self.shared.readers),
         };
-        let due = self.handles.budget().lock().add(part);
+        let due = self.file_cache.budget().lock().add(part);
         self.drop_pages(due);
     }
 
     fn drop_pages(&self, due: Vec<PageCacheSegmentRange>) {
-        due.into_iter().for_each(|part| self.handles.fs().drop_pages(part.path, part.bytes));
+        due.into_iter().for_each(|part| self.file_cache.fs().drop_pages(part.path, part.bytes));
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
         let fs: crate::fs::SharedFs = Arc::new(crate::fs::memory::MemoryFs::new());
         let open = |dir| {
             let mut options = crate::tests::options(&fs, dir, crate::LogConfig::default());
-            options.handles = options.handles.with_cache_budget(Some(LIMIT));
+            options.file_cache = options.file_cache.with_cache_budget(Some(LIMIT));
             Log::open(options).unwrap().0
         };
         let (mut leader, mut follower) = (open("/1/flights-0"), open("/2/flights-0"));
@@ -285,7 +285,10 @@ mod tests {
             let copy = [&Offset::to_be_bytes(offset), &batch[8..]].concat();
             follower.append_as_follower(copy.into(), crate::tests::NOW).unwrap();
         }
-        assert_eq!([leader, follower].map(|log| log.handles.budget().lock().fresh_bytes), [10 * STEP, FOLLOWER_WINDOW]);
+        assert_eq!(
+            [leader, follower].map(|log| log.file_cache.budget().lock().fresh_bytes),
+            [10 * STEP, FOLLOWER_WINDOW]
+        );
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Log {
         let is_half_full = limit >= LEAST_SEGMENT && size >= limit / 2;
         if is_half_full && !self.active.reserved && now.saturating_sub(self.active.created) < FAST_MS {
             self.active.reserved = true;
-            self.handles.fs().reserve(&self.reserved_file(), limit);
+            self.file_cache.fs().reserve(&self.reserved_file(), limit);
         }
     }
 
@@ -56,7 +56,7 @@ impl Log {
     /// The segment cannot be truncated to its size.
     pub fn release_preallocation(&mut self, now: Timestamp) -> Result<(), StorageError> {
         let is_fast = now.saturating_sub(self.active.created) < 2 * FAST_MS;
-        if is_fast || self.closed || self.failed || self.handles.fs().remote().is_some() {
+        if is_fast || self.closed || self.failed || self.file_cache.fs().remote().is_some() {
             return Ok(());
         }
 
@@ -68,7 +68,7 @@ impl Log {
 
     /// Gives a segment that has no file yet the reserved one, if it is ready.
     pub(super) fn use_reserved_file(&self, segment: &Segment) {
-        if self.active.reserved && self.handles.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
+        if self.active.reserved && self.file_cache.fs().rename(&self.reserved_file(), &segment.path()).is_ok() {
             segment.mark_preallocated();
         }
     }
@@ -76,7 +76,7 @@ impl Log {
     /// Removes the reserved file of a log that is being closed. If that fails, opening the log removes it.
     pub(super) fn free_reserved_file(&self) {
         if self.active.reserved {
-            let _ = remove_if_exists(self.handles.fs().as_ref(), &self.reserved_file());
+            let _ = remove_if_exists(self.file_cache.fs().as_ref(), &self.reserved_file());
         }
     }
 

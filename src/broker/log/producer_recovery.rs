@@ -25,7 +25,7 @@ const READ_BACK: u64 = 16 << 20;
 /// Restores the producer state at `log_end`, and repairs the files that disagree with it. Damage is reported in
 /// `notes`. The last value is the offset of the snapshot, or -1 if there was none.
 pub(super) fn load_producers(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
@@ -33,20 +33,20 @@ pub(super) fn load_producers(
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<(ProducerStates, Vec<AbortedTxn>, Offset), StorageError> {
-    let found = find_producers_from(handles, dir, segments, log_end, trust_absence, checkpoint, notes)?;
+    let found = find_producers_from(file_cache, dir, segments, log_end, trust_absence, checkpoint, notes)?;
     for path in &found.bad {
-        remove_if_exists(handles.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
+        remove_if_exists(file_cache.fs().as_ref(), path).map_err(StorageError::io("removing", path))?;
     }
     // Entries that the indexes have and the markers do not were truncated or never completely written.
     if found.aborted != found.indexed {
-        write_transaction_indexes(handles, dir, segments, &found.aborted)?;
+        write_transaction_indexes(file_cache, dir, segments, &found.aborted)?;
     }
     Ok((found.states, found.aborted, found.snapshot_at))
 }
 
 /// Replaces the transaction indexes of all segments.
 pub(super) fn write_transaction_indexes(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     aborted: &[AbortedTxn],
@@ -54,14 +54,14 @@ pub(super) fn write_transaction_indexes(
     for segment in segments {
         let offsets = segment.base_offset()..segment.summary().end_offset;
         let entries: Vec<_> = aborted.iter().filter(|txn| offsets.contains(&txn.last_offset)).copied().collect();
-        transaction_index::replace(handles, dir, offsets.start, &entries)?;
+        transaction_index::replace(file_cache, dir, offsets.start, &entries)?;
     }
     Ok(())
 }
 
 /// Rebuilds the entries of `aborted` that the manifest does not vouch for, from the markers. Returns whether any changed.
 pub(super) fn repair_aborted(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     manifest: &LogManifest,
@@ -77,7 +77,7 @@ pub(super) fn repair_aborted(
     }
     let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
 
-    let mut states = find_producers(handles, dir, &segments[..=first], from, false, &mut Vec::new())?.states;
+    let mut states = find_producers(file_cache, dir, &segments[..=first], from, false, &mut Vec::new())?.states;
     let mut rebuilt: Vec<_> = aborted.iter().filter(|txn| first > 0 && txn.last_offset < from).copied().collect();
     for segment in &segments[first..] {
         replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
@@ -112,19 +112,19 @@ pub(super) struct RecoveredProducers {
 /// `trust_absence`, a log without a snapshot had no producers, because the broker that closed it would have written
 /// one. Changes no file. Damage is reported in `notes`.
 pub(super) fn find_producers(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
     trust_absence: bool,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
-    find_producers_from(handles, dir, segments, log_end, trust_absence, None, notes)
+    find_producers_from(file_cache, dir, segments, log_end, trust_absence, None, notes)
 }
 
 /// As [`find_producers`], but starts from `checkpoint` if there is one.
 fn find_producers_from(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     log_end: Offset,
@@ -132,7 +132,7 @@ fn find_producers_from(
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
-    let fs = handles.fs().as_ref();
+    let fs = file_cache.fs().as_ref();
     let mut bad = Vec::new();
     let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
     let mut snapshots: Vec<Offset> =
@@ -156,7 +156,7 @@ fn find_producers_from(
         });
         match decoded {
             Ok(mut states) => {
-                add_history(handles, dir, segments, offset, &mut states)?;
+                add_history(file_cache, dir, segments, offset, &mut states)?;
                 found = Some((offset, states));
             }
             Err(damage) => {
@@ -176,7 +176,7 @@ fn find_producers_from(
     let has_index = names.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
     let mut known = Vec::new();
     for segment in segments.iter().filter(|_| has_index) {
-        match transaction_index::load(handles, dir, segment.base_offset()) {
+        match transaction_index::load(file_cache, dir, segment.base_offset()) {
             Ok(entries) => known.extend(entries),
             Err(StorageError::Damaged { path, damage }) => notes.push(format!("{}: {damage}", path.display())),
             Err(error) => return Err(error),
@@ -206,7 +206,7 @@ fn keep_indexed_if_damaged(segments: &[Arc<Segment>], indexed: &[AbortedTxn], re
 
 /// Adds the earlier batches of each producer to the state from the snapshot at `offset`.
 fn add_history(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
     offset: Offset,
@@ -216,7 +216,7 @@ fn add_history(
         return Ok(());
     }
     let path = producer_history::path(dir, offset);
-    let bytes = read_file(handles.fs().as_ref(), &path, producer_history::MAX_LEN);
+    let bytes = read_file(file_cache.fs().as_ref(), &path, producer_history::MAX_LEN);
     match bytes.map_err(StorageError::io("reading", &path))?.map(|bytes| producer_history::decode(&bytes)) {
         Some(Ok(history)) => states.add_history(history),
         // The snapshot is Kafka's or an earlier release's, or a power loss has damaged its history.

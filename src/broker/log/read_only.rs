@@ -42,7 +42,7 @@ use super::segment::{self, LOG, Segment, SegmentConfig};
 #[derive(Debug, Clone)]
 pub struct ReadOnlyDataDir {
     root: PathBuf,
-    handles: FileCache,
+    file_cache: FileCache,
     meta: Option<MetaProperties>,
     /// A sentence for the report of each log.
     note: Option<String>,
@@ -70,8 +70,8 @@ impl ReadOnlyDataDir {
     /// [`StorageError::InUse`] if a broker has locked it, [`StorageError::NoDataDir`] if it contains no broker's files,
     /// and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDataDir, StorageError> {
-        let handles = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
-        let mut dir = ReadOnlyDataDir { root: root.to_owned(), handles, meta: None, note: None, is_strict: false };
+        let file_cache = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
+        let mut dir = ReadOnlyDataDir { root: root.to_owned(), file_cache, meta: None, note: None, is_strict: false };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_free()?;
         dir.meta = MetaProperties::read(dir.fs(), root)?;
@@ -111,7 +111,7 @@ impl ReadOnlyDataDir {
 
     /// Returns its file system, which rejects writes.
     pub fn fs(&self) -> &dyn FileSystem {
-        self.handles.fs().as_ref()
+        self.file_cache.fs().as_ref()
     }
 
     fn check_free(&self) -> Result<(), StorageError> {
@@ -170,7 +170,7 @@ impl ReadOnlyDataDir {
             let looking = ReadOnlyLogLoader {
                 manifest: LogManifest::read(self.fs(), &dir)?,
                 is_strict: self.is_strict,
-                handles: &self.handles,
+                file_cache: &self.file_cache,
                 dir,
                 clean,
                 recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { at(&recovery_points) },
@@ -195,7 +195,7 @@ impl ReadOnlyDataDir {
 
 /// The state while one partition's folder is read.
 struct ReadOnlyLogLoader<'a> {
-    handles: &'a FileCache,
+    file_cache: &'a FileCache,
     manifest: LogManifest,
     is_strict: bool,
     dir: PathBuf,
@@ -227,8 +227,8 @@ impl ReadOnlyLogLoader<'_> {
         log_start = log_start.min(log_end);
         let notes = &mut self.report.notes;
         let trust_absence = self.clean && self.manifest.is_empty();
-        let mut producers = find_producers(self.handles, &self.dir, &segments, log_end, trust_absence, notes)?;
-        repair_aborted(self.handles, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
+        let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, trust_absence, notes)?;
+        repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted)?;
         let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
@@ -257,9 +257,9 @@ impl ReadOnlyLogLoader<'_> {
 
     /// Returns the path of each segment by base offset, and whether its indexes must be rebuilt.
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
-        let entries = self.handles.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
+        let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let DirectoryListing { kept, swaps, .. } = sort_out(entries);
-        let replaced = swapped_range(self.handles, &self.dir, &swaps)?;
+        let replaced = swapped_range(self.file_cache, &self.dir, &swaps)?;
         let named = |name: &String, suffix: &str| {
             let base = base_of(name).filter(|_| name.ends_with(suffix))?;
             Some((base, (self.dir.join(name), suffix != LOG)))
@@ -278,7 +278,7 @@ impl ReadOnlyLogLoader<'_> {
         let mut segments = Vec::with_capacity(files.len());
         for (index, (base, (path, swapped))) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
-            let stat = self.handles.fs().stat(path).map_err(StorageError::io("reading", path))?;
+            let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;
             let size = stat.map_or(0, |stat| stat.len);
             if self.is_strict && self.clean && next.is_none() && self.manifest.is_empty() && self.recovery_point > *base
             {
@@ -320,7 +320,7 @@ impl ReadOnlyLogLoader<'_> {
     /// Opens a segment whose batches and indexes are trusted. Returns `None` if the last segment does not end with a
     /// complete batch, because a copy of it may have been cut short.
     fn trusted(&self, base: Offset, size: u64, next: Option<Offset>) -> Result<Option<Segment>, StorageError> {
-        let segment = Segment::open(self.handles, &self.dir, base, size, shape(size));
+        let segment = Segment::open(self.file_cache, &self.dir, base, size, segment_config(size));
         match self.manifest.apply(&segment, next, false) {
             Ok(()) => Ok(Some(segment)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
@@ -331,7 +331,7 @@ impl ReadOnlyLogLoader<'_> {
     /// Opens a segment up to its first bad batch, and builds its indexes in memory.
     fn checked(&mut self, base: Offset, path: &Path, size: u64) -> Result<(Segment, SegmentCheckResult), StorageError> {
         let reading = || StorageError::io("reading", path);
-        let segment = Segment::open_at(self.handles, path.to_owned(), base, size, shape(size));
+        let segment = Segment::open_at(self.file_cache, path.to_owned(), base, size, segment_config(size));
         let synced =
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;
@@ -346,7 +346,7 @@ impl ReadOnlyLogLoader<'_> {
     }
 }
 
-fn shape(size: u64) -> SegmentConfig {
+fn segment_config(size: u64) -> SegmentConfig {
     // The map is not longer than the file.
     SegmentConfig { map_len: size, index_interval: LogConfig::default().index_interval_bytes }
 }

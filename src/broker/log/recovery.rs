@@ -27,7 +27,7 @@ use super::fs::file_cache::FileCache;
 use super::fs::names::{check_folder, create_folder};
 use super::fs::{DirEntry, FileSystem, OpenMode, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
-use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, shape};
+use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
 use super::manifest::{self, LogManifest};
 use super::order::OffsetOrderValidator;
 use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
@@ -68,7 +68,7 @@ struct LogLoader {
 
 impl LogLoader {
     fn fs(&self) -> &dyn FileSystem {
-        self.options.handles.fs().as_ref()
+        self.options.file_cache.fs().as_ref()
     }
 
     fn open(mut self) -> Result<(Log, RecoveryReport), StorageError> {
@@ -101,8 +101,8 @@ impl LogLoader {
         }
         // Appends cannot continue in a file that has lost its end.
         if segments.last().is_none_or(|last| last.size() < last.summary().size) {
-            let shape = shape(&self.options.config);
-            segments.push(Arc::new(Segment::create(&self.options.handles, &dir, log_end, shape)));
+            let segment_config = segment_config(&self.options.config);
+            segments.push(Arc::new(Segment::create(&self.options.file_cache, &dir, log_end, segment_config)));
         }
         log_start = log_start.min(log_end);
         epochs.truncate_from_end(log_end);
@@ -114,7 +114,7 @@ impl LogLoader {
         // A log with a manifest was closed with a producer snapshot, so a missing one has been lost.
         let trust_absence = clean && self.manifest.is_empty();
         let (mut producers, mut aborted, snapshot_at) = load_producers(
-            &self.options.handles,
+            &self.options.file_cache,
             &dir,
             &segments,
             log_end,
@@ -122,8 +122,8 @@ impl LogLoader {
             checkpoint,
             &mut self.report.notes,
         )?;
-        if repair_aborted(&self.options.handles, &dir, &segments, &self.manifest, &mut aborted)? {
-            write_transaction_indexes(&self.options.handles, &dir, &segments, &aborted)?;
+        if repair_aborted(&self.options.file_cache, &dir, &segments, &self.manifest, &mut aborted)? {
+            write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;
             self.note("the transaction indexes did not match the log; rebuilt".to_owned());
         }
         // The newest files are certain to be synced only after a clean shutdown.
@@ -152,7 +152,7 @@ impl LogLoader {
         log_start: Offset,
         log_end: Offset,
     ) -> Result<Log, StorageError> {
-        let LogOptions { partition, dir, config, handles, recovery_point, cleaned_to, clean, now, .. } =
+        let LogOptions { partition, dir, config, file_cache, recovery_point, cleaned_to, clean, now, .. } =
             self.options.clone();
         let mut created = now;
         if let Some(active) = segments.last()
@@ -178,7 +178,7 @@ impl LogLoader {
         Ok(Log {
             partition,
             dir,
-            handles,
+            file_cache,
             config,
             shared: Arc::new(shared),
             segments,
@@ -232,7 +232,7 @@ impl LogLoader {
     /// Removes the segments that the swap files replace, then renames the swap files. The transaction index of a swap
     /// file is in place already.
     fn finish_swap(&mut self, dir: &Path, kept: Vec<String>, swaps: &[String]) -> Result<Vec<String>, StorageError> {
-        let range = swapped_range(&self.options.handles, dir, swaps)?;
+        let range = swapped_range(&self.options.file_cache, dir, swaps)?;
         let mut names = Vec::new();
         for name in kept {
             let is_index = name.ends_with(TXN_INDEX) && swaps.iter().any(|swap| base_of(swap) == base_of(&name));
@@ -305,16 +305,16 @@ impl LogLoader {
         let mut checkpoint =
             if has_checkpoint && !is_missing { SegmentCheckpoint::read(self.fs(), &dir)? } else { None };
         for (index, (base, size)) in bases.iter().copied().enumerate() {
-            let shape = shape(&self.options.config);
+            let segment_config = segment_config(&self.options.config);
             let safe = bases.get(index + 1).is_some_and(|(next, _)| *next <= self.options.recovery_point);
             if cut {
                 self.report.dropped_bytes += size;
                 self.note(format!("segment {base} with {size} bytes was removed, because it is after a truncated one"));
-                Segment::open(&self.options.handles, &dir, base, size, shape)
+                Segment::open(&self.options.file_cache, &dir, base, size, segment_config)
                     .remove_all(self.fs(), &dir)
                     .map_err(StorageError::io("removing", &dir))?;
             } else if self.options.clean || safe || size < self.manifest.synced_size(base) {
-                let segment = Segment::open(&self.options.handles, &dir, base, size, shape);
+                let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 let next_base = bases.get(index + 1).map(|(next, _)| *next);
                 self.manifest
                     .apply(&segment, next_base, false)
@@ -390,14 +390,16 @@ impl LogLoader {
         checkpoint: Option<SegmentCheckpoint>,
         epochs: &mut LeaderEpochs,
     ) -> Result<(Segment, Offset, bool), StorageError> {
-        let (dir, shape) = (self.options.dir.clone(), shape(&self.options.config));
-        let segment = Segment::open_unindexed(&self.options.handles, &dir, base, size, shape);
+        let (dir, segment_config) = (self.options.dir.clone(), segment_config(&self.options.config));
+        let segment = Segment::open_unindexed(&self.options.file_cache, &dir, base, size, segment_config);
         let path = segment.path();
 
         let mut start = 0;
         let mut order = OffsetOrderValidator::new(base);
         if let Some(checkpoint) = checkpoint
-            && checkpoint.restore(&self.options.handles, &dir, &segment).map_err(StorageError::io("reading", &path))?
+            && checkpoint
+                .restore(&self.options.file_cache, &dir, &segment)
+                .map_err(StorageError::io("reading", &path))?
         {
             start = checkpoint.size;
             order = OffsetOrderValidator::resume(base, checkpoint.end_offset);
@@ -487,13 +489,17 @@ pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
 }
 
 /// Returns the offset range of the swap files. Segments that begin in it are the ones that they replace.
-pub(super) fn swapped_range(handles: &FileCache, dir: &Path, swaps: &[String]) -> Result<Range<Offset>, StorageError> {
+pub(super) fn swapped_range(
+    file_cache: &FileCache,
+    dir: &Path,
+    swaps: &[String],
+) -> Result<Range<Offset>, StorageError> {
     let mut range: Option<Range<Offset>> = None;
     for name in swaps.iter().filter(|name| name.ends_with(".log.swap")) {
         let (Some(base), path) = (base_of(name), dir.join(name)) else { continue };
-        let size = handles.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
-        let shape = SegmentConfig { map_len: size, index_interval: usize::MAX };
-        let segment = Segment::open_at(handles, path.clone(), base, size, shape);
+        let size = file_cache.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
+        let segment_config = SegmentConfig { map_len: size, index_interval: usize::MAX };
+        let segment = Segment::open_at(file_cache, path.clone(), base, size, segment_config);
         let next = segment.next_offset().map_err(StorageError::io("reading", &path))?;
         range = Some(range.map_or(base..next, |range| range.start.min(base)..range.end.max(next)));
     }

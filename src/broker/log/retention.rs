@@ -141,7 +141,7 @@ impl Log {
         now: Timestamp,
         RetentionLimits { high_watermark, expirable_to, saved_start }: RetentionLimits,
     ) -> Result<RemovedSegments, StorageError> {
-        let mut removed = RemovedSegments::none(self.handles.fs());
+        let mut removed = RemovedSegments::none(self.file_cache.fs());
         let mut excess = match self.config.local_retention().0.filter(|_| self.config.delete) {
             Some(limit) => self.size().saturating_sub(limit),
             None => 0,

@@ -31,7 +31,7 @@ const NEARLY_FULL: u64 = 5;
 #[derive(Debug)]
 pub struct FlushJob {
     segments: Vec<Arc<Segment>>,
-    handles: FileCache,
+    file_cache: FileCache,
     dir: PathBuf,
     /// Whether unsynced segments were removed. After a crash they must not come back and count as synced.
     removed: bool,
@@ -67,16 +67,16 @@ impl FlushJob {
     /// [`StorageError::SyncFailed`] if batches may be lost. After other errors, the batches can be synced again.
     pub fn run(mut self) -> Result<FlushResult, StorageError> {
         if self.is_first {
-            super::partition_metadata::sync(self.handles.fs().as_ref(), &self.dir)?;
+            super::partition_metadata::sync(self.file_cache.fs().as_ref(), &self.dir)?;
         }
         if self.removed {
-            sync_names(self.handles.fs().as_ref(), &self.dir)?;
+            sync_names(self.file_cache.fs().as_ref(), &self.dir)?;
         }
         for segment in &self.segments {
             segment.sync()?;
             segment.sync_metadata(&self.dir).map_err(StorageError::io("syncing what belongs to", &segment.path()))?;
         }
-        if self.synced.epochs.is_some() && !leader_epoch::sync(self.handles.fs().as_ref(), &self.dir)? {
+        if self.synced.epochs.is_some() && !leader_epoch::sync(self.file_cache.fs().as_ref(), &self.dir)? {
             self.synced.epochs = None;
         }
         Ok(self.synced)
@@ -186,7 +186,7 @@ impl Log {
         let Some(limit) = self.config.retention_bytes.filter(|_| self.config.delete) else { return false };
         let begins_next_mib = segment.size() / MIB != (segment.size() + size) / MIB;
         let is_nearly_full = |volume: VolumeSpace| volume.usable < volume.total / NEARLY_FULL;
-        segment.size() >= limit && begins_next_mib && self.handles.fs().volume(&self.dir).is_ok_and(is_nearly_full)
+        segment.size() >= limit && begins_next_mib && self.file_cache.fs().volume(&self.dir).is_ok_and(is_nearly_full)
     }
 
     /// Returns whether the active segment is old enough to roll. Its age is the time from its first batch's timestamp
@@ -234,12 +234,12 @@ impl Log {
 
     /// Syncs the names of the segments.
     pub(super) fn sync_names(&self) -> Result<(), StorageError> {
-        sync_names(self.handles.fs().as_ref(), &self.dir)
+        sync_names(self.file_cache.fs().as_ref(), &self.dir)
     }
 
     fn roll_at(&mut self, base_offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         let old = Arc::clone(self.active_segment());
-        let segment = Segment::create(&self.handles, &self.dir, base_offset, self.shape());
+        let segment = Segment::create(&self.file_cache, &self.dir, base_offset, self.segment_config());
         self.use_reserved_file(&segment);
         if old.size() == 0 {
             self.invalidate_manifest()?;
@@ -270,7 +270,7 @@ impl Log {
     /// Saves the producer state as a snapshot at `offset`, with its history.
     pub(super) fn write_snapshot(&self, offset: Offset, durability: FsyncMode) -> Result<(), StorageError> {
         let write = |path: PathBuf, bytes: Vec<u8>| {
-            replace_file(self.handles.fs().as_ref(), &path, &bytes, durability)
+            replace_file(self.file_cache.fs().as_ref(), &path, &bytes, durability)
                 .map_err(StorageError::io("writing", &path))
         };
         if let Some(history) = producer_history::encode(&self.producers) {
@@ -316,7 +316,7 @@ impl Log {
         let segments = self.segments[first.saturating_sub(1)..].iter().filter(concerned).cloned().collect();
         FlushJob {
             segments,
-            handles: self.handles.clone(),
+            file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
             removed: self.recovery_point < self.segments[0].base_offset(),
             is_first: self.recovery_point <= self.segments[0].base_offset(),
@@ -349,7 +349,7 @@ impl Log {
         if let Some(epochs) = epochs {
             self.epochs.are_synced_as(&epochs);
         }
-        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
+        self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
         if up_to >= self.recovery_point {
             self.recovery_point = up_to;
             self.manifest.synced_tail = tail;
@@ -433,7 +433,7 @@ impl Log {
             if self.snapshot_at != self.log_end {
                 self.write_snapshot(self.log_end, durability)?;
             }
-            self.epochs.flush(self.handles.fs().as_ref(), &self.dir, durability)?;
+            self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, durability)?;
         }
         self.closed = true;
         self.free_reserved_file();

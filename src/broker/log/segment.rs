@@ -66,7 +66,7 @@ pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
 pub(crate) struct Segment {
     base_offset: Offset,
     log: Arc<CachedFile>,
-    handles: FileCache,
+    file_cache: FileCache,
     offset_index: IndexFile<{ offset_index::ENTRY_LEN }>,
     time_index: IndexFile<{ time_index::ENTRY_LEN }>,
     /// The published size of the file.
@@ -105,27 +105,27 @@ pub(crate) struct SegmentWriteFailure {
 
 impl Segment {
     fn new(
-        handles: &FileCache,
+        file_cache: &FileCache,
         dir: &Path,
         base_offset: Offset,
         size: u64,
-        shape: SegmentConfig,
+        segment_config: SegmentConfig,
         fresh: bool,
     ) -> Segment {
-        let file = |suffix| handles.handle(path(dir, base_offset, suffix));
+        let file = |suffix| file_cache.handle(path(dir, base_offset, suffix));
         // The index files of an empty segment may be those from before a truncation.
         let is_unindexed = fresh || size == 0;
 
         Segment {
             base_offset,
             log: file(LOG),
-            handles: handles.clone(),
-            offset_index: IndexFile::new(handles, file(INDEX), is_unindexed),
-            time_index: IndexFile::new(handles, file(TIME_INDEX), is_unindexed),
+            file_cache: file_cache.clone(),
+            offset_index: IndexFile::new(file_cache, file(INDEX), is_unindexed),
+            time_index: IndexFile::new(file_cache, file(TIME_INDEX), is_unindexed),
             size: AtomicU64::new(size),
             max_timestamp: Mutex::new(None),
-            map_len: shape.map_len,
-            index_interval: shape.index_interval,
+            map_len: segment_config.map_len,
+            index_interval: segment_config.index_interval,
             // The name of an empty segment may not have been synced when it was closed.
             unsynced_name: AtomicBool::new(fresh || size == 0),
             has_aborted: AtomicBool::new(false),
@@ -135,8 +135,13 @@ impl Segment {
     }
 
     /// Creates a segment without batches. The first append creates its file.
-    pub(crate) fn create(handles: &FileCache, dir: &Path, base_offset: Offset, shape: SegmentConfig) -> Segment {
-        Segment::new(handles, dir, base_offset, 0, shape, true)
+    pub(crate) fn create(
+        file_cache: &FileCache,
+        dir: &Path,
+        base_offset: Offset,
+        segment_config: SegmentConfig,
+    ) -> Segment {
+        Segment::new(file_cache, dir, base_offset, 0, segment_config, true)
     }
 
     /// Creates the empty file. If all batches before it are removed, only its name preserves the log end offset.
@@ -146,31 +151,38 @@ impl Segment {
 
     /// Opens the segment in a file of `size` bytes, all of them valid batches.
     pub(crate) fn open(
-        handles: &FileCache,
+        file_cache: &FileCache,
         dir: &Path,
         base_offset: Offset,
         size: u64,
-        shape: SegmentConfig,
+        segment_config: SegmentConfig,
     ) -> Segment {
-        Segment::new(handles, dir, base_offset, size, shape, false)
+        Segment::new(file_cache, dir, base_offset, size, segment_config, false)
     }
 
     /// Opens the segment in the file at `log`, whatever its name, without indexes.
-    pub(crate) fn open_at(handles: &FileCache, log: PathBuf, base: Offset, size: u64, shape: SegmentConfig) -> Segment {
-        let mut segment = Segment::new(handles, log.parent().unwrap_or(Path::new("")), base, size, shape, true);
-        segment.log = handles.handle(log);
+    pub(crate) fn open_at(
+        file_cache: &FileCache,
+        log: PathBuf,
+        base: Offset,
+        size: u64,
+        segment_config: SegmentConfig,
+    ) -> Segment {
+        let mut segment =
+            Segment::new(file_cache, log.parent().unwrap_or(Path::new("")), base, size, segment_config, true);
+        segment.log = file_cache.handle(log);
         segment
     }
 
     /// Opens the segment in a file of `size` bytes, and ignores its index files.
     pub(crate) fn open_unindexed(
-        handles: &FileCache,
+        file_cache: &FileCache,
         dir: &Path,
         base: Offset,
         size: u64,
-        shape: SegmentConfig,
+        segment_config: SegmentConfig,
     ) -> Segment {
-        Segment::new(handles, dir, base, size, shape, true)
+        Segment::new(file_cache, dir, base, size, segment_config, true)
     }
 
     /// The offset in the segment's name.
@@ -347,14 +359,14 @@ impl Segment {
 
         self.flush_indexes(FsyncMode::Synced)?;
         if self.has_aborted.load(Ordering::Acquire) {
-            self.handles.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
+            self.file_cache.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
         }
 
         if self.unsynced_name.load(Ordering::Acquire) {
-            self.handles.fs().sync_dir(dir)?;
+            self.file_cache.fs().sync_dir(dir)?;
             // The directory may be as new as the segment.
             if let Some(root) = dir.parent() {
-                self.handles.fs().sync_dir(root)?;
+                self.file_cache.fs().sync_dir(root)?;
             }
             self.unsynced_name.store(false, Ordering::Release);
         }
@@ -441,7 +453,7 @@ impl Segment {
         self.offset_index.remove()?;
         self.time_index.remove()?;
         self.log.close_removed(self.size());
-        remove_if_exists(self.handles.fs().as_ref(), &self.log.path())
+        remove_if_exists(self.file_cache.fs().as_ref(), &self.log.path())
     }
 
     /// Records that the segment's directory is being removed with its content.
@@ -474,7 +486,7 @@ impl Segment {
 
     /// Returns when the file was last written, or `None` if it does not exist.
     pub(crate) fn modified(&self) -> io::Result<Option<Timestamp>> {
-        Ok(self.handles.fs().stat(&self.path())?.map(|stat| stat.modified))
+        Ok(self.file_cache.fs().stat(&self.path())?.map(|stat| stat.modified))
     }
 }
 

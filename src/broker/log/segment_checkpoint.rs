@@ -135,7 +135,7 @@ impl SegmentCheckpoint {
 impl Log {
     /// Captures the state at the log end, if the active segment has grown enough since its last checkpoint.
     pub(super) fn capture_checkpoint(&self) -> Result<Option<SegmentCheckpoint>, StorageError> {
-        let fs = self.handles.fs().as_ref();
+        let fs = self.file_cache.fs().as_ref();
         let segment = self.active_segment();
         let growth = segment.size() - self.active.checkpointed_size;
         let is_due = growth > MIN_GROWTH_BYTES.min(self.config.segment_bytes / 4);
@@ -164,7 +164,7 @@ impl Log {
         debug_assert!(checkpoint.end_offset <= self.recovery_point, "a checkpoint describes only synced records");
 
         let path = self.dir.join(FILE);
-        replace_file(self.handles.fs().as_ref(), &path, &checkpoint.encode(), FsyncMode::Lazy)
+        replace_file(self.file_cache.fs().as_ref(), &path, &checkpoint.encode(), FsyncMode::Lazy)
             .map_err(StorageError::io("writing", &path))?;
         if checkpoint.base_offset == self.active_segment().base_offset() {
             self.active.checkpointed_size = checkpoint.size.into();

@@ -64,10 +64,10 @@ fn is_same_file(fs: &dyn FileSystem, one: &Path, other: &Path) -> Result<bool, S
 
 /// Returns the aborted transactions of a log.
 fn aborted(fs: &SharedFs, dir: &Path) -> Result<Vec<AbortedTxn>, StorageError> {
-    let handles = FileCache::new(fs.clone(), MAX_OPEN_FILES);
+    let file_cache = FileCache::new(fs.clone(), MAX_OPEN_FILES);
     let mut all = Vec::new();
     for base in bases(fs.as_ref(), dir)? {
-        all.extend(transaction_index::load(&handles, dir, base)?);
+        all.extend(transaction_index::load(&file_cache, dir, base)?);
     }
     Ok(all)
 }

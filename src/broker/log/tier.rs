@@ -51,7 +51,7 @@ pub struct SegmentInfo {
 #[derive(Debug)]
 pub struct SegmentUploadJob {
     segments: Vec<Arc<Segment>>,
-    handles: FileCache,
+    file_cache: FileCache,
     dir: PathBuf,
     from: Offset,
     end: Offset,
@@ -126,8 +126,8 @@ impl SegmentUploadJob {
     /// # Errors
     /// File system errors, also if the segment was deleted in the meantime.
     pub fn read(self) -> Result<ClosedSegment, StorageError> {
-        let SegmentUploadJob { segments, handles, dir, from, end, epochs, aborted } = self;
-        let found = find_producers(&handles, &dir, &segments, end, false, &mut Vec::new())?;
+        let SegmentUploadJob { segments, file_cache, dir, from, end, epochs, aborted } = self;
+        let found = find_producers(&file_cache, &dir, &segments, end, false, &mut Vec::new())?;
         let producers = producer_snapshot::encode(&found.states);
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };
         let failed = |source| StorageError::Io { what: "reading", path: segment.path(), source };
@@ -190,7 +190,7 @@ impl Log {
         epochs.truncate_from_end(end);
         (from < end).then(|| SegmentUploadJob {
             segments: self.segments[..=index].to_vec(),
-            handles: self.handles.clone(),
+            file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
             from,
             end,
@@ -210,9 +210,9 @@ impl Log {
         known.truncate_from_end(*offset);
         self.epochs = known;
         let path = producer_snapshot::path(&self.dir, *offset);
-        replace_file(self.handles.fs().as_ref(), &path, producers, FsyncMode::Synced)
+        replace_file(self.file_cache.fs().as_ref(), &path, producers, FsyncMode::Synced)
             .map_err(StorageError::io("writing", &path))?;
-        self.epochs.flush(self.handles.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
+        self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
         self.reload_producers(now)?;
         markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
     }
@@ -235,12 +235,12 @@ impl Log {
             markers.push(marker.build(now, id, entry.epoch).map_err(|error| failed(error.to_string()))?);
         }
         for marker in markers {
-            let admission = AppendOptions {
+            let append_options = AppendOptions {
                 origin: AppendOrigin::Coordinator,
                 guard: TxnVerificationGuard::Open,
                 transaction_version: 0,
             };
-            self.append(marker, epoch, admission, now).map_err(|error| failed(error.to_string()))?;
+            self.append(marker, epoch, append_options, now).map_err(|error| failed(error.to_string()))?;
         }
         Ok(())
     }

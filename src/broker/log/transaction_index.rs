@@ -83,11 +83,16 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<AbortedTxn>, FileCorruption> {
 }
 
 /// Appends an entry to the file of the segment at `base`.
-pub(crate) fn append(handles: &FileCache, dir: &Path, base: Offset, aborted: &AbortedTxn) -> Result<(), StorageError> {
+pub(crate) fn append(
+    file_cache: &FileCache,
+    dir: &Path,
+    base: Offset,
+    aborted: &AbortedTxn,
+) -> Result<(), StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
     let write = || {
-        unshare(handles.fs().as_ref(), &path)?;
-        let file = handles.fs().open(&path, OpenMode::Create)?;
+        unshare(file_cache.fs().as_ref(), &path)?;
+        let file = file_cache.fs().open(&path, OpenMode::Create)?;
         file.write_at(file.len()?, &mut [IoSlice::new(&aborted.encode())])
     };
     write().map_err(StorageError::io("appending to", &path))
@@ -95,12 +100,12 @@ pub(crate) fn append(handles: &FileCache, dir: &Path, base: Offset, aborted: &Ab
 
 /// Replaces the file of the segment at `base` with one that has these entries. Removes it if there are none.
 pub(crate) fn replace(
-    handles: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     base: Offset,
     entries: &[AbortedTxn],
 ) -> Result<(), StorageError> {
-    let (fs, path) = (handles.fs().as_ref(), segment::path(dir, base, TXN_INDEX));
+    let (fs, path) = (file_cache.fs().as_ref(), segment::path(dir, base, TXN_INDEX));
     let bytes: Vec<u8> = entries.iter().flat_map(AbortedTxn::encode).collect();
     match bytes.is_empty() {
         true => remove_if_exists(fs, &path).map_err(StorageError::io("removing", &path)),
@@ -109,9 +114,9 @@ pub(crate) fn replace(
 }
 
 /// Reads the entries of the segment at `base`. Returns none if the file does not exist.
-pub(crate) fn load(handles: &FileCache, dir: &Path, base: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
+pub(crate) fn load(file_cache: &FileCache, dir: &Path, base: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
     let path = segment::path(dir, base, TXN_INDEX);
-    match read_file(handles.fs().as_ref(), &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {
+    match read_file(file_cache.fs().as_ref(), &path, MAX_LEN).map_err(StorageError::io("reading", &path))? {
         None => Ok(Vec::new()),
         Some(bytes) => decode(&bytes).map_err(|damage| StorageError::Damaged { path, damage }),
     }

@@ -38,7 +38,7 @@ impl Log {
         // snapshot, because they may be deleted or compacted.
         let is_first = offset <= self.segments[0].base_offset() || offset <= self.local_log_start;
         let producers = match is_first || self.segments.iter().any(|segment| segment.base_offset() == offset) {
-            true => find_producers(&self.handles, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
+            true => find_producers(&self.file_cache, &self.dir, &self.segments, offset, false, &mut Vec::new())?.states,
             false => ProducerStates::new(),
         };
         if is_first {
@@ -46,7 +46,7 @@ impl Log {
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
         } else {
-            SegmentCheckpoint::remove(self.handles.fs().as_ref(), &self.dir)?;
+            SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
             let copy = self.copy_before(offset)?;
             self.cut(offset, copy, now).inspect_err(|_| self.failed = true)?;
         }
@@ -67,7 +67,7 @@ impl Log {
     fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
         let old = &self.segments[self.segments.partition_point(|segment| segment.base_offset() < offset).max(1) - 1];
         let (fs, beside) =
-            (self.handles.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
+            (self.file_cache.fs(), with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned"));
         let copy = || {
             // The copy gets a new digest, which must not vouch for damage.
             old.verify(Offset::MAX)?;
@@ -96,7 +96,7 @@ impl Log {
             let segment = Arc::clone(self.active_segment());
             self.segments.pop();
             segment
-                .remove_all(self.handles.fs().as_ref(), &self.dir)
+                .remove_all(self.file_cache.fs().as_ref(), &self.dir)
                 .map_err(StorageError::io("removing", &segment.path()))?;
         }
         let old = Arc::clone(self.active_segment());
@@ -118,12 +118,12 @@ impl Log {
 
     /// Gives the name of a segment to the copy of its first `keep` bytes.
     fn replace(&self, old: &Segment, copy: &Path, keep: u64) -> std::io::Result<Segment> {
-        let fs = self.handles.fs();
+        let fs = self.file_cache.fs();
         old.detach();
         fs.rename(copy, &segment::path(&self.dir, old.base_offset(), LOG))?;
         fs.sync_dir(&self.dir)?;
         let base = old.base_offset();
-        let segment = Segment::open_unindexed(&self.handles, &self.dir, base, keep, self.shape());
+        let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, keep, self.segment_config());
         segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, true);
         segment.rebuild_indexes()?;
         segment.spill_indexes();
@@ -154,17 +154,17 @@ impl Log {
     /// Removes all segments and continues at `offset`. Earlier records, from `log_start` on, are in the object store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
-        SegmentCheckpoint::remove(self.handles.fs().as_ref(), &self.dir)?;
+        SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
         self.invalidate_manifest()?;
         while let Some(segment) = self.segments.pop() {
-            let removed = segment.remove_all(self.handles.fs().as_ref(), &self.dir);
+            let removed = segment.remove_all(self.file_cache.fs().as_ref(), &self.dir);
             if let Err(source) = removed {
                 self.failed = true;
                 self.segments.push(Arc::clone(&segment));
                 return Err(StorageError::io("removing", &segment.path())(source));
             }
         }
-        self.segments.push(Arc::new(Segment::create(&self.handles, &self.dir, offset, self.shape())));
+        self.segments.push(Arc::new(Segment::create(&self.file_cache, &self.dir, offset, self.segment_config())));
         self.make_active_file().and_then(|()| self.sync_names()).inspect_err(|_| self.failed = true)?;
         self.free_reserved_file();
         self.active = ActiveSegment::new(now);
@@ -194,7 +194,7 @@ impl Log {
         self.snapshot_at = -1;
         let (mut notes, end) = (Vec::new(), self.log_end);
         let (mut producers, _, _) =
-            load_producers(&self.handles, &self.dir, &self.segments, end, false, None, &mut notes)?;
+            load_producers(&self.file_cache, &self.dir, &self.segments, end, false, None, &mut notes)?;
         producers.expire(now, self.config.producer_id_expiration_ms);
         self.producers = producers;
         // The entries in memory are authoritative, because an index file may have been damaged since it was loaded.

@@ -143,7 +143,7 @@ impl ReplicaManager {
                 "the last shutdown was not clean: logs are recovered as they are opened"
             );
         }
-        let fs = dir.handles().fs().clone();
+        let fs = dir.file_cache().fs().clone();
         let read = |name| checkpoint::read(fs.as_ref(), dir.root(), name).unwrap_or_default();
         let kept = OffsetCheckpoints {
             recovery_points: read(checkpoint::RECOVERY_POINT),

@@ -21,9 +21,9 @@ impl Partition {
     pub(super) fn refuse_as_mirror(
         &self,
         log: &Log,
-        admission: AppendOptions,
+        append_options: AppendOptions,
     ) -> Result<AppendInfo, PartitionAppendError> {
-        if admission.origin == AppendOrigin::Client {
+        if append_options.origin == AppendOrigin::Client {
             return Err(PartitionAppendError::Mirror(read_only(
                 &self.id.topic,
                 log.config().mirror_of.as_deref().unwrap_or_default(),

@@ -57,7 +57,7 @@ impl ReplicaRepairTracker {
             let (id, suffix) = path.file_name()?.to_str()?.rsplit_once('.')?;
             let partition = id.rsplit_once('-')?.1.parse().ok()?;
             let high_watermark = suffix.strip_prefix("damaged_")?.split_once('_')?.0.parse().ok()?;
-            let topic_id = partition_metadata::read(dir.handles().fs().as_ref(), &path).ok()??;
+            let topic_id = partition_metadata::read(dir.file_cache().fs().as_ref(), &path).ok()??;
             Some(QuarantinedLog { path, topic_id, partition, high_watermark })
         };
         let set_aside = dir.strays()?.into_iter().filter_map(parse).collect();
@@ -108,7 +108,7 @@ pub(super) fn accept_missing_start(log: &mut Log) -> Result<(), StorageError> {
 impl ReplicaManager {
     /// Returns the damaged replicas, in order. Does not wait for the disk.
     pub fn damaged(&self) -> Vec<CorruptReplica> {
-        if !self.dir.handles().integrity().has_found_damage() {
+        if !self.dir.file_cache().integrity().has_found_damage() {
             return Vec::new();
         }
 
@@ -243,14 +243,14 @@ impl ReplicaManager {
 
         // Pending deletions refer to file names that the new log will use.
         self.empty_trash(Timestamp::MAX);
-        self.dir.handles().fs().sync_dir(self.root()).map_err(StorageError::io("syncing", self.root()))?;
+        self.dir.file_cache().fs().sync_dir(self.root()).map_err(StorageError::io("syncing", self.root()))?;
         self.update_fetcher(&self.open_claimed(spec, None)?);
         Ok(())
     }
 
     /// Returns whether [`ReplicaManager::finish_repairs`] may have work to do.
     pub fn may_have_repairs(&self) -> bool {
-        self.dir.handles().integrity().has_found_damage() || !self.repairs.set_aside.lock().is_empty()
+        self.dir.file_cache().integrity().has_found_damage() || !self.repairs.set_aside.lock().is_empty()
     }
 
     /// Deletes the logs whose replacements are in sync, and resumes replicas whose damage has been deleted or truncated.

@@ -193,7 +193,7 @@ mod tests {
             partition: TopicPartition::new("flights", 0),
             dir: "/data/flights-0".into(),
             config: LogConfig::default(),
-            handles: FileCache::new(Arc::new(MemoryFs::new()), 8),
+            file_cache: FileCache::new(Arc::new(MemoryFs::new()), 8),
             recovery_point: 0,
             log_start_offset: 0,
             cleaned_to: 0,

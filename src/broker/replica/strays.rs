@@ -64,7 +64,7 @@ impl ReplicaManager {
             }
         }
         for path in self.dir.strays()? {
-            if partition_metadata::read(self.dir.handles().fs().as_ref(), &path)?.is_some_and(&is_deleted) {
+            if partition_metadata::read(self.dir.file_cache().fs().as_ref(), &path)?.is_some_and(&is_deleted) {
                 self.dir.remove_folder(&path)?;
             }
         }
@@ -123,7 +123,7 @@ pub(super) fn adopt(log: &Log, spec: &PartitionSpec) {
 /// Renames the folder of a log that is not open.
 pub(super) fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), StorageError> {
     let from = dir.path_of(partition);
-    let renamed = dir.handles().fs().rename(&from, &stray_path(dir, partition));
+    let renamed = dir.file_cache().fs().rename(&from, &stray_path(dir, partition));
     renamed.map_err(|source| StorageError::Io { what: "renaming", path: from, source })
 }
 

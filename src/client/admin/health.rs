@@ -58,7 +58,7 @@ pub struct HealthProblem {
 
 impl BrokerHealth {
     /// Returns its facts, if it has reported them.
-    pub fn facts(&self) -> Option<&NodeHealth> {
+    pub fn diagnostics(&self) -> Option<&NodeHealth> {
         self.answer.as_ref().ok()?.as_ref()
     }
 }
@@ -69,7 +69,7 @@ impl ClusterHealth {
         let controller = self.controller();
         let mut problems = Vec::new();
         for BrokerHealth { id, address: (host, port), answer } in &self.brokers {
-            let reported = answer.iter().flatten().flat_map(|facts| &facts.problems);
+            let reported = answer.iter().flatten().flat_map(|diagnostics| &diagnostics.problems);
             problems.extend(reported.map(|problem| {
                 let text = match controller.filter(|_| *problem.cause == *"no-quorum") {
                     Some(other) => {
@@ -86,9 +86,9 @@ impl ClusterHealth {
                 text: format!("broker {id} does not answer at {host}:{port} ({error}): start it, or check the network"),
             }));
         }
-        for facts in &self.controllers {
-            problems.extend(facts.problems.iter().map(|problem| HealthProblem {
-                node: facts.node_id,
+        for diagnostics in &self.controllers {
+            problems.extend(diagnostics.problems.iter().map(|problem| HealthProblem {
+                node: diagnostics.node_id,
                 cause: problem.cause.to_string(),
                 is_severe: problem.is_severe,
                 text: problem.text.to_string(),
@@ -100,33 +100,36 @@ impl ClusterHealth {
 
     /// Returns the active controller, according to a broker whose metadata is current.
     pub fn controller(&self) -> Option<NodeId> {
-        self.all_facts().filter(|facts| facts.is_current).map(|facts| facts.controller_id).find(|id| *id >= 0)
+        self.all_facts()
+            .filter(|diagnostics| diagnostics.is_current)
+            .map(|diagnostics| diagnostics.controller_id)
+            .find(|id| *id >= 0)
     }
 
     /// Returns the age of the newest metadata that a broker has, if all brokers that answer have outdated metadata.
     pub fn outdated_for(&self) -> Option<Duration> {
         let has_current = self.brokers.iter().any(|broker| match &broker.answer {
-            Ok(facts) => facts.as_ref().is_none_or(|facts| facts.is_current),
+            Ok(diagnostics) => diagnostics.as_ref().is_none_or(|diagnostics| diagnostics.is_current),
             Err(_) => false,
         });
-        let youngest = self.all_facts().map(|facts| facts.metadata_age_ms.unsigned_abs()).min();
+        let youngest = self.all_facts().map(|diagnostics| diagnostics.metadata_age_ms.unsigned_abs()).min();
         youngest.filter(|_| !has_current).map(Duration::from_millis)
     }
 
     /// Returns a client that asks the broker with the newest metadata, if `admin` might ask one that is outdated or hangs.
     pub fn source(&self, admin: &Admin) -> Option<Admin> {
         self.brokers.iter().find(|broker| match &broker.answer {
-            Ok(facts) => facts.as_ref().is_some_and(|facts| !facts.is_current),
+            Ok(diagnostics) => diagnostics.as_ref().is_some_and(|diagnostics| !diagnostics.is_current),
             Err(error) => matches!(error, ClientError::Timeout { .. }),
         })?;
-        let ages = self.brokers.iter().filter_map(|broker| Some((broker.facts()?.metadata_age_ms, broker)));
+        let ages = self.brokers.iter().filter_map(|broker| Some((broker.diagnostics()?.metadata_age_ms, broker)));
         let (_, current) = ages.min_by_key(|(age, _)| *age)?;
         let config = NetworkConfig { bootstrap: vec![current.address.clone()], ..admin.network.config().clone() };
         Some(Admin::with_network(NetworkClient::new(admin.network.connector().clone(), config), admin.timeout))
     }
 
     fn all_facts(&self) -> impl Iterator<Item = &NodeHealth> {
-        self.brokers.iter().filter_map(BrokerHealth::facts)
+        self.brokers.iter().filter_map(BrokerHealth::diagnostics)
     }
 }
 
@@ -201,7 +204,7 @@ impl Admin {
                 Some(other) if other.node_id != id => {
                     Err(ClientError::invalid(format!("that is node {}", other.node_id)))
                 }
-                facts => Ok(facts),
+                diagnostics => Ok(diagnostics),
             }
         };
         tokio::select! {

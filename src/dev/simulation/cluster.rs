@@ -424,12 +424,12 @@ impl Cluster {
         let now = self.now();
         let broker = self.brokers.iter_mut().find(|broker| broker.id == partition).unwrap();
         let Some(found) = broker.partition() else { return ErrorCode::NOT_LEADER_OR_FOLLOWER };
-        let admission = AppendOptions {
+        let append_options = AppendOptions {
             origin: AppendOrigin::Coordinator,
             guard: TxnVerificationGuard::Open,
             transaction_version: version,
         };
-        let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), admission, now, true);
+        let appended = found.append_as_leader(marker_batch(&end, now).unwrap(), append_options, now, true);
         broker.replicate(self.clock.monotonic());
         appended.map_or_else(|error| error.code(), |_| ErrorCode::NONE)
     }

@@ -8,20 +8,20 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray};
 use arrow_schema::{DataType, Fields, Schema, TimeUnit};
 use arrow_select::filter::filter;
-use strandline_registry::Parsed;
-use strandline_registry::framing::{self, Framed, SchemaKey};
+use strandline_registry::ParsedSchema;
+use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
 use crate::Error;
 use crate::budget::OVERFLOW;
 use crate::builder::new_cells;
-use crate::catalog::{Form, ValueSchemas};
+use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::cells::Cells;
 use crate::debezium::connect::Changes;
 use crate::decoded::NO_MESSAGE;
 use crate::logical::Logical;
 use crate::plan::{AsJson, Read};
 use crate::{SchemaBuilder, columns, infer};
-use strandline_columns::Inferred;
+use strandline_columns::SchemaOrigin;
 use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_children};
 
 /// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
@@ -29,17 +29,17 @@ use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_chi
 ///
 /// # Errors
 /// Why it cannot be read.
-pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, String> {
+pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option<ArrayRef>, String> {
     let (indexes, data) = match schema {
-        Parsed::Protobuf(_) => framed.message()?,
-        Parsed::Avro(_) => (&[][..], framed.data),
-        Parsed::Json(_) => return Ok(None),
+        ParsedSchema::Protobuf(_) => framed.message()?,
+        ParsedSchema::Avro(_) => (&[][..], framed.data),
+        ParsedSchema::Json(_) => return Ok(None),
     };
     // The column of a key has the whole value.
-    let mut fields = columns::columns(schema, indexes, Form::Key).ok_or(NO_MESSAGE)?;
+    let mut fields = columns::columns(schema, indexes, ColumnForm::Key).ok_or(NO_MESSAGE)?;
     loop {
         let (mut cells, mut overflows) = (new_cells(&fields), HashSet::new());
-        let read = Read::compile(schema, Form::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
+        let read = Read::compile(schema, ColumnForm::Key, indexes, &fields, &mut cells, &mut Vec::new())?;
         match (read.decode(schema, data, &mut cells, 0), cells.pop()) {
             (Err(OVERFLOW), Some(mut cells)) => cells.overflows(&mut vec![0], &mut overflows),
             (read, cells) => {
@@ -56,8 +56,8 @@ pub fn single(schema: &Parsed, framed: Framed<'_>) -> Result<Option<ArrayRef>, S
 }
 
 /// Returns the type that a scan has for whole values of a JSON Schema; null for another language.
-pub fn json_type(schema: &Parsed) -> DataType {
-    if let Parsed::Json(schema) = schema {
+pub fn json_type(schema: &ParsedSchema) -> DataType {
+    if let ParsedSchema::Json(schema) = schema {
         columns::resolved(&crate::json_schema::column_type(schema))
     } else {
         DataType::Null
@@ -98,8 +98,8 @@ pub fn by_schema<'a>(
     lists: usize,
 ) -> Result<Vec<Group<'a>>, Error> {
     let (mut groups, mut nulls) = (Vec::new(), Vec::new());
-    let mut by_key: BTreeMap<SchemaKey, Vec<(u32, Framed<'a>)>> = BTreeMap::new();
-    let header = |row: u32| infer::header(headers, row as usize, Form::Value.header());
+    let mut by_key: BTreeMap<SchemaKey, Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
+    let header = |row: u32| infer::header(headers, row as usize, ColumnForm::Value.header());
     for (row, value) in (0..).zip(values) {
         let Some(value) = value else {
             nulls.push(row);
@@ -120,19 +120,19 @@ pub fn by_schema<'a>(
             }
             Err(error) => return Err(error.into()),
         };
-        let mut by_message: BTreeMap<&[u8], Vec<(u32, Framed<'a>)>> = BTreeMap::new();
+        let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
-            match if let Parsed::Protobuf(_) = *schema { framed.message().map(|it| it.0) } else { Ok(&[][..]) } {
+            match if let ParsedSchema::Protobuf(_) = *schema { framed.message().map(|it| it.0) } else { Ok(&[][..]) } {
                 Ok(indexes) => by_message.entry(indexes).or_default().push((row, framed)),
                 Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
             }
         }
         for (indexes, rows) in by_message {
-            let fields = columns::columns(&schema, indexes, Form::Value).unwrap_or_default();
+            let fields = columns::columns(&schema, indexes, ColumnForm::Value).unwrap_or_default();
             let row = DataType::Struct(fields);
-            let row = if let Parsed::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
+            let row = if let ParsedSchema::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, lists) else { continue };
-            if let Some(mut how) = AsJson::of(&schema, Form::Value, indexes) {
+            if let Some(mut how) = AsJson::of(&schema, ColumnForm::Value, indexes) {
                 if let AsJson::Value(preparer) = &mut how {
                     preparer.set_for_table();
                 }
@@ -142,7 +142,8 @@ pub fn by_schema<'a>(
             }
             let mut waiting = vec![(rows.into_iter().map(|(row, _)| row).collect::<Vec<u32>>(), fields)];
             while let Some((mut rows, fields)) = waiting.pop() {
-                let mut builder = SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
+                let mut builder =
+                    SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
                 let mut count = 0;
                 while count < rows.len() && builder.size() < infer::PIECE {
                     builder.push_with(Some(values.value(rows[count] as usize)), header(rows[count]));

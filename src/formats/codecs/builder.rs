@@ -11,11 +11,11 @@ use arrow_schema::{ArrowError, DataType, Fields, SchemaRef};
 use arrow_select::concat::concat;
 
 use strandline_record::Headers;
-use strandline_registry::Parsed;
-use strandline_registry::client::Registered;
-use strandline_registry::framing::{self, Framed, SchemaKey};
+use strandline_registry::ParsedSchema;
+use strandline_registry::client::RegisteredSchema;
+use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
-use crate::catalog::{Form, ValueSchemas};
+use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::cells::Cells;
 use crate::debezium::Own;
 use crate::debezium::connect::Changes;
@@ -23,15 +23,15 @@ use crate::json_schema::bytes::ByteColumns;
 use crate::plan::{AsJson, Read};
 use crate::{Error, columns, json_schema};
 use strandline_columns::types::{self, Path};
-use strandline_columns::{BadValue, Inferred};
-use strandline_columns::{JsonBuilder, Misfit, Reason, count};
-use strandline_json::number::{Parts, is_number};
+use strandline_columns::{BadValue, SchemaOrigin};
+use strandline_columns::{JsonBuilder, MismatchReason, TypeMismatch, count};
+use strandline_json::number::{NumberParts, is_number};
 
 /// How many bytes the cells of one record batch may take besides the bytes of the values.
 const MAX_GROWN: usize = 1 << 30;
 
 /// The decoded columns.
-pub struct Finished {
+pub struct DecodedColumns {
     /// The columns.
     pub columns: Vec<ArrayRef>,
     /// In the order of their rows.
@@ -48,7 +48,7 @@ pub struct Finished {
 pub struct SchemaBuilder {
     schemas: Arc<ValueSchemas>,
     wanted: SchemaRef,
-    inferred: Inferred,
+    inferred: SchemaOrigin,
     /// The schemas of the values so far, with the part of the table that they are compiled for.
     plans: Vec<Plan>,
     by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
@@ -84,7 +84,7 @@ struct Plan {
     key: SchemaKey,
     /// The indexes of a Protobuf message.
     indexes: Vec<u8>,
-    schema: Arc<Parsed>,
+    schema: Arc<ParsedSchema>,
     read: Result<Read, String>,
     /// The fields that the schema declares, if its values are JSON and a column has bytes.
     declared: Fields,
@@ -95,7 +95,7 @@ struct Plan {
 
 impl SchemaBuilder {
     /// Creates a builder of the columns in `wanted`.
-    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: Inferred) -> SchemaBuilder {
+    pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: SchemaOrigin) -> SchemaBuilder {
         let cells = new_cells(wanted.fields());
         SchemaBuilder {
             width: cells.iter().map(Cells::width).sum(),
@@ -149,7 +149,7 @@ impl SchemaBuilder {
         let Some(value) = value else { return self.push_null() };
         self.size += value.len();
         if let Err(reason) = self.read(value, header) {
-            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason: Reason::Value(reason) });
+            self.bad.push(BadValue { row: self.rows, bytes: value.to_vec(), reason: MismatchReason::Value(reason) });
             self.push_null();
         }
     }
@@ -167,7 +167,7 @@ impl SchemaBuilder {
         let (key, framed) = match framing::split(value, header) {
             Ok(split) => split,
             // The usual JSON of Debezium has no schema in a registry.
-            Err(_) if form == Form::Debezium => {
+            Err(_) if form == ColumnForm::Debezium => {
                 let change = self.changes.flattened(value, None)?;
                 return self.read_json(change.as_deref(), None);
             }
@@ -178,7 +178,7 @@ impl SchemaBuilder {
             None => {
                 let schema = self.schema(&key)?;
                 let (indexes, data) = match *schema.parsed {
-                    Parsed::Protobuf(_) => framed.message()?,
+                    ParsedSchema::Protobuf(_) => framed.message()?,
                     _ => (&[][..], framed.data),
                 };
                 (self.plan(key, indexes, schema), data)
@@ -219,12 +219,16 @@ impl SchemaBuilder {
 
     /// Returns the plan of the last value with its data, if this value has the same schema.
     #[inline]
-    fn last_plan<'a>(&self, key: SchemaKey, framed: Framed<'a>) -> Result<Option<(usize, &'a [u8])>, &'static str> {
+    fn last_plan<'a>(
+        &self,
+        key: SchemaKey,
+        framed: FramedPayload<'a>,
+    ) -> Result<Option<(usize, &'a [u8])>, &'static str> {
         let Some((last, plan)) = self.last.map(|last| (last, &self.plans[last])).filter(|(_, plan)| plan.key == key)
         else {
             return Ok(None);
         };
-        if !matches!(*plan.schema, Parsed::Protobuf(_)) {
+        if !matches!(*plan.schema, ParsedSchema::Protobuf(_)) {
             return Ok(Some((last, framed.data)));
         }
         let (indexes, data) = framed.message()?;
@@ -249,7 +253,7 @@ impl SchemaBuilder {
     }
 
     /// Returns the schema with this id. If the registry does not answer, the scan ends.
-    fn schema(&mut self, key: &SchemaKey) -> Result<Registered, String> {
+    fn schema(&mut self, key: &SchemaKey) -> Result<RegisteredSchema, String> {
         if let Some(failed) = &self.failed {
             return Err(failed.to_string());
         }
@@ -262,7 +266,7 @@ impl SchemaBuilder {
         })
     }
 
-    fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: Registered) -> usize {
+    fn plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
         if let Some(known) = self.by_key.get(&(key, indexes.to_vec())) {
             return *known;
         }
@@ -278,7 +282,7 @@ impl SchemaBuilder {
         };
         let read = Read::compile(&schema.parsed, form, indexes, fields, cells, &mut left_out);
         self.outgrown |= read.is_err();
-        if self.inferred != Inferred::Fields {
+        if self.inferred != SchemaOrigin::Fields {
             left_out.clear();
         }
         cells.iter_mut().zip(fields).for_each(|(cells, field)| cells.take_lacks(field.name(), &mut left_out));
@@ -336,12 +340,12 @@ impl SchemaBuilder {
             Part::Json(json) => {
                 let decoded = json.finish()?;
                 for bad in decoded.bad {
-                    if let Reason::Field(misfit) = &bad.reason {
+                    if let MismatchReason::Field(misfit) = &bad.reason {
                         // A field that no schema names may have got its type from other records.
                         self.outgrown |= !misfit.is_unreadable;
                         self.overflows.extend(self.overflow_of(misfit));
                     }
-                    let reason = Reason::Value(bad.reason.to_string());
+                    let reason = MismatchReason::Value(bad.reason.to_string());
                     self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
                 }
                 // If all records were looked at, such an object has too many names for columns.
@@ -358,12 +362,12 @@ impl SchemaBuilder {
     }
 
     /// Returns the column of a JSON field whose value is valid for its schema, and too large for the column's type.
-    fn overflow_of(&self, misfit: &Misfit) -> Option<Path> {
+    fn overflow_of(&self, misfit: &TypeMismatch) -> Option<Path> {
         let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
         let value = misfit.value.trim_end_matches("...");
         let is_valid = match kind {
-            _ if self.schemas.form() == Form::Debezium => true,
-            DataType::Int64 => Parts::of(value.as_bytes()).is_some_and(|number| number.is_integer()),
+            _ if self.schemas.form() == ColumnForm::Debezium => true,
+            DataType::Int64 => NumberParts::of(value.as_bytes()).is_some_and(|number| number.is_integer()),
             DataType::Struct(_) => self.plans.iter().any(|plan| {
                 matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
             }),
@@ -378,7 +382,7 @@ impl SchemaBuilder {
     ///
     /// # Errors
     /// The registry does not answer.
-    pub fn finish(mut self) -> Result<Finished, Error> {
+    pub fn finish(mut self) -> Result<DecodedColumns, Error> {
         if let Some(failed) = self.failed.take() {
             return Err(failed);
         }
@@ -399,7 +403,7 @@ impl SchemaBuilder {
         }
         self.bad.sort_by_key(|bad| bad.row);
         let outgrown = self.outgrown || !self.overflows.is_empty();
-        Ok(Finished { columns, bad: self.bad, left_out, outgrown, overflows: self.overflows })
+        Ok(DecodedColumns { columns, bad: self.bad, left_out, outgrown, overflows: self.overflows })
     }
 }
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use arrow_schema::Schema;
 use parking_lot::Mutex;
 use strandline_record::RecordView;
-use strandline_registry::client::{Registered, RegistryClient, RegistryError};
+use strandline_registry::client::{RegisteredSchema, RegistryClient, RegistryError};
 use strandline_registry::framing::{self, SchemaKey};
-use strandline_registry::{Image, Problem};
+use strandline_registry::{RegistryApiError, RegistryImage};
 use tokio::runtime::Handle;
 
 /// The topic in which a registry has its schemas.
@@ -16,7 +16,7 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 /// What the columns show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Form {
+pub enum ColumnForm {
     /// The fields of the value.
     #[default]
     Value,
@@ -26,20 +26,20 @@ pub enum Form {
     Key,
 }
 
-impl Form {
+impl ColumnForm {
     /// Returns the header that has the id of the schema, if it is not in front of the data.
     pub fn header(self) -> &'static [u8] {
         match self {
-            Form::Value | Form::Debezium => framing::VALUE_HEADER,
-            Form::Key => framing::KEY_HEADER,
+            ColumnForm::Value | ColumnForm::Debezium => framing::VALUE_HEADER,
+            ColumnForm::Key => framing::KEY_HEADER,
         }
     }
 
     /// Returns the subject of a topic's schema, as most serializers name it.
     pub(crate) fn subject(self, topic: &str) -> String {
         match self {
-            Form::Value | Form::Debezium => format!("{topic}-value"),
-            Form::Key => format!("{topic}-key"),
+            ColumnForm::Value | ColumnForm::Debezium => format!("{topic}-value"),
+            ColumnForm::Key => format!("{topic}-key"),
         }
     }
 }
@@ -50,7 +50,7 @@ enum Catalog {
     /// In a registry. Requests run on this runtime.
     Registry(Arc<RegistryClient>, Handle),
     /// In a topic that was read whole.
-    Topic(Box<Image>),
+    Topic(Box<RegistryImage>),
     /// Nowhere: the values are JSON without schemas.
     Nowhere,
 }
@@ -59,7 +59,7 @@ enum Catalog {
 #[derive(Debug)]
 pub struct ValueSchemas {
     catalog: Catalog,
-    form: Form,
+    form: ColumnForm,
     /// The subject of the topic, which decides in which context ids are meant.
     subject: OnceLock<String>,
     /// Ids whose schema the registry does not have, or that cannot be used.
@@ -76,34 +76,34 @@ impl Eq for ValueSchemas {}
 
 impl ValueSchemas {
     /// Creates it for a registry. Requests run on this runtime.
-    pub fn new(client: Arc<RegistryClient>, runtime: Handle, form: Form) -> Arc<ValueSchemas> {
+    pub fn new(client: Arc<RegistryClient>, runtime: Handle, form: ColumnForm) -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Registry(client, runtime), form)
     }
 
     /// Creates it for changes in JSON, which need no registry.
     pub fn of_plain_changes() -> Arc<ValueSchemas> {
-        ValueSchemas::of(Catalog::Nowhere, Form::Debezium)
+        ValueSchemas::of(Catalog::Nowhere, ColumnForm::Debezium)
     }
 
     /// Creates it for the content of a registry.
-    pub fn of_image(image: Image, form: Form) -> Arc<ValueSchemas> {
+    pub fn of_image(image: RegistryImage, form: ColumnForm) -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Topic(Box::new(image)), form)
     }
 
-    fn of(catalog: Catalog, form: Form) -> Arc<ValueSchemas> {
+    fn of(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
         Arc::new(ValueSchemas { catalog, form, subject: OnceLock::new(), missing: Mutex::default() })
     }
 
     /// Returns what the columns show.
-    pub fn form(&self) -> Form {
+    pub fn form(&self) -> ColumnForm {
         self.form
     }
 
     /// Returns the columns for the fields that a user has declared. Changes get the operation and the time too.
     pub fn declared(&self, fields: Schema) -> Schema {
         match self.form {
-            Form::Debezium => Schema::new(crate::debezium::with_own(fields.fields())),
-            Form::Key | Form::Value => fields,
+            ColumnForm::Debezium => Schema::new(crate::debezium::with_own(fields.fields())),
+            ColumnForm::Key | ColumnForm::Value => fields,
         }
     }
 
@@ -126,7 +126,7 @@ impl ValueSchemas {
     ///
     /// # Errors
     /// The registry does not answer, or lacks the schema.
-    pub fn get(&self, key: &SchemaKey) -> Result<Registered, RegistryError> {
+    pub fn get(&self, key: &SchemaKey) -> Result<RegisteredSchema, RegistryError> {
         if let Some(error) = self.missing.lock().get(key) {
             return Err(error.clone());
         }
@@ -139,9 +139,10 @@ impl ValueSchemas {
                 let (client, subject) = (client.clone(), self.subject().to_owned());
                 blocking(runtime, async move { client.schema_of(&wanted, &subject).await })
             }
-            Catalog::Topic(image) => {
-                image.schema_of(key, self.subject()).map(|(id, parsed)| Registered { id, parsed }).map_err(refused)
-            }
+            Catalog::Topic(image) => image
+                .schema_of(key, self.subject())
+                .map(|(id, parsed)| RegisteredSchema { id, parsed })
+                .map_err(refused),
             Catalog::Nowhere => Err(RegistryError::Schema(format!(
                 "the values reference registered schemas, such as {key}: specify their registry with connect(..., \
                  schema_registry=...)"
@@ -151,7 +152,7 @@ impl ValueSchemas {
     }
 
     /// Returns the latest version of a subject; blocks as [`ValueSchemas::get`] does.
-    pub(crate) fn latest(&self, subject: &str) -> Result<Option<Registered>, RegistryError> {
+    pub(crate) fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>, RegistryError> {
         match &self.catalog {
             Catalog::Registry(client, runtime) => {
                 let (client, subject) = (client.clone(), subject.to_owned());
@@ -165,7 +166,7 @@ impl ValueSchemas {
             }
             Catalog::Topic(image) => {
                 let latest = image.latest(subject).and_then(Result::ok);
-                Ok(latest.map(|(id, parsed)| Registered { id, parsed }))
+                Ok(latest.map(|(id, parsed)| RegisteredSchema { id, parsed }))
             }
             Catalog::Nowhere => Ok(None),
         }
@@ -197,12 +198,16 @@ impl ValueSchemas {
 
     /// Returns the key or value of a record, and the header that may have the id of its schema.
     pub fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
-        let data = if self.form == Form::Key { record.key } else { record.value };
+        let data = if self.form == ColumnForm::Key { record.key } else { record.value };
         let header = record.headers.into_iter().find(|header| header.key == self.form.header());
         Some((data?, header.and_then(|header| header.value)))
     }
 
-    fn noted(&self, key: &SchemaKey, found: Result<Registered, RegistryError>) -> Result<Registered, RegistryError> {
+    fn noted(
+        &self,
+        key: &SchemaKey,
+        found: Result<RegisteredSchema, RegistryError>,
+    ) -> Result<RegisteredSchema, RegistryError> {
         if let Err(error) = &found
             && error.is_of_schema()
         {
@@ -222,7 +227,7 @@ fn blocking<T: Send + 'static>(
 }
 
 /// Returns the error of a registry that is only its topic.
-fn refused(problem: Problem) -> RegistryError {
+fn refused(problem: RegistryApiError) -> RegistryError {
     if problem.code == 42201 {
         return RegistryError::Schema(problem.message);
     }

@@ -2,9 +2,9 @@
 
 use arrow_schema::{DataType, Fields};
 use strandline_registry::avro::AvroSchema;
-use strandline_registry::{Parsed, framing};
+use strandline_registry::{ParsedSchema, framing};
 
-use crate::catalog::Form;
+use crate::catalog::ColumnForm;
 use crate::debezium::connect::Connect;
 use crate::decoded::KEY;
 use crate::{avro, debezium, json_schema, protobuf};
@@ -47,40 +47,40 @@ pub(crate) fn resolved_fields(fields: &Fields) -> Fields {
 }
 
 /// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
-pub(crate) fn columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
+pub(crate) fn columns(schema: &ParsedSchema, indexes: &[u8], form: ColumnForm) -> Option<Fields> {
     joinable_columns(schema, indexes, form).as_ref().map(resolved_fields)
 }
 
 /// Returns the [`columns`] of a schema before they are [`resolved`].
-pub(crate) fn joinable_columns(schema: &Parsed, indexes: &[u8], form: Form) -> Option<Fields> {
+pub(crate) fn joinable_columns(schema: &ParsedSchema, indexes: &[u8], form: ColumnForm) -> Option<Fields> {
     let fields = match schema {
-        Parsed::Avro(schema) => return avro_columns(&[schema], form),
-        Parsed::Protobuf(schema) => {
+        ParsedSchema::Avro(schema) => return avro_columns(&[schema], form),
+        ParsedSchema::Protobuf(schema) => {
             let (name, message) = schema.message_at(&framing::path(indexes))?;
             protobuf::types::columns(schema, &name, message)
         }
-        Parsed::Json(schema) if form == Form::Key => {
+        ParsedSchema::Json(schema) if form == ColumnForm::Key => {
             return Some(vec![field(KEY, json_schema::column_type(schema))].into());
         }
-        Parsed::Json(schema) if form == Form::Debezium => {
+        ParsedSchema::Json(schema) if form == ColumnForm::Debezium => {
             return json_schema::columns(schema)
                 .find(debezium::OPERATION)
                 .map(|_| Connect::of_json_schema(schema).columns());
         }
-        Parsed::Json(schema) => json_schema::columns(schema),
+        ParsedSchema::Json(schema) => json_schema::columns(schema),
     };
     match form {
-        Form::Value => Some(fields),
-        Form::Debezium => debezium::row_columns(&fields),
-        Form::Key => Some(vec![field(KEY, DataType::Struct(fields))].into()),
+        ColumnForm::Value => Some(fields),
+        ColumnForm::Debezium => debezium::row_columns(&fields),
+        ColumnForm::Key => Some(vec![field(KEY, DataType::Struct(fields))].into()),
     }
 }
 
 /// Returns the columns of all versions of an Avro schema.
-pub(crate) fn avro_columns(schemas: &[&AvroSchema], form: Form) -> Option<Fields> {
+pub(crate) fn avro_columns(schemas: &[&AvroSchema], form: ColumnForm) -> Option<Fields> {
     match form {
-        Form::Value => Some(avro::types::columns(schemas)),
-        Form::Debezium => debezium::row_columns(&avro::types::columns(schemas)),
-        Form::Key => Some(vec![field(KEY, avro::types::column_type(schemas))].into()),
+        ColumnForm::Value => Some(avro::types::columns(schemas)),
+        ColumnForm::Debezium => debezium::row_columns(&avro::types::columns(schemas)),
+        ColumnForm::Key => Some(vec![field(KEY, avro::types::column_type(schemas))].into()),
     }
 }

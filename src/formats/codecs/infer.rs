@@ -10,36 +10,36 @@ use std::sync::Arc;
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ListArray};
 use arrow_schema::{DataType, Fields, Schema, TimeUnit};
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::avro::AvroSchema;
 use strandline_registry::framing::{self, SchemaKey};
 
 use crate::Error;
-use crate::catalog::{Form, ValueSchemas};
+use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::columns::{avro_columns, joinable_columns, resolved_fields};
 use crate::debezium::connect::Changes;
 use crate::decoded::{KEY, VALUE};
-use crate::json_schema::marks::Marks;
+use crate::json_schema::annotations::Marks;
 use crate::plan::AsJson;
 use crate::{SchemaBuilder, debezium, json_schema};
 use strandline_columns::join::{joined_fields, joined_messages};
 use strandline_columns::types::{content_of, field_of, retyped, widened, wider, with_children};
-use strandline_columns::{Inference, Inferred};
-use strandline_registry::client::Registered;
+use strandline_columns::{Inference, SchemaOrigin};
+use strandline_registry::client::RegisteredSchema;
 
 /// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
 pub const PIECE: usize = 32 << 20;
 
 /// A schema of the sample, and how its values become JSON if they do.
-type Found = (Arc<Parsed>, Option<AsJson>);
+type Found = (Arc<ParsedSchema>, Option<AsJson>);
 
 /// A schema if the registry has it, and what was found for each index of a Protobuf message.
-type SeenSchema = (Option<Arc<Parsed>>, BTreeMap<Vec<u8>, Found>);
+type SeenSchema = (Option<Arc<ParsedSchema>>, BTreeMap<Vec<u8>, Found>);
 
 /// What a sample of records has.
 pub struct Sample<'a> {
     schemas: &'a Arc<ValueSchemas>,
-    latest: Option<Registered>,
+    latest: Option<RegisteredSchema>,
     /// The schemas that the registry has, with the indexes of Protobuf messages.
     found: BTreeMap<SchemaKey, SeenSchema>,
     /// The fields of values in JSON.
@@ -66,7 +66,7 @@ impl<'a> Sample<'a> {
     pub fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), Error> {
         let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
         let object = match framing::split(data, header) {
-            Err(_) if form == Form::Debezium => {
+            Err(_) if form == ColumnForm::Debezium => {
                 self.changes.flattened(data, None).map(|it| it.map(Into::into)).map_err(str::to_owned)
             }
             Err(reason) => Err(reason.to_owned()),
@@ -82,7 +82,7 @@ impl<'a> Sample<'a> {
                 }
                 let Some((Some(schema), messages)) = self.found.get_mut(&key) else { return Ok(()) };
                 let indexes = match **schema {
-                    Parsed::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
+                    ParsedSchema::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
                     _ => &[],
                 };
                 if !messages.contains_key(indexes) {
@@ -116,28 +116,29 @@ impl<'a> Sample<'a> {
     }
 
     /// Returns the columns of all schemas, the newest first; `None` if none gives any.
-    fn columns(&self, latest: Option<(SchemaKey, &Parsed)>) -> Option<Fields> {
+    fn columns(&self, latest: Option<(SchemaKey, &ParsedSchema)>) -> Option<Fields> {
         let form = self.schemas.form();
-        let mut all: Vec<(&Parsed, &[u8])> = Vec::new();
+        let mut all: Vec<(&ParsedSchema, &[u8])> = Vec::new();
         if let Some((key, parsed)) = latest {
             let own = self.found.get(&key).or(self.found.values().next_back()).and_then(|(_, it)| it.keys().next());
             all.push((parsed, own.map_or(&[], Vec::as_slice)));
         }
         let found = self.found.values().rev().flat_map(|(_, messages)| messages.iter().rev());
         all.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
-        let of_avro = all.iter().filter_map(|(parsed, _)| if let Parsed::Avro(it) = parsed { Some(it) } else { None });
-        let is_wanted = |it: &&AvroSchema| form != Form::Debezium || avro_columns(&[it], form).is_some();
+        let of_avro =
+            all.iter().filter_map(|(parsed, _)| if let ParsedSchema::Avro(it) = parsed { Some(it) } else { None });
+        let is_wanted = |it: &&AvroSchema| form != ColumnForm::Debezium || avro_columns(&[it], form).is_some();
         let mut of_avro: Option<Vec<&AvroSchema>> = Some(of_avro.filter(is_wanted).collect());
-        let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, Parsed::Protobuf(_)));
+        let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, ParsedSchema::Protobuf(_)));
         let each = all.iter().filter_map(|(parsed, indexes)| match parsed {
-            Parsed::Avro(_) => avro_columns(&of_avro.take()?, form),
+            ParsedSchema::Avro(_) => avro_columns(&of_avro.take()?, form),
             _ => joinable_columns(parsed, indexes, form),
         });
         let join = if is_protobuf { joined_messages } else { joined_fields };
         let fields = resolved_fields(&each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
         // A string of JSON in a column of another language's bytes would count as hexadecimal digits.
-        let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, Parsed::Json(_))).count();
-        let is_mixed = form != Form::Debezium && of_json > 0 && of_json < all.len();
+        let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, ParsedSchema::Json(_))).count();
+        let is_mixed = form != ColumnForm::Debezium && of_json > 0 && of_json < all.len();
         let texts = || fields.iter().map(|field| retyped(field, without_bytes(field.data_type()))).collect();
         Some(if is_mixed { texts() } else { fields.clone() })
     }
@@ -151,7 +152,7 @@ fn without_bytes(kind: &DataType) -> DataType {
 }
 
 /// Gets the value of a record, and the header that may have the id of its schema.
-pub type Look<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
+pub type SampleVisitor<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
 /// Returns a type of times or decimals with more digits after the point, and any other type as it is.
 fn finer(kind: &DataType) -> DataType {
@@ -183,12 +184,12 @@ fn fitted<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
     has_text_times: impl Fn(&Fields) -> bool,
-    each: impl Fn(Look<'_>) -> Result<(), E>,
+    each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
 ) -> Result<Fields, E> {
     // `wider` leads back from nanoseconds, so the finer units are tried first and only once.
     let mut refines = true;
     loop {
-        let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), Inferred::Types);
+        let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
         let (mut builder, mut overflows) = (new(), HashSet::new());
         each(&mut |data, header| {
             builder.push_with(Some(data), header);
@@ -224,7 +225,7 @@ impl Sample<'_> {
     pub fn finish<E: From<Error>>(
         mut self,
         (topic, rows): (&str, u64),
-        each: impl Fn(Look<'_>) -> Result<(), E>,
+        each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
     ) -> Result<Schema, E> {
         let (schemas, form, latest) = (self.schemas, self.schemas.form(), self.latest.take());
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
@@ -236,11 +237,11 @@ impl Sample<'_> {
         (observed, self.marks.untyped) =
             self.objects.finish(rows, &declared.clone().unwrap_or_default()).map_err(Error::Invalid)?;
         let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
-            Some(row) if form == Form::Debezium => debezium::with_own(&row),
+            Some(row) if form == ColumnForm::Debezium => debezium::with_own(&row),
             fields => fields.unwrap_or_default(),
         };
         if let Some(reason) = self.other.filter(|_| fields.is_empty()) {
-            let what = if form == Form::Key { KEY } else { VALUE };
+            let what = if form == ColumnForm::Key { KEY } else { VALUE };
             return Err(Error::Invalid(format!(
                 "no {what} of topic {topic} has a schema that defines columns: {reason}"
             ))
@@ -251,8 +252,9 @@ impl Sample<'_> {
         let is_latest_used = latest.as_ref().is_some_and(|it| self.found.contains_key(&SchemaKey::Id(it.id)));
         let used = all.clone().count() + usize::from(is_latest_used);
         let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
-        let of_json: Option<Vec<_>> = all.map(|it| if let Parsed::Json(it) = it { Some(it) } else { None }).collect();
-        let of_json = of_json.filter(|_| form == Form::Value);
+        let of_json: Option<Vec<_>> =
+            all.map(|it| if let ParsedSchema::Json(it) = it { Some(it) } else { None }).collect();
+        let of_json = of_json.filter(|_| form == ColumnForm::Value);
         let has_text_times = |fields: &Fields| {
             let row = DataType::Struct(fields.clone());
             let mut each = of_json.iter().flatten().map(|it| DataType::Struct(json_schema::columns(it)));

@@ -1,8 +1,8 @@
 //! One whole value as JSON, in any language.
 
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::avro::Kind;
-use strandline_registry::framing::{self, Framed};
+use strandline_registry::framing::{self, FramedPayload};
 
 use crate::decoded::NO_MESSAGE;
 use crate::{avro, protobuf, texts};
@@ -11,21 +11,21 @@ use crate::{avro, protobuf, texts};
 ///
 /// # Errors
 /// Why it cannot be read.
-pub fn json_text(schema: &Parsed, framed: Framed<'_>) -> Result<String, &'static str> {
+pub fn json_text(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<String, &'static str> {
     let mut out = Vec::new();
     match schema {
-        Parsed::Avro(schema) => match schema.get(schema.root()) {
+        ParsedSchema::Avro(schema) => match schema.get(schema.root()) {
             root if root.kind == Kind::Bytes && root.logical().is_none() => {
                 texts::text(&texts::hex(framed.data), &mut out, 1)
             }
             _ => avro::Input::new(schema, framed.data).json(schema.root(), &mut out, 1)?,
         },
-        Parsed::Protobuf(schema) => {
+        ParsedSchema::Protobuf(schema) => {
             let (indexes, data) = framed.message()?;
             let (name, _) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
             protobuf::Input::new(schema, data).json(&name, data, &mut out, 0)?;
         }
-        Parsed::Json(_) => out.extend_from_slice(framed.data),
+        ParsedSchema::Json(_) => out.extend_from_slice(framed.data),
     }
     String::from_utf8(out).map_err(|_| "it is not UTF-8")
 }

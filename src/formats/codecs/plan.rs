@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 
 use arrow_schema::Fields;
-use strandline_registry::Parsed;
-use strandline_registry::framing::{self, Framed};
+use strandline_registry::ParsedSchema;
+use strandline_registry::framing::{self, FramedPayload};
 use strandline_registry::protobuf::wire::Value;
 
 use super::columns;
 use crate::avro::plan::{Targets, Top, Whole};
-use crate::catalog::Form;
+use crate::catalog::ColumnForm;
 use crate::cells::Cells;
 use crate::debezium::connect::{Changes, Connect};
 use crate::decoded::{Decoded, KEY, NO_MESSAGE, VALUE};
@@ -41,15 +41,15 @@ pub(crate) enum AsJson {
 
 impl AsJson {
     /// Returns how the values of a schema become objects; `None` if they are read into cells.
-    pub(crate) fn of(schema: &Parsed, form: Form, indexes: &[u8]) -> Option<AsJson> {
+    pub(crate) fn of(schema: &ParsedSchema, form: ColumnForm, indexes: &[u8]) -> Option<AsJson> {
         match (schema, form) {
-            (Parsed::Json(schema), Form::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
-            (Parsed::Json(schema), Form::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
-            (Parsed::Json(schema), _) => {
+            (ParsedSchema::Json(schema), ColumnForm::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
+            (ParsedSchema::Json(schema), ColumnForm::Debezium) => Some(AsJson::Change(Connect::of_json_schema(schema))),
+            (ParsedSchema::Json(schema), _) => {
                 Some(AsJson::Value(Preparer::new(schema, json_schema::is_single(schema).then_some(VALUE))))
             }
-            (_, Form::Debezium) => {
-                let fields = columns::columns(schema, indexes, Form::Value)?;
+            (_, ColumnForm::Debezium) => {
+                let fields = columns::columns(schema, indexes, ColumnForm::Value)?;
                 let is_change = fields.find(debezium::OPERATION).is_some();
                 (is_change && debezium::row_columns(&fields).is_none()).then_some(AsJson::Documents)
             }
@@ -60,13 +60,13 @@ impl AsJson {
     /// Returns the object of a value; `None` for a tombstone.
     pub(crate) fn object<'a>(
         &self,
-        schema: &Parsed,
-        framed: Framed<'a>,
+        schema: &ParsedSchema,
+        framed: FramedPayload<'a>,
         changes: &mut Changes,
     ) -> Result<Option<Cow<'a, [u8]>>, String> {
         let object = match self {
             AsJson::Value(preparer) => {
-                let Parsed::Json(schema) = schema else { return Err(OTHER_TYPE.to_owned()) };
+                let ParsedSchema::Json(schema) = schema else { return Err(OTHER_TYPE.to_owned()) };
                 return preparer.object(schema, framed.data).map(Some);
             }
             AsJson::Change(row) => changes.flattened(framed.data, Some(row))?,
@@ -79,8 +79,8 @@ impl AsJson {
 impl Read {
     /// Compiles a schema for these columns. The fields of the value that have none are added to `lacks`.
     pub(crate) fn compile(
-        schema: &Parsed,
-        form: Form,
+        schema: &ParsedSchema,
+        form: ColumnForm,
         indexes: &[u8],
         columns: &Fields,
         cells: &mut [Cells],
@@ -94,47 +94,51 @@ impl Read {
         }
         let no_column = "there is no column for it";
         match (schema, form) {
-            (Parsed::Avro(schema), Form::Debezium) => {
+            (ParsedSchema::Avro(schema), ColumnForm::Debezium) => {
                 debezium::Plan::avro(schema, columns, cells, lacks).map(Read::Change)
             }
-            (Parsed::Avro(schema), Form::Value) => avro::plan::whole(schema, columns, cells, lacks).map(Read::Avro),
-            (Parsed::Avro(schema), Form::Key) => {
+            (ParsedSchema::Avro(schema), ColumnForm::Value) => {
+                avro::plan::whole(schema, columns, cells, lacks).map(Read::Avro)
+            }
+            (ParsedSchema::Avro(schema), ColumnForm::Key) => {
                 let read = avro::plan::compile(schema, schema.root(), cells.first_mut().ok_or(no_column)?)?;
                 Ok(Read::Avro(Whole::One(Top::Column(0, read))))
             }
-            (Parsed::Protobuf(schema), _) => {
+            (ParsedSchema::Protobuf(schema), _) => {
                 let (name, message) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
                 match form {
-                    Form::Debezium => {
+                    ColumnForm::Debezium => {
                         debezium::Plan::protobuf(schema, &name, message, columns, cells, lacks).map(Read::Change)
                     }
-                    Form::Value => {
+                    ColumnForm::Value => {
                         protobuf::plan::Plan::new(schema, (&name, message), &Targets::new(columns), cells, lacks)
                             .map(Read::Message)
                     }
-                    Form::Key => protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
-                        .map(Read::SingleMessage),
+                    ColumnForm::Key => {
+                        protobuf::plan::whole(schema, &name, message, cells.first_mut().ok_or(no_column)?)
+                            .map(Read::SingleMessage)
+                    }
                 }
             }
-            (Parsed::Json(_), _) => Err(OTHER_TYPE),
+            (ParsedSchema::Json(_), _) => Err(OTHER_TYPE),
         }
     }
 
     /// Reads a value into the next row of the columns. Returns by how many bytes it has grown them besides that row.
     #[inline]
-    pub(crate) fn decode(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+    pub(crate) fn decode(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         match (schema, self) {
-            (Parsed::Avro(schema), Read::Avro(whole)) => {
+            (ParsedSchema::Avro(schema), Read::Avro(whole)) => {
                 let mut input = avro::Input::new(schema, data);
                 input.whole(whole, cells, row)?;
                 input.end()
             }
-            (Parsed::Protobuf(schema), Read::Message(plan)) => {
+            (ParsedSchema::Protobuf(schema), Read::Message(plan)) => {
                 let input = protobuf::Input::new(schema, data);
                 input.message(data, plan, cells, row, 0)?;
                 input.budget.end()
             }
-            (Parsed::Protobuf(schema), Read::SingleMessage(read)) => {
+            (ParsedSchema::Protobuf(schema), Read::SingleMessage(read)) => {
                 let input = protobuf::Input::new(schema, data);
                 cells.iter_mut().try_for_each(|key| input.one(read, Value::Bytes(data), key, 0))?;
                 input.budget.end()

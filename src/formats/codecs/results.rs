@@ -9,9 +9,9 @@ use strandline_columns::types::children;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryClient;
 
-use crate::avro::recipe::record_name;
-use crate::catalog::Form;
-use crate::given::{is_result, set_null_as_text};
+use crate::avro::schema_proposal::record_name;
+use crate::catalog::ColumnForm;
+use crate::column_hints::{is_result, set_null_as_text};
 use crate::{Error, fixes_types};
 
 /// Returns the columns that are written, each with its index, and marks those whose new fields have text for null.
@@ -36,7 +36,8 @@ pub async fn written_columns(
     }
     let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;
     if latest.is_some() || kind == SchemaType::Avro {
-        let known = latest.and_then(|it| crate::columns::columns(&it.parsed, &[], Form::Value)).unwrap_or_default();
+        let known =
+            latest.and_then(|it| crate::columns::columns(&it.parsed, &[], ColumnForm::Value)).unwrap_or_default();
         columns.retain(|(_, it)| !is_untyped(it) || known.find(it.name()).is_some());
     }
     Ok(columns)

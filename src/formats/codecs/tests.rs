@@ -4,18 +4,18 @@ use std::fmt::Write as _;
 
 use arrow_array::Array;
 use proptest::prelude::*;
-use strandline_registry::framing::{self, Framed};
-use strandline_registry::{Parsed, SchemaType};
+use strandline_registry::framing::{self, FramedPayload};
+use strandline_registry::{ParsedSchema, SchemaType};
 
-use super::catalog::Form;
+use super::catalog::ColumnForm;
 use super::*;
 
-fn parsed(kind: SchemaType, text: &str) -> Parsed {
-    Parsed::of(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
+fn parsed(kind: SchemaType, text: &str) -> ParsedSchema {
+    ParsedSchema::of(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 /// Returns the bytes of a value without an id in front.
-fn framed(data: &[u8]) -> Framed<'_> {
+fn framed(data: &[u8]) -> FramedPayload<'_> {
     framing::split(data, Some(b"\x01a GUID of 16 byt\0")).unwrap().1
 }
 
@@ -70,7 +70,7 @@ fn types_that_contain_each_other_have_few_columns() {
         write!(text, " message M{level} {{ M{next} a = 1; M{next} b = 2; }}").unwrap();
     }
     let schema = parsed(SchemaType::Protobuf, &format!("{text} message M60 {{ int32 id = 1; }}"));
-    let columns = columns::columns(&schema, &[], Form::Value).unwrap();
+    let columns = columns::columns(&schema, &[], ColumnForm::Value).unwrap();
     assert_eq!(columns.len(), 2);
 }
 

@@ -15,7 +15,7 @@ use strandline_columns::types::{children, flat, item_of, retyped, with_children}
 use strandline_json::raw;
 use strandline_json::write::Style;
 
-use crate::given::has_union;
+use crate::column_hints::has_union;
 
 /// Returns the type to which a column is cast. Dates and times become their numbers.
 pub(crate) fn widest(kind: &DataType) -> DataType {

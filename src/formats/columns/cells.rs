@@ -8,12 +8,12 @@ use arrow_buffer::{BooleanBufferBuilder, MutableBuffer, NullBufferBuilder, Offse
 use arrow_cast::{CastOptions, cast_with_options};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, FieldRef, Fields};
-use strandline_json::{Lead, Reader, Type, number, raw};
+use strandline_json::{FieldPrefix, Reader, Type, number, raw};
 
 use crate::arrays::{byte_array_as, map_array};
-use crate::decoder::Misfit;
+use crate::decoder::TypeMismatch;
 use crate::model;
-use crate::modes::Inferred;
+use crate::modes::SchemaOrigin;
 use crate::scalars::{self, Double, Parse, Rules};
 use crate::types::{flat, item_of, mistaken_unit};
 use crate::values::{column_name, shown};
@@ -27,7 +27,7 @@ const MAX_EXPECTED: usize = 4096;
 #[derive(Default)]
 pub(crate) struct Notes {
     /// Each with the position after it.
-    pub(crate) misfits: Vec<(usize, Misfit)>,
+    pub(crate) misfits: Vec<(usize, TypeMismatch)>,
     pub(crate) left_out: Vec<String>,
     /// Whether a column of text has taken a value that is no string.
     pub(crate) has_other_as_text: bool,
@@ -77,7 +77,7 @@ struct Column {
     path: String,
     /// Whether a number in it is still checked for the unit of time that it suggests.
     checks_unit: bool,
-    /// The [`Target::rank`] of the name under which its last cell was read.
+    /// The [`TargetLogDir::rank`] of the name under which its last cell was read.
     rank: u32,
 }
 
@@ -96,7 +96,7 @@ pub(crate) struct Object {
     by_name: HashMap<Vec<u8>, Target>,
     has_aliases: bool,
     /// The fields of the last objects in their order, each with its column if it has one. Most objects have the same.
-    expected: Vec<(Lead, Option<Target>)>,
+    expected: Vec<(FieldPrefix, Option<Target>)>,
     /// What is before the name of a field in its path.
     prefix: String,
     /// Whether a field without a column must be reported.
@@ -123,7 +123,7 @@ impl Column {
                 fields,
                 &format!("{path}."),
                 rules,
-                rules.inferred != Inferred::No,
+                rules.inferred != SchemaOrigin::No,
             ))),
             (Map(entry, _), _) => match entry.data_type() {
                 Struct(pair) if pair.len() == 2 => Cells::Maps(Box::new([inner(&pair[0]), inner(&pair[1])]), vec![0]),
@@ -283,7 +283,7 @@ impl Column {
             kind => kind.to_string().to_lowercase(),
         };
         let (field, value, problem) = (self.path.clone(), shown(value), format!("which is not {problem}"));
-        notes.misfits.push((json.position(), Misfit { field, value, problem, is_unreadable }));
+        notes.misfits.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
         self.truncate(self.rows);
         self.null(notes)
     }

@@ -12,7 +12,7 @@ use arrow_schema::{ArrowError, Schema, SchemaRef};
 use strandline_json::Reader;
 
 use crate::cells::{Notes, Object};
-use crate::modes::Inferred;
+use crate::modes::SchemaOrigin;
 use crate::scalars::Rules;
 use crate::values::{data, explained};
 
@@ -37,30 +37,32 @@ pub struct BadValue {
     /// The whole value.
     pub bytes: Vec<u8>,
     /// What is wrong.
-    pub reason: Reason,
+    pub reason: MismatchReason,
 }
 
 /// Why a value is invalid.
 #[derive(Debug)]
-pub enum Reason {
+pub enum MismatchReason {
     /// The whole value is invalid: for example, it is not a JSON object.
     Value(String),
     /// A field does not fit its column.
-    Field(Misfit),
+    Field(TypeMismatch),
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for MismatchReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::Value(reason) => f.write_str(reason),
-            Reason::Field(Misfit { field, value, problem, .. }) => write!(f, "{field} = {value}, {problem}"),
+            MismatchReason::Value(reason) => f.write_str(reason),
+            MismatchReason::Field(TypeMismatch { field, value, problem, .. }) => {
+                write!(f, "{field} = {value}, {problem}")
+            }
         }
     }
 }
 
 /// A value that does not fit its column.
 #[derive(Debug, Clone)]
-pub struct Misfit {
+pub struct TypeMismatch {
     /// The path of the field: `order.price`.
     pub field: String,
     /// The value as JSON, or its beginning.
@@ -86,17 +88,17 @@ pub struct DecodedJson {
 
 impl JsonBuilder {
     /// Creates a builder of the columns in `schema`, which has passed [`check`]. Without columns, values are only checked.
-    pub fn new(schema: &Schema, inferred: Inferred) -> JsonBuilder {
+    pub fn new(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
         JsonBuilder::with(schema, Rules { inferred, has_schema: false })
     }
 
     /// Creates such a builder for values with a schema.
-    pub fn exact(schema: &Schema, inferred: Inferred) -> JsonBuilder {
+    pub fn exact(schema: &Schema, inferred: SchemaOrigin) -> JsonBuilder {
         JsonBuilder::with(schema, Rules { inferred, has_schema: true })
     }
 
     fn with(schema: &Schema, rules: Rules) -> JsonBuilder {
-        let object = Object::new(schema.fields(), "", rules, rules.inferred == Inferred::Fields);
+        let object = Object::new(schema.fields(), "", rules, rules.inferred == SchemaOrigin::Fields);
         JsonBuilder { object, notes: Notes::default(), rows: 0, size: 0, bad: Vec::new(), left_out: BTreeMap::new() }
     }
 
@@ -156,12 +158,16 @@ impl JsonBuilder {
         if let Err(reason) = read {
             self.discard();
             self.object.fill(row);
-            self.bad.push(BadValue { row, bytes: value.to_vec(), reason: Reason::Value(explained(value, reason)) });
+            self.bad.push(BadValue {
+                row,
+                bytes: value.to_vec(),
+                reason: MismatchReason::Value(explained(value, reason)),
+            });
         }
         // Only the first misfit of a value is shown with its bytes, so that memory does not grow with their product.
         let mut bytes = value;
         for (_, misfit) in self.notes.misfits.drain(..) {
-            self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: Reason::Field(misfit) });
+            self.bad.push(BadValue { row, bytes: take(&mut bytes).to_vec(), reason: MismatchReason::Field(misfit) });
         }
         self.notes.left_out.drain(..).for_each(|field| count(&mut self.left_out, field, 1));
     }
@@ -191,15 +197,15 @@ type Exactly = (Vec<ArrayRef>, Vec<(usize, String)>);
 /// # Errors
 /// A type has no decoder.
 pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> Result<Exactly, ArrowError> {
-    let mut builder = JsonBuilder::new(&schema, Inferred::Types);
+    let mut builder = JsonBuilder::new(&schema, SchemaOrigin::Types);
     values.for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish()?;
     let bad = decoded.bad.into_iter().map(|bad| match bad.reason {
-        Reason::Value(reason) => (bad.row, reason),
-        Reason::Field(misfit) if misfit.is_unreadable && misfit.value.starts_with('"') => {
+        MismatchReason::Value(reason) => (bad.row, reason),
+        MismatchReason::Field(misfit) if misfit.is_unreadable && misfit.value.starts_with('"') => {
             (bad.row, format!("{} is not UTF-8", misfit.value))
         }
-        Reason::Field(misfit) => (bad.row, format!("it contains {}, which is not valid JSON", misfit.value)),
+        MismatchReason::Field(misfit) => (bad.row, format!("it contains {}, which is not valid JSON", misfit.value)),
     });
     Ok((decoded.columns, bad.collect()))
 }
@@ -210,7 +216,7 @@ pub fn decode<'a>(schema: SchemaRef, values: impl Iterator<Item = &'a [u8]>) -> 
 /// The reason: one of the types has no decoder.
 pub fn check(schema: &Schema) -> Result<(), String> {
     schema.fields().iter().try_for_each(|field| {
-        let built = JsonBuilder::new(&Schema::new(vec![Arc::clone(field)]), Inferred::No).finish();
+        let built = JsonBuilder::new(&Schema::new(vec![Arc::clone(field)]), SchemaOrigin::No).finish();
         built.map(drop).map_err(|error| {
             format!("JSON cannot be read into column {:?} of type {}: {error}", field.name(), field.data_type())
         })

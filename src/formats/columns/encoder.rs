@@ -14,7 +14,7 @@ use arrow_array::{Array, ArrayRef, ArrowPrimitiveType, downcast_run_array};
 use arrow_buffer::{ArrowNativeType, NullBuffer, ScalarBuffer};
 use arrow_cast::display::array_value_to_string;
 use arrow_schema::{DataType, Field, FieldRef, TimeUnit};
-use strandline_json::write::{self, Constant, Options};
+use strandline_json::write::{self, ConstantBytes, Options};
 use strandline_json::{Strictness, check, time};
 
 use crate::types::{absent_id, per_second};
@@ -30,7 +30,7 @@ pub fn is_uuid(field: &Field) -> bool {
 }
 
 /// Whether a cell was written; otherwise the reason why not.
-pub type Written = Result<(), String>;
+pub type EncodeResult = Result<(), String>;
 
 /// How cells are written.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ pub struct Encoder {
     cells: Cells,
 }
 
-type Cell = dyn Fn(usize, &mut Vec<u8>) -> Written;
+type Cell = dyn Fn(usize, &mut Vec<u8>) -> EncodeResult;
 
 enum Cells {
     /// The most common type needs no call.
@@ -61,7 +61,7 @@ enum Cells {
     Others(Box<Cell>),
 }
 
-fn each(write: impl Fn(usize, &mut Vec<u8>) -> Written + 'static) -> Cells {
+fn each(write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult + 'static) -> Cells {
     Cells::Others(Box::new(write))
 }
 
@@ -103,7 +103,7 @@ impl Encoder {
     /// # Errors
     /// Why JSON cannot have it.
     #[inline(always)]
-    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Written {
+    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         match &self.cells {
             _ if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => out.extend_from_slice(b"null"),
             Cells::Integers(numbers) => write::long(numbers[row], out),
@@ -119,25 +119,25 @@ pub fn is_absent(column: &ArrayRef, row: usize) -> bool {
 }
 
 /// Writes the rows of several columns as objects.
-pub struct Objects(Vec<(Constant, Encoder)>);
+pub struct ObjectEncoder(Vec<(ConstantBytes, Encoder)>);
 
-impl Objects {
+impl ObjectEncoder {
     /// Creates it; `None` if JSON lacks the type of a column.
-    pub fn new(fields: &[FieldRef], columns: &[ArrayRef], format: Format) -> Option<Objects> {
+    pub fn new(fields: &[FieldRef], columns: &[ArrayRef], format: Format) -> Option<ObjectEncoder> {
         let fields = fields.iter().zip(columns).enumerate().map(|(at, (field, column))| {
             let mut lead = vec![if at == 0 { b'{' } else { b',' }];
             write::text(field.name(), &mut lead);
             lead.push(b':');
-            Some((Constant::new(&lead), Encoder::new(field, column, format)?))
+            Some((ConstantBytes::new(&lead), Encoder::new(field, column, format)?))
         });
-        fields.collect::<Option<_>>().map(Objects)
+        fields.collect::<Option<_>>().map(ObjectEncoder)
     }
 
     /// Appends a row.
     ///
     /// # Errors
     /// Why JSON cannot have one of its cells.
-    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> Written {
+    pub fn write(&self, row: usize, out: &mut Vec<u8>) -> EncodeResult {
         for (lead, encoder) in &self.0 {
             lead.write(out);
             encoder.write(row, out)?;
@@ -285,7 +285,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
         }
         DataType::Struct(fields) if fields.iter().any(|field| absent_id(field.data_type()).is_some()) => {
             let columns = column.as_struct().columns().to_vec();
-            let Objects(members) = Objects::new(fields, &columns, format)?;
+            let ObjectEncoder(members) = ObjectEncoder::new(fields, &columns, format)?;
             each(move |row, out| {
                 let start = out.len();
                 for ((lead, encoder), _) in members.iter().zip(&columns).filter(|(_, it)| !is_absent(it, row)) {
@@ -302,7 +302,7 @@ fn nested(column: &ArrayRef, format: Format) -> Option<Cells> {
             })
         }
         DataType::Struct(fields) => {
-            let objects = Objects::new(fields, column.as_struct().columns(), format)?;
+            let objects = ObjectEncoder::new(fields, column.as_struct().columns(), format)?;
             each(move |row, out| objects.write(row, out))
         }
         DataType::Map(..) => {
@@ -339,8 +339,8 @@ fn separated(
     [open, close]: [u8; 2],
     parts: std::ops::Range<usize>,
     out: &mut Vec<u8>,
-    write: impl Fn(usize, &mut Vec<u8>) -> Written,
-) -> Written {
+    write: impl Fn(usize, &mut Vec<u8>) -> EncodeResult,
+) -> EncodeResult {
     out.push(open);
     for at in parts.clone() {
         if at > parts.start {

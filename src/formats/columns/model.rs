@@ -16,7 +16,7 @@ use arrow_schema::{DataType, Field, Schema};
 use strandline_json::raw;
 
 use crate::types::{children, laid_out};
-use crate::{Binary, Inferred, JsonBuilder};
+use crate::{Binary, JsonBuilder, SchemaOrigin};
 
 const NAMES: &str = "strandline.names";
 const DEFAULT: &str = "strandline.default";
@@ -42,21 +42,21 @@ pub(crate) fn default_json(field: &Field) -> Option<&str> {
 pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     default_json(field)?;
     let own = field.clone().with_data_type(laid_out(field.data_type(), Binary::Small));
-    let mut builder = JsonBuilder::new(&Schema::new(vec![own]), Inferred::No);
+    let mut builder = JsonBuilder::new(&Schema::new(vec![own]), SchemaOrigin::No);
     builder.push(Some(b"{}"));
     builder.finish().ok()?.columns.pop()
 }
 
 /// What the columns of a model have had.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings {
+pub struct ModelFindings {
     /// The path of each required field that a record could have had, and whether one has had a value for it.
     required: BTreeMap<String, bool>,
     /// The paths of the fields with a value that is none of their choices.
     unlisted: BTreeSet<String>,
 }
 
-impl Findings {
+impl ModelFindings {
     /// Looks at the cells of a field at any depth. At least one of the objects around them must not be null.
     pub fn see(&mut self, field: &Field, path: &str, cells: &ArrayRef) {
         if field.metadata().is_empty() && !field.data_type().is_nested() {
@@ -88,7 +88,7 @@ impl Findings {
     }
 
     /// Adds the findings about further rows.
-    pub fn add(&mut self, other: Findings) {
+    pub fn add(&mut self, other: ModelFindings) {
         for (path, has_value) in other.required {
             *self.required.entry(path).or_default() |= has_value;
         }

@@ -45,7 +45,7 @@ impl Binary {
 
 /// The origin of the fields of JSON values and their types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Inferred {
+pub enum SchemaOrigin {
     /// A schema from the user, which is final.
     #[default]
     No,
@@ -55,20 +55,20 @@ pub enum Inferred {
     Fields,
 }
 
-impl Inferred {
-    const ALL: [Inferred; 3] = [Inferred::No, Inferred::Types, Inferred::Fields];
+impl SchemaOrigin {
+    const ALL: [SchemaOrigin; 3] = [SchemaOrigin::No, SchemaOrigin::Types, SchemaOrigin::Fields];
 
     /// Its name.
     pub fn name(self) -> &'static str {
         match self {
-            Inferred::No => "no",
-            Inferred::Types => "types",
-            Inferred::Fields => "fields",
+            SchemaOrigin::No => "no",
+            SchemaOrigin::Types => "types",
+            SchemaOrigin::Fields => "fields",
         }
     }
 
     /// Returns the value with this name.
-    pub fn parse(name: &str) -> Option<Inferred> {
-        Inferred::ALL.into_iter().find(|inferred| inferred.name() == name)
+    pub fn parse(name: &str) -> Option<SchemaOrigin> {
+        SchemaOrigin::ALL.into_iter().find(|inferred| inferred.name() == name)
     }
 }

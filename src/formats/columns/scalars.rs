@@ -5,10 +5,10 @@ use arrow_array::timezone::Tz;
 use arrow_array::types::Float16Type;
 use arrow_buffer::i256;
 use arrow_schema::{DataType, TimeUnit};
-use strandline_json::number::{self, Parts};
+use strandline_json::number::{self, NumberParts};
 use strandline_json::raw;
 
-use crate::modes::Inferred;
+use crate::modes::SchemaOrigin;
 use crate::moment;
 use crate::types::range_of;
 
@@ -20,7 +20,7 @@ pub(crate) type Double = fn(&[u8]) -> Option<f64>;
 /// What a column accepts.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
-    pub(crate) inferred: Inferred,
+    pub(crate) inferred: SchemaOrigin,
     /// Whether the values have a schema. Then no fraction is rounded, and times are within [`range_of`].
     pub(crate) has_schema: bool,
 }
@@ -28,7 +28,7 @@ pub(crate) struct Rules {
 impl Rules {
     /// Returns whether the user has chosen the types, and so accepts the nearest double.
     fn rounds(self) -> bool {
-        self.inferred == Inferred::No && !self.has_schema
+        self.inferred == SchemaOrigin::No && !self.has_schema
     }
 
     pub(crate) fn double(self) -> Double {
@@ -70,11 +70,12 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     let integer =
         move |text: &[u8]| number::integer(text).filter(|it| (first..=last).contains(it)).map(i256::from_i128);
     // A time that was inferred from strings gives a number no unit.
-    let since_1970 = move |text: &[u8]| integer(text).filter(|_| rules.inferred == Inferred::No || rules.has_schema);
+    let since_1970 =
+        move |text: &[u8]| integer(text).filter(|_| rules.inferred == SchemaOrigin::No || rules.has_schema);
     Some(match *kind {
         // A string is no number of a type that was inferred, because it could not be restored.
         _ if kind.is_integer() => Parse::new(integer, move |text| {
-            integer(text.as_bytes()).filter(|number| rules.inferred == Inferred::No && number.to_string() == text)
+            integer(text.as_bytes()).filter(|number| rules.inferred == SchemaOrigin::No && number.to_string() == text)
         }),
         Float64 => Parse::new(
             move |text| rules.double()(text).map(|value| value.to_bits() as i64),
@@ -83,7 +84,8 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
         Float32 => floats(|value| (f64::from(value as f32), (value as f32).to_bits().into())),
         Float16 => floats(|value| (Half::from_f64(value).to_f64(), Half::from_f64(value).to_bits().into())),
         Decimal32(digits, scale) | Decimal64(digits, scale) | Decimal128(digits, scale) | Decimal256(digits, scale) => {
-            let decimal = move |text: &[u8]| i256::from_string(&Parts::of(text)?.scaled(scale.into(), digits.into())?);
+            let decimal =
+                move |text: &[u8]| i256::from_string(&NumberParts::of(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
         Timestamp(unit, _) => Parse::new(since_1970, move |text| moment::timestamp(text, unit, &utc)),

@@ -13,19 +13,19 @@ use strandline_json::number;
 use super::*;
 
 fn decode(schema: Schema, values: &[Option<&str>]) -> DecodedJson {
-    decode_as(schema, Inferred::No, values)
+    decode_as(schema, SchemaOrigin::No, values)
 }
 
-fn decode_as(schema: Schema, inferred: Inferred, values: &[Option<&str>]) -> DecodedJson {
+fn decode_as(schema: Schema, inferred: SchemaOrigin, values: &[Option<&str>]) -> DecodedJson {
     let mut builder = JsonBuilder::new(&schema, inferred);
     values.iter().for_each(|value| builder.push(value.map(str::as_bytes)));
     builder.finish().unwrap()
 }
 
-fn described(reason: &Reason) -> String {
+fn described(reason: &MismatchReason) -> String {
     match reason {
-        Reason::Value(reason) => reason.clone(),
-        Reason::Field(Misfit { field, value, problem, .. }) => format!("{field} = {value}, {problem}"),
+        MismatchReason::Value(reason) => reason.clone(),
+        MismatchReason::Field(TypeMismatch { field, value, problem, .. }) => format!("{field} = {value}, {problem}"),
     }
 }
 
@@ -79,10 +79,10 @@ fn any_value() -> impl Strategy<Value = String> {
 }
 
 /// Returns each row as JSON, with its problems.
-fn results(schema: &Schema, inferred: Inferred, values: &[String]) -> Vec<String> {
+fn results(schema: &Schema, inferred: SchemaOrigin, values: &[String]) -> Vec<String> {
     let decoded = decode_as(schema.clone(), inferred, &values.iter().map(|value| Some(&**value)).collect::<Vec<_>>());
     let format = encoder::Format::from(strandline_json::write::Style::Value);
-    let objects = encoder::Objects::new(schema.fields(), &decoded.columns, format).unwrap();
+    let objects = encoder::ObjectEncoder::new(schema.fields(), &decoded.columns, format).unwrap();
     let shown = |row| {
         let (mut out, bad) = (Vec::new(), decoded.bad.iter().filter(|bad| bad.row == row));
         objects.write(row, &mut out).unwrap();
@@ -157,7 +157,7 @@ proptest! {
         texts in prop::collection::vec(prop::collection::vec(prop::sample::select(&b"aaa\xc3\xa9\xff"[..]), 0..4), 0..8),
         kind in prop::sample::select(vec![DataType::Utf8, DataType::LargeUtf8, DataType::Utf8View]),
     ) {
-        let mut builder = JsonBuilder::new(&one(kind), Inferred::No);
+        let mut builder = JsonBuilder::new(&one(kind), SchemaOrigin::No);
         texts.iter().for_each(|text| builder.push(Some(&[b"{\"a\":\"", &text[..], b"\"}"].concat())));
         let decoded = builder.finish().unwrap();
         let expected: Vec<_> = texts.iter().map(|text| str::from_utf8(text).ok()).collect();
@@ -184,7 +184,7 @@ proptest! {
     #[test]
     fn a_row_does_not_depend_on_the_rows_before_it(
         (kind, values) in any_struct().prop_flat_map(|kind| (Just(kind.clone()), prop::collection::vec(value_of(&kind), 0..10))),
-        inferred in prop::sample::select(vec![Inferred::No, Inferred::Types, Inferred::Fields]),
+        inferred in prop::sample::select(vec![SchemaOrigin::No, SchemaOrigin::Types, SchemaOrigin::Fields]),
     ) {
         let DataType::Struct(fields) = kind else { unreachable!() };
         let schema = Schema::new(fields);
@@ -384,7 +384,7 @@ fn a_given_schema_gets_exact_values_or_errors() {
 fn an_invalid_field_is_reported_alone_and_new_fields_are_counted() {
     let schema = infer(["{\"id\":1,\"at\":{\"x\":1}}"]);
     let values = ["{\"id\":2,\"at\":{\"x\":\"seven\",\"y\":1}}", "{\"id\":3,\"new\":1}", "{\"id\":4,\"new\":[]}"];
-    let decoded = decode_as(schema, Inferred::Fields, &values.map(Some));
+    let decoded = decode_as(schema, SchemaOrigin::Fields, &values.map(Some));
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[2, 3, 4]);
     let [bad] = &decoded.bad[..] else { panic!("one is bad") };
     assert_eq!((bad.row, described(&bad.reason)), (0, "at.x = \"seven\", which is not int64".to_owned()));
@@ -394,14 +394,14 @@ fn an_invalid_field_is_reported_alone_and_new_fields_are_counted() {
 #[test]
 fn the_last_of_several_fields_with_one_name_counts() {
     let values = ["{\"a\":\"x\",\"b\":1,\"a\":1}", "{\"a\":2}"];
-    let decoded = decode_as(infer(values), Inferred::Fields, &values.map(Some));
+    let decoded = decode_as(infer(values), SchemaOrigin::Fields, &values.map(Some));
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[1, 2]);
 }
 
 #[test]
 fn a_value_that_is_null_is_a_row_of_nulls() {
     let values = ["null", "{\"a\":1}", " null\n"];
-    let decoded = decode_as(infer(values), Inferred::Fields, &values.map(Some));
+    let decoded = decode_as(infer(values), SchemaOrigin::Fields, &values.map(Some));
     assert!(decoded.bad.is_empty());
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), [None, Some(1), None]);
 }
@@ -415,7 +415,7 @@ fn a_text_in_another_encoding_is_null_alone() {
     ];
     let mut inference = Inference::new([].into_iter());
     values.iter().for_each(|value| inference.push(value));
-    let mut builder = JsonBuilder::new(&inference.finish(0, &Fields::empty()).unwrap().0, Inferred::Fields);
+    let mut builder = JsonBuilder::new(&inference.finish(0, &Fields::empty()).unwrap().0, SchemaOrigin::Fields);
     values.iter().for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish().unwrap();
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[1, 2, 3]);
@@ -542,7 +542,7 @@ proptest! {
         };
         prop_assert_eq!(shape(&schema), shape(&back), "the order of the records counts");
         let objects: Vec<Option<&str>> = objects.iter().map(|object| Some(object.as_str())).collect();
-        let decoded = decode_as(schema, Inferred::Fields, &objects);
+        let decoded = decode_as(schema, SchemaOrigin::Fields, &objects);
         prop_assert!(decoded.bad.is_empty(), "{}", described(&decoded.bad[0].reason));
         prop_assert!(decoded.left_out.is_empty());
         for (row, value) in values.iter().enumerate() {

@@ -26,22 +26,22 @@ const RECURSION: usize = 100;
 
 /// The types around the one whose column is being made. A type within itself has no end, and types that each contain
 /// several others can have very many columns: both become text.
-pub struct Around<T> {
+pub struct EnclosingTypes<T> {
     types: Vec<T>,
     seen: HashSet<T>,
     depth: usize,
     left: usize,
 }
 
-impl<T: Eq + Hash + Copy> Around<T> {
+impl<T: Eq + Hash + Copy> EnclosingTypes<T> {
     /// Creates it for the top of a schema.
     #[allow(clippy::new_without_default)]
-    pub fn new() -> Around<T> {
-        Around { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
+    pub fn new() -> EnclosingTypes<T> {
+        EnclosingTypes { types: Vec::new(), seen: HashSet::new(), depth: 0, left: MAX_REPEATED }
     }
 
     /// Returns the column that `make` makes for a type with this many fields.
-    pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+    pub fn column(&mut self, id: T, fields: usize, make: impl FnOnce(&mut EnclosingTypes<T>) -> DataType) -> DataType {
         if self.types.contains(&id) {
             self.left = self.left.saturating_sub(RECURSION);
             return DataType::Utf8;
@@ -57,7 +57,7 @@ impl<T: Eq + Hash + Copy> Around<T> {
     }
 
     /// Returns the column that `make` makes for a type that takes this many levels in Arrow.
-    pub fn inside(&mut self, levels: usize, make: impl FnOnce(&mut Around<T>) -> DataType) -> DataType {
+    pub fn inside(&mut self, levels: usize, make: impl FnOnce(&mut EnclosingTypes<T>) -> DataType) -> DataType {
         if self.depth + levels > MAX_DEPTH {
             return DataType::Utf8;
         }

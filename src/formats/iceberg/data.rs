@@ -23,8 +23,8 @@ use strandline_json::write::Style;
 
 use super::manifest::{ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
-use super::schema::{FIELD_ID, Plain, Schema, Type, is_untyped};
-use super::{IcebergError, RowLimits, Written};
+use super::schema::{FIELD_ID, PrimitiveType, Schema, Type, is_untyped};
+use super::{IcebergError, RowLimits, WrittenDataFile};
 
 /// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
 const MAX_OPEN: usize = 16;
@@ -44,7 +44,7 @@ pub struct DataWriter {
     options: ArrowWriterOptions,
     /// The files that are being written, the one with the oldest rows first.
     open: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
-    done: Vec<Written>,
+    done: Vec<WrittenDataFile>,
     /// The names that arrays have for columns within others, if they differ.
     sources: BTreeMap<i32, String>,
 }
@@ -60,12 +60,12 @@ impl DataWriter {
             let path = ColumnPath::from(field.name.clone());
             match field.kind {
                 // They differ from row to row, so a dictionary would only cost time.
-                Type::Plain(Plain::Long | Plain::Timestamptz) if field.id <= TIMESTAMP => {
+                Type::Plain(PrimitiveType::Long | PrimitiveType::Timestamptz) if field.id <= TIMESTAMP => {
                     properties = properties
                         .set_column_dictionary_enabled(path.clone(), false)
                         .set_column_encoding(path, Encoding::DELTA_BINARY_PACKED);
                 }
-                Type::Plain(Plain::Binary) => {
+                Type::Plain(PrimitiveType::Binary) => {
                     properties = properties.set_column_statistics_enabled(path, EnabledStatistics::None);
                 }
                 _ => {}
@@ -149,12 +149,12 @@ impl DataWriter {
             bytes: bytes.len() as i64,
             columns: summaries(&metadata),
         };
-        self.done.push(Written { bytes, file });
+        self.done.push(WrittenDataFile { bytes, file });
         Ok(())
     }
 
     /// Returns the files that are complete.
-    pub fn take_done(&mut self) -> Vec<Written> {
+    pub fn take_done(&mut self) -> Vec<WrittenDataFile> {
         std::mem::take(&mut self.done)
     }
 
@@ -162,7 +162,7 @@ impl DataWriter {
     ///
     /// # Errors
     /// [`IcebergError::Parquet`].
-    pub fn finish(mut self) -> Result<Vec<Written>, IcebergError> {
+    pub fn finish(mut self) -> Result<Vec<WrittenDataFile>, IcebergError> {
         for (partition, writer) in std::mem::take(&mut self.open) {
             self.close(partition, writer)?;
         }
@@ -238,7 +238,12 @@ fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
 ///
 /// # Errors
 /// [`IcebergError::Parquet`] if a file is damaged.
-pub fn merge(files: Vec<Bytes>, schema: Schema, by: Partitioning, full: usize) -> Result<Vec<Written>, IcebergError> {
+pub fn merge(
+    files: Vec<Bytes>,
+    schema: Schema,
+    by: Partitioning,
+    full: usize,
+) -> Result<Vec<WrittenDataFile>, IcebergError> {
     rewrite(files, DataWriter::new(schema, by, full), Ok)
 }
 
@@ -252,7 +257,7 @@ pub fn rows_before(
     schema: Schema,
     by: Partitioning,
     full: usize,
-) -> Result<Vec<Written>, IcebergError> {
+) -> Result<Vec<WrittenDataFile>, IcebergError> {
     rewrite(vec![file], DataWriter::new(schema, by, full), |batch| {
         let partitions = batch.column_by_name("partition").and_then(|column| column.as_primitive_opt::<Int32Type>());
         let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
@@ -278,7 +283,7 @@ fn rewrite(
     files: Vec<Bytes>,
     mut writer: DataWriter,
     select: impl Fn(RecordBatch) -> Result<RecordBatch, ArrowError>,
-) -> Result<Vec<Written>, IcebergError> {
+) -> Result<Vec<WrittenDataFile>, IcebergError> {
     for file in files {
         let reader = ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(MERGED_ROWS).build()?;
         for batch in reader {
@@ -374,10 +379,10 @@ mod tests {
         let schema = Schema {
             id: 0,
             fields: vec![
-                Field::plain(2, "offset", true, Plain::Long),
-                Field::plain(3, "timestamp", false, Plain::Timestamptz),
-                Field::plain(4, "key", false, Plain::Binary),
-                Field::plain(9, "later", false, Plain::String),
+                Field::plain(2, "offset", true, PrimitiveType::Long),
+                Field::plain(3, "timestamp", false, PrimitiveType::Timestamptz),
+                Field::plain(4, "key", false, PrimitiveType::Binary),
+                Field::plain(9, "later", false, PrimitiveType::String),
             ],
         };
         let mut writer = DataWriter::new(schema, Partitioning::Day, 1 << 20);

@@ -29,22 +29,22 @@ pub struct FieldColumns {
     /// The columns of each field at the top, the latest one last.
     pub top: BTreeMap<String, Vec<i32>>,
     /// What the schema does not say about columns.
-    pub notes: Notes,
+    pub notes: ColumnAnnotations,
 }
 
 /// What the schema of a table does not say about its columns, by their ids.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Notes {
+pub struct ColumnAnnotations {
     /// The field of each column within another one, if their names differ.
     pub sources: BTreeMap<i32, String>,
     /// The columns that do not simply have the values of their type.
-    pub roles: BTreeMap<i32, Role>,
+    pub roles: BTreeMap<i32, ColumnRole>,
 }
 
 /// What a column is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub enum ColumnRole {
     /// The values of a field that have no type, as JSON.
     Json,
     /// The fields of an object that have no column, as one object in JSON.
@@ -55,7 +55,7 @@ pub enum Role {
     Replaced,
 }
 
-impl Notes {
+impl ColumnAnnotations {
     /// Returns the name that the values have for a column within another one.
     pub fn source<'a>(&'a self, field: &'a Field) -> &'a str {
         self.sources.get(&field.id).unwrap_or(&field.name)
@@ -76,13 +76,13 @@ impl FieldColumns {
     pub fn store(&self, properties: &mut BTreeMap<String, String>) {
         // A map with texts as keys can always be written.
         properties.insert(FIELDS.to_owned(), serde_json::to_string(&self.top).unwrap_or_default());
-        if self.notes != Notes::default() || properties.contains_key(NOTES) {
+        if self.notes != ColumnAnnotations::default() || properties.contains_key(NOTES) {
             properties.insert(NOTES.to_owned(), serde_json::to_string(&self.notes).unwrap_or_default());
         }
     }
 }
 
-impl Notes {
+impl ColumnAnnotations {
     /// Gives the columns from the id `first_new` on names that all engines keep apart, at every depth. A dot in a name
     /// would mean a field within a column, and many engines do not distinguish upper and lower case. An older column is
     /// only renamed if its name makes the table unreadable.

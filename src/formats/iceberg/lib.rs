@@ -28,7 +28,7 @@ pub mod schema;
 
 /// A written data file without its URL.
 #[derive(Debug)]
-pub struct Written {
+pub struct WrittenDataFile {
     /// Its content.
     pub bytes: Vec<u8>,
     /// Its description.

@@ -135,7 +135,7 @@ pub struct OldMetadata {
 /// The snapshot that was the current one from a time on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Logged {
+pub struct SnapshotLogEntry {
     timestamp_ms: Timestamp,
     snapshot_id: i64,
 }
@@ -177,7 +177,7 @@ pub struct TableMetadata {
     pub snapshots: Vec<Snapshot>,
     /// When each was the current one.
     #[serde(default)]
-    pub snapshot_log: Vec<Logged>,
+    pub snapshot_log: Vec<SnapshotLogEntry>,
     /// Earlier files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metadata_log: Vec<OldMetadata>,
@@ -379,7 +379,7 @@ impl TableMetadata {
             summary,
             schema_id: Some(self.current_schema_id),
         });
-        self.snapshot_log.push(Logged { timestamp_ms: self.last_updated_ms, snapshot_id: new.id });
+        self.snapshot_log.push(SnapshotLogEntry { timestamp_ms: self.last_updated_ms, snapshot_id: new.id });
         self.current_snapshot_id = Some(new.id);
         self.refs.insert(MAIN.to_owned(), json!({"snapshot-id": new.id, "type": "branch"}));
     }
@@ -387,7 +387,7 @@ impl TableMetadata {
     /// Removes the oldest snapshots until `kept` are left. Returns the removed ones, the oldest first.
     pub fn expire_snapshots(&mut self, kept: usize) -> Vec<Snapshot> {
         let removed: Vec<_> = self.snapshots.drain(..self.snapshots.len().saturating_sub(kept.max(1))).collect();
-        let is_left = |logged: &Logged| !removed.iter().any(|gone| gone.snapshot_id == logged.snapshot_id);
+        let is_left = |logged: &SnapshotLogEntry| !removed.iter().any(|gone| gone.snapshot_id == logged.snapshot_id);
         self.snapshot_log.retain(is_left);
         let oldest = self.snapshots.first().and_then(|oldest| oldest.schema_id).unwrap_or(0);
         self.schemas.retain(|schema| schema.id >= oldest.min(self.current_schema_id));

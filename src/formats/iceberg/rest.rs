@@ -42,7 +42,7 @@ pub fn create(own: &TableMetadata, uuid: &str) -> Value {
 
 /// Whose table the other catalog has under a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin<'a> {
+pub enum TableOwner<'a> {
     /// This topic's, or that of another program.
     Other,
     /// That of an earlier topic with the same name: it was deleted, or its cluster was replaced.
@@ -56,7 +56,7 @@ pub enum Origin<'a> {
 /// Returns whose table `copy` is. `replaced` is the folder of a cluster whose tables count as those of the own one.
 ///
 /// The location of a table ends with `<cluster>/<topic>-<topic id>`, and with `-dlq` for the second one.
-pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> Origin<'a> {
+pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> TableOwner<'a> {
     /// The length of a topic id with the dash before it.
     const ID: usize = 23;
     /// Returns the cluster, the name of the table, and the topic id.
@@ -67,13 +67,13 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
         let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
         Some((cluster, (topic, name != folder), id))
     }
-    let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return Origin::Other };
+    let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return TableOwner::Other };
     match (copy.0 == own.0 || Some(copy.0) == replaced, copy.1 == own.1) {
-        _ if own == copy => Origin::Other,
-        (true, true) => Origin::EarlierTopic,
-        (true, false) => Origin::OtherTopic,
-        (false, true) => Origin::OtherCluster(copy.0),
-        (false, false) => Origin::Other,
+        _ if own == copy => TableOwner::Other,
+        (true, true) => TableOwner::EarlierTopic,
+        (true, false) => TableOwner::OtherTopic,
+        (false, true) => TableOwner::OtherCluster(copy.0),
+        (false, false) => TableOwner::Other,
     }
 }
 
@@ -132,7 +132,7 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
 mod tests {
     use super::*;
     use crate::metadata::{NewSnapshot, Partitioning};
-    use crate::schema::{Field, Plain};
+    use crate::schema::{Field, PrimitiveType};
 
     #[test]
     fn a_table_of_the_same_name_is_recognized_by_its_folder() {
@@ -140,12 +140,12 @@ mod tests {
             |folder: &str| TableMetadata::new([0; 16], folder.to_owned(), Schema::default(), 0, Partitioning::Day, 0);
         let (id, other) = (strandline_common::ids::Uuid::random(), strandline_common::ids::Uuid::random());
         for (folder, expected) in [
-            (format!("s3://a/c/o.v1-{id}"), Origin::Other),
-            (format!("s3://a/c/o.v1-{other}"), Origin::EarlierTopic),
-            (format!("s3://b/lost/o.v1-{id}"), Origin::EarlierTopic),
-            (format!("s3://b/c/o.v1-{id}"), Origin::Other),
-            (format!("s3://a/c/o-v1-{other}"), Origin::OtherTopic),
-            (format!("s3://a/d/o.v1-{id}"), Origin::OtherCluster("d")),
+            (format!("s3://a/c/o.v1-{id}"), TableOwner::Other),
+            (format!("s3://a/c/o.v1-{other}"), TableOwner::EarlierTopic),
+            (format!("s3://b/lost/o.v1-{id}"), TableOwner::EarlierTopic),
+            (format!("s3://b/c/o.v1-{id}"), TableOwner::Other),
+            (format!("s3://a/c/o-v1-{other}"), TableOwner::OtherTopic),
+            (format!("s3://a/d/o.v1-{id}"), TableOwner::OtherCluster("d")),
         ] {
             assert_eq!(origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&folder), Some("lost")), expected, "{folder}");
         }
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(request["requirements"][0]["snapshot-id"], Value::Null);
         assert_eq!(request["updates"][1]["snapshot"]["timestamp-ms"], 52);
         add(&mut copy, 7);
-        own.set_schema(Schema { id: 0, fields: vec![Field::plain(1, "n", false, Plain::Long)] }, 1);
+        own.set_schema(Schema { id: 0, fields: vec![Field::plain(1, "n", false, PrimitiveType::Long)] }, 1);
         own.expire_snapshots(1);
         let request = update(&own, &copy).unwrap().unwrap();
         let expected = ["add-schema", "set-current-schema", "add-snapshot", "set-snapshot-ref", "remove-snapshots"];

@@ -17,7 +17,7 @@ pub const FIELD_ID: &str = "PARQUET:field_id";
 #[serde(try_from = "Value", into = "Value")]
 pub enum Type {
     /// A type without parts, by its name in the specification, such as `long` or `decimal(20, 0)`.
-    Plain(Plain),
+    Plain(PrimitiveType),
     /// Named fields.
     Struct(Vec<Field>),
     /// A list of items; the field is named `element`.
@@ -28,7 +28,7 @@ pub enum Type {
 
 /// A type without parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plain {
+pub enum PrimitiveType {
     /// True or false.
     Boolean,
     /// 32 bits.
@@ -82,39 +82,39 @@ pub struct Schema {
     pub fields: Vec<Field>,
 }
 
-const NAMES: [(&str, Plain); 11] = [
-    ("boolean", Plain::Boolean),
-    ("int", Plain::Int),
-    ("long", Plain::Long),
-    ("float", Plain::Float),
-    ("double", Plain::Double),
-    ("date", Plain::Date),
-    ("time", Plain::Time),
-    ("timestamp", Plain::Timestamp),
-    ("timestamptz", Plain::Timestamptz),
-    ("string", Plain::String),
-    ("binary", Plain::Binary),
+const NAMES: [(&str, PrimitiveType); 11] = [
+    ("boolean", PrimitiveType::Boolean),
+    ("int", PrimitiveType::Int),
+    ("long", PrimitiveType::Long),
+    ("float", PrimitiveType::Float),
+    ("double", PrimitiveType::Double),
+    ("date", PrimitiveType::Date),
+    ("time", PrimitiveType::Time),
+    ("timestamp", PrimitiveType::Timestamp),
+    ("timestamptz", PrimitiveType::Timestamptz),
+    ("string", PrimitiveType::String),
+    ("binary", PrimitiveType::Binary),
 ];
 
-impl Plain {
+impl PrimitiveType {
     /// Returns its name in the specification.
     pub fn name(self) -> String {
         match self {
-            Plain::Decimal(precision, scale) => format!("decimal({precision}, {scale})"),
-            Plain::Fixed(length) => format!("fixed[{length}]"),
+            PrimitiveType::Decimal(precision, scale) => format!("decimal({precision}, {scale})"),
+            PrimitiveType::Fixed(length) => format!("fixed[{length}]"),
             _ => {
                 NAMES.iter().find(|(_, plain)| *plain == self).map_or_else(String::new, |(name, _)| (*name).to_owned())
             }
         }
     }
 
-    fn parse(text: &str) -> Option<Plain> {
+    fn parse(text: &str) -> Option<PrimitiveType> {
         if let Some(inner) = text.strip_prefix("decimal(").and_then(|rest| rest.strip_suffix(')')) {
             let (precision, scale) = inner.split_once(',')?;
-            return Some(Plain::Decimal(precision.trim().parse().ok()?, scale.trim().parse().ok()?));
+            return Some(PrimitiveType::Decimal(precision.trim().parse().ok()?, scale.trim().parse().ok()?));
         }
         if let Some(length) = text.strip_prefix("fixed[").and_then(|rest| rest.strip_suffix(']')) {
-            return Some(Plain::Fixed(length.trim().parse().ok()?));
+            return Some(PrimitiveType::Fixed(length.trim().parse().ok()?));
         }
         NAMES.iter().find(|(name, _)| *name == text).map(|(_, plain)| *plain)
     }
@@ -123,7 +123,7 @@ impl Plain {
 impl Type {
     fn from_json(value: &Value) -> Option<Type> {
         if let Some(text) = value.as_str() {
-            return Plain::parse(text).map(Type::Plain);
+            return PrimitiveType::parse(text).map(Type::Plain);
         }
         let part = |name: &str, prefix: &str, required: bool| {
             let id = i32::try_from(value.get(format!("{prefix}-id"))?.as_i64()?).ok()?;
@@ -151,19 +151,19 @@ impl Type {
     pub fn to_arrow(&self) -> DataType {
         match self {
             Type::Plain(plain) => match *plain {
-                Plain::Boolean => DataType::Boolean,
-                Plain::Int => DataType::Int32,
-                Plain::Long => DataType::Int64,
-                Plain::Float => DataType::Float32,
-                Plain::Double => DataType::Float64,
-                Plain::Decimal(precision, scale) => DataType::Decimal128(precision, scale),
-                Plain::Date => DataType::Date32,
-                Plain::Time => DataType::Time64(TimeUnit::Microsecond),
-                Plain::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
-                Plain::Timestamptz => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
-                Plain::String => DataType::Utf8,
-                Plain::Fixed(length) => DataType::FixedSizeBinary(length),
-                Plain::Binary => DataType::Binary,
+                PrimitiveType::Boolean => DataType::Boolean,
+                PrimitiveType::Int => DataType::Int32,
+                PrimitiveType::Long => DataType::Int64,
+                PrimitiveType::Float => DataType::Float32,
+                PrimitiveType::Double => DataType::Float64,
+                PrimitiveType::Decimal(precision, scale) => DataType::Decimal128(precision, scale),
+                PrimitiveType::Date => DataType::Date32,
+                PrimitiveType::Time => DataType::Time64(TimeUnit::Microsecond),
+                PrimitiveType::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
+                PrimitiveType::Timestamptz => DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())),
+                PrimitiveType::String => DataType::Utf8,
+                PrimitiveType::Fixed(length) => DataType::FixedSizeBinary(length),
+                PrimitiveType::Binary => DataType::Binary,
             },
             Type::Struct(fields) => DataType::Struct(fields.iter().map(Field::to_arrow).collect()),
             Type::List(item) => DataType::List(Arc::new(item.to_arrow())),
@@ -175,27 +175,29 @@ impl Type {
     }
 
     /// Returns the type for a column of an Arrow type, with new ids from `ids`. What Iceberg has no type for is text.
-    pub fn of_arrow(kind: &DataType, ids: &mut Ids) -> Type {
+    pub fn of_arrow(kind: &DataType, ids: &mut FieldIdAllocator) -> Type {
         let plain = match kind {
-            DataType::Boolean => Plain::Boolean,
-            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::UInt8 | DataType::UInt16 => Plain::Int,
-            DataType::Int64 | DataType::UInt32 => Plain::Long,
-            DataType::UInt64 => Plain::Decimal(20, 0),
-            DataType::Float16 | DataType::Float32 => Plain::Float,
-            DataType::Float64 => Plain::Double,
+            DataType::Boolean => PrimitiveType::Boolean,
+            DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::UInt8 | DataType::UInt16 => {
+                PrimitiveType::Int
+            }
+            DataType::Int64 | DataType::UInt32 => PrimitiveType::Long,
+            DataType::UInt64 => PrimitiveType::Decimal(20, 0),
+            DataType::Float16 | DataType::Float32 => PrimitiveType::Float,
+            DataType::Float64 => PrimitiveType::Double,
             DataType::Decimal32(precision, scale)
             | DataType::Decimal64(precision, scale)
             | DataType::Decimal128(precision, scale)
                 if *scale >= 0 =>
             {
-                Plain::Decimal(*precision, *scale)
+                PrimitiveType::Decimal(*precision, *scale)
             }
-            DataType::Date32 | DataType::Date64 => Plain::Date,
-            DataType::Time32(_) | DataType::Time64(_) => Plain::Time,
-            DataType::Timestamp(_, None) => Plain::Timestamp,
-            DataType::Timestamp(_, Some(_)) => Plain::Timestamptz,
-            DataType::Binary | DataType::LargeBinary | DataType::BinaryView => Plain::Binary,
-            DataType::FixedSizeBinary(length) => Plain::Fixed(*length),
+            DataType::Date32 | DataType::Date64 => PrimitiveType::Date,
+            DataType::Time32(_) | DataType::Time64(_) => PrimitiveType::Time,
+            DataType::Timestamp(_, None) => PrimitiveType::Timestamp,
+            DataType::Timestamp(_, Some(_)) => PrimitiveType::Timestamptz,
+            DataType::Binary | DataType::LargeBinary | DataType::BinaryView => PrimitiveType::Binary,
+            DataType::FixedSizeBinary(length) => PrimitiveType::Fixed(*length),
             DataType::Dictionary(_, value) => return Type::of_arrow(value, ids),
             DataType::List(item)
             | DataType::LargeList(item)
@@ -210,13 +212,13 @@ impl Type {
                 return Type::Struct(fields.collect());
             }
             DataType::Map(entries, _) => {
-                let DataType::Struct(entries) = entries.data_type() else { return Type::Plain(Plain::String) };
-                let [key, value] = &entries[..] else { return Type::Plain(Plain::String) };
+                let DataType::Struct(entries) = entries.data_type() else { return Type::Plain(PrimitiveType::String) };
+                let [key, value] = &entries[..] else { return Type::Plain(PrimitiveType::String) };
                 let (key_id, value_id) = (ids.take(), ids.take());
                 let key = Field { required: true, ..ids.field(key_id, "key", key) };
                 return Type::Map(Box::new(key), Box::new(ids.field(value_id, "value", value)));
             }
-            _ => Plain::String,
+            _ => PrimitiveType::String,
         };
         Type::Plain(plain)
     }
@@ -224,12 +226,12 @@ impl Type {
 
 /// Gives out new field ids.
 #[derive(Debug)]
-pub struct Ids {
+pub struct FieldIdAllocator {
     /// The last id that was given out.
     pub last: i32,
 }
 
-impl Ids {
+impl FieldIdAllocator {
     /// Returns the next id.
     pub fn take(&mut self) -> i32 {
         self.last += 1;
@@ -243,7 +245,7 @@ impl Ids {
 
 impl Field {
     /// Returns a column without parts.
-    pub fn plain(id: i32, name: &str, required: bool, kind: Plain) -> Field {
+    pub fn plain(id: i32, name: &str, required: bool, kind: PrimitiveType) -> Field {
         Field { id, name: name.to_owned(), required, kind: Type::Plain(kind) }
     }
 
@@ -324,7 +326,7 @@ mod tests {
             DataType::List(Arc::new(ArrowField::new("item", item.clone(), true))),
             item,
         ];
-        let mut ids = Ids { last: 0 };
+        let mut ids = FieldIdAllocator { last: 0 };
         let fields = kinds.iter().map(|kind| {
             let id = ids.take();
             Field { id, name: format!("c{id}"), required: false, kind: Type::of_arrow(kind, &mut ids) }

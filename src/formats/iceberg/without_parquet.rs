@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::metadata::Partitioning;
 use super::schema::Schema;
-use super::{IcebergError, Written};
+use super::{IcebergError, WrittenDataFile};
 
 /// A writer that refuses all rows.
 #[derive(Debug)]
@@ -32,18 +32,18 @@ impl DataWriter {
     }
 
     /// Returns no files.
-    pub fn take_done(&mut self) -> Vec<Written> {
+    pub fn take_done(&mut self) -> Vec<WrittenDataFile> {
         Vec::new()
     }
 
     /// Fails with [`IcebergError::NotBuilt`].
-    pub fn finish(self) -> Result<Vec<Written>, IcebergError> {
+    pub fn finish(self) -> Result<Vec<WrittenDataFile>, IcebergError> {
         Err(IcebergError::NotBuilt)
     }
 }
 
 /// Fails with [`IcebergError::NotBuilt`].
-pub fn merge(_: Vec<Bytes>, _: Schema, _: Partitioning, _: usize) -> Result<Vec<Written>, IcebergError> {
+pub fn merge(_: Vec<Bytes>, _: Schema, _: Partitioning, _: usize) -> Result<Vec<WrittenDataFile>, IcebergError> {
     Err(IcebergError::NotBuilt)
 }
 
@@ -54,6 +54,6 @@ pub fn rows_before(
     _: Schema,
     _: Partitioning,
     _: usize,
-) -> Result<Vec<Written>, IcebergError> {
+) -> Result<Vec<WrittenDataFile>, IcebergError> {
     Err(IcebergError::NotBuilt)
 }

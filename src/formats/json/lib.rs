@@ -19,5 +19,5 @@ mod types;
 pub mod write;
 
 pub use reader::{Error, MAX_DEPTH, Reader, Strictness, check};
-pub use search::Lead;
+pub use search::FieldPrefix;
 pub use types::Type;

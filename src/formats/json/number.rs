@@ -21,16 +21,16 @@ const I128_DIGITS: i64 = 38;
 
 /// The components of a number: its digits without zeros at either end, times a power of ten.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Parts {
+pub struct NumberParts {
     /// -1, 0 or 1.
     sign: i8,
     digits: String,
     exponent: i64,
 }
 
-impl Parts {
+impl NumberParts {
     /// Parses a number; returns `None` if JSON does not allow it.
-    pub fn of(text: &[u8]) -> Option<Parts> {
+    pub fn of(text: &[u8]) -> Option<NumberParts> {
         let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
         let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = rest.split_once(['e', 'E']).unwrap_or((rest, "0"));
@@ -41,7 +41,7 @@ impl Parts {
         let exponent = i64::from(exponent) - fraction.len() as i64 + (digits.len() - kept.len()) as i64;
         let digits = kept.trim_start_matches('0').to_owned();
         let (sign, exponent) = if digits.is_empty() { (0, 0) } else { (if negative { -1 } else { 1 }, exponent) };
-        Some(Parts { sign, digits, exponent })
+        Some(NumberParts { sign, digits, exponent })
     }
 
     /// Returns whether it is an integer of any size, also in the form `1.0e22`.
@@ -50,13 +50,13 @@ impl Parts {
     }
 
     /// Compares two numbers exactly.
-    pub fn compare(&self, other: &Parts) -> Ordering {
+    pub fn compare(&self, other: &NumberParts) -> Ordering {
         let [own, others] = [self, other].map(|it| (it.exponent + it.digits.len() as i64, it.digits.as_str()));
         self.sign.cmp(&other.sign).then(if self.sign < 0 { others.cmp(&own) } else { own.cmp(&others) })
     }
 
     /// Returns whether it is a whole multiple of `step`; `None` if that is 0 or has more than 37 digits.
-    pub fn is_multiple_of(&self, step: &Parts) -> Option<bool> {
+    pub fn is_multiple_of(&self, step: &NumberParts) -> Option<bool> {
         let divisor = step.digits.parse::<u128>().ok().filter(|_| step.digits.len() <= 37)?;
         let Ok(zeros) = usize::try_from(self.exponent - step.exponent) else { return Some(self.sign == 0) };
         // The divisor has fewer than 128 factors 2 and 5, so further zeros change nothing.
@@ -81,7 +81,7 @@ impl Parts {
 
 /// Returns whether a text is a double as programs print a large one: its shortest digits, with an exponent.
 pub fn is_printed_double(text: &[u8]) -> bool {
-    let is_shortest = |value: f64| Parts::of(format!("{value:e}").as_bytes()) == Parts::of(text);
+    let is_shortest = |value: f64| NumberParts::of(format!("{value:e}").as_bytes()) == NumberParts::of(text);
     text.iter().any(|byte| matches!(byte, b'e' | b'E')) && nearest(text).is_some_and(is_shortest)
 }
 
@@ -95,7 +95,7 @@ pub fn integer(text: &[u8]) -> Option<i128> {
         Some((number, decimals)) => {
             (number % POWERS[decimals] as i64 == 0).then(|| (number / POWERS[decimals] as i64).into())
         }
-        None => Parts::of(text)?.scaled(0, I128_DIGITS)?.parse().ok(),
+        None => NumberParts::of(text)?.scaled(0, I128_DIGITS)?.parse().ok(),
     }
 }
 
@@ -174,10 +174,10 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
-    let Some(parts) = Parts::of(text) else { return false };
+    let Some(parts) = NumberParts::of(text) else { return false };
     let count = parts.digits.len();
     // The longest double has 767 digits.
-    count <= 17 || count < 800 && Parts::of(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
+    count <= 17 || count < 800 && NumberParts::of(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
 }
 
 /// Returns the double nearest to `text`; an integer must be exact. Returns `None` for a number that is too large for a
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn numbers_are_compared_and_divided_exactly() {
-        let of = |text: &str| Parts::of(text.as_bytes()).unwrap();
+        let of = |text: &str| NumberParts::of(text.as_bytes()).unwrap();
         let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(of);
         assert!(rising.is_sorted_by(|one, other| one.compare(other).is_lt()));
         for (number, step, is) in [("0.3", "0.1", true), ("7", "5", false), ("1e300", "8", true), ("0", "50", true)] {
@@ -306,7 +306,7 @@ mod tests {
         #[test]
         fn the_fast_path_returns_the_nearest_double(text in "-?(0|[1-9][0-9]{0,8})\\.[0-9]{1,9}") {
             prop_assert_eq!(nearest(text.as_bytes()).map(f64::to_bits), text.parse().ok().map(f64::to_bits));
-            prop_assert_eq!(integer(text.as_bytes()), Parts::of(text.as_bytes()).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
+            prop_assert_eq!(integer(text.as_bytes()), NumberParts::of(text.as_bytes()).unwrap().scaled(0, 38).map(|n| n.parse().unwrap()));
         }
 
         #[test]

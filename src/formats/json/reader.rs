@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::number;
-use crate::search::{Digits, Lead, quote_or_backslash};
+use crate::search::{Digits, FieldPrefix, quote_or_backslash};
 
 /// How deep a value may be nested if it becomes a tree. A value of any depth can be skipped.
 pub const MAX_DEPTH: usize = 320;
@@ -158,7 +158,7 @@ impl<'a> Reader<'a> {
 
     /// Reads these bytes if they are the next ones. Returns whether they are.
     #[inline]
-    pub fn lead(&mut self, lead: &Lead) -> bool {
+    pub fn lead(&mut self, lead: &FieldPrefix) -> bool {
         lead.length_in(self.rest()).inspect(|length| self.at += length).is_some()
     }
 

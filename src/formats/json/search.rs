@@ -66,14 +66,14 @@ pub(crate) fn needs_escape(bytes: &[u8; 32]) -> bool {
 
 /// The bytes between two values of an object: the separator, the name and the colon.
 #[derive(Debug, Default)]
-pub struct Lead {
+pub struct FieldPrefix {
     bytes: Vec<u8>,
     /// The first 32 of them, and 0xFF for each.
     first: [u8; 32],
     mask: [u8; 32],
 }
 
-impl Lead {
+impl FieldPrefix {
     /// Expects these bytes.
     pub fn set(&mut self, bytes: &[u8]) {
         let length = bytes.len().min(self.first.len());
@@ -122,7 +122,7 @@ mod tests {
 
         #[test]
         fn a_lead_is_found_only_if_it_is_next(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
-            let mut known = Lead::default();
+            let mut known = FieldPrefix::default();
             known.set(before.as_bytes());
             known.set(lead.as_bytes());
             prop_assert_eq!(known.length_in(text.as_bytes()), text.starts_with(&lead).then_some(lead.len()));

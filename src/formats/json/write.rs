@@ -170,32 +170,32 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
 
 /// Bytes that each row has.
 #[derive(Debug)]
-pub enum Constant {
+pub enum ConstantBytes {
     /// Padded, because a copy of a fixed size needs no call; and their number.
     Short([u8; 32], usize),
     /// More than 32 bytes.
     Long(Vec<u8>),
 }
 
-impl Constant {
+impl ConstantBytes {
     /// Creates it.
-    pub fn new(bytes: &[u8]) -> Constant {
+    pub fn new(bytes: &[u8]) -> ConstantBytes {
         let mut padded = [0; 32];
-        let Some(start) = padded.get_mut(..bytes.len()) else { return Constant::Long(bytes.to_vec()) };
+        let Some(start) = padded.get_mut(..bytes.len()) else { return ConstantBytes::Long(bytes.to_vec()) };
         start.copy_from_slice(bytes);
-        Constant::Short(padded, bytes.len())
+        ConstantBytes::Short(padded, bytes.len())
     }
 
     /// Appends the bytes.
     #[inline(always)]
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
-            Constant::Short(padded, length) => {
+            ConstantBytes::Short(padded, length) => {
                 let end = out.len() + length;
                 out.extend_from_slice(padded);
                 out.truncate(end);
             }
-            Constant::Long(bytes) => out.extend_from_slice(bytes),
+            ConstantBytes::Long(bytes) => out.extend_from_slice(bytes),
         }
     }
 }
@@ -230,7 +230,7 @@ mod tests {
 
         #[test]
         fn a_constant_is_written_whole(given in "a{0,40}") {
-            prop_assert_eq!(written(|out| Constant::new(given.as_bytes()).write(out)), format!("[{given}"));
+            prop_assert_eq!(written(|out| ConstantBytes::new(given.as_bytes()).write(out)), format!("[{given}"));
         }
     }
 }

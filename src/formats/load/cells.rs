@@ -8,18 +8,18 @@ use strandline_json::number::is_number;
 
 /// A decimal sign.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decimal {
+pub enum DecimalSeparator {
     /// `1.5`, and `1,234.5` with thousands.
     Point,
     /// `1,5`, and `1.234,5` with thousands.
     Comma,
 }
 
-impl Decimal {
+impl DecimalSeparator {
     fn signs(self) -> (char, char) {
         match self {
-            Decimal::Point => ('.', ','),
-            Decimal::Comma => (',', '.'),
+            DecimalSeparator::Point => ('.', ','),
+            DecimalSeparator::Comma => (',', '.'),
         }
     }
 
@@ -94,7 +94,7 @@ pub(crate) struct Seen {
 pub(crate) enum Type {
     Text,
     Boolean,
-    Number(Decimal),
+    Number(DecimalSeparator),
 }
 
 /// Parses `true` and `false` as programs and spreadsheets write them.
@@ -133,7 +133,7 @@ impl Seen {
         self.words += u64::from(is_word);
         // A column of texts stays one.
         if self.texts <= MAX_ODD {
-            match (Decimal::Point.number(cell), Decimal::Comma.number(cell)) {
+            match (DecimalSeparator::Point.number(cell), DecimalSeparator::Comma.number(cell)) {
                 (None, None) => {
                     self.texts += 1;
                     self.first_texts.push(odd());
@@ -171,23 +171,23 @@ impl Seen {
         }
         self.cells -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
-        let is_text = Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_none();
+        let is_text = DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_none();
         self.texts -= u64::from(is_text && self.texts <= MAX_ODD);
         self.first_texts.retain(|odd| odd.row != row);
     }
 
     /// Returns the decimal sign that the cells reveal, if they do.
-    pub(crate) fn decimal(&self) -> Option<Decimal> {
+    pub(crate) fn decimal(&self) -> Option<DecimalSeparator> {
         match (self.texts > 0, self.no_point, self.no_comma) {
-            (false, false, true) => Some(Decimal::Point),
-            (false, true, false) => Some(Decimal::Comma),
+            (false, false, true) => Some(DecimalSeparator::Point),
+            (false, true, false) => Some(DecimalSeparator::Comma),
             _ => None,
         }
     }
 
     /// Returns the type of the column. `given` is the user's decimal sign, and `file` the one that the other columns
     /// reveal. Returns `None` if the type depends on a sign that is not known.
-    pub(crate) fn kind(&self, given: Option<Decimal>, file: Option<Decimal>) -> Option<Type> {
+    pub(crate) fn kind(&self, given: Option<DecimalSeparator>, file: Option<DecimalSeparator>) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
         if self.cells == 0 || (self.texts > 0 && !is_boolean) || (self.no_point && self.no_comma) {
             return Some(Type::Text);
@@ -196,14 +196,14 @@ impl Seen {
             return Some(Type::Boolean);
         }
         match given {
-            Some(Decimal::Point) if self.no_point => return Some(Type::Text),
-            Some(Decimal::Comma) if self.no_comma => return Some(Type::Text),
+            Some(DecimalSeparator::Point) if self.no_point => return Some(Type::Text),
+            Some(DecimalSeparator::Comma) if self.no_comma => return Some(Type::Text),
             Some(given) => return Some(Type::Number(given)),
             None => {}
         }
         match self.decimal().or(file) {
             Some(decimal) => Some(Type::Number(decimal)),
-            None if self.unclear.is_none() => Some(Type::Number(Decimal::Point)),
+            None if self.unclear.is_none() => Some(Type::Number(DecimalSeparator::Point)),
             None => None,
         }
     }
@@ -224,7 +224,7 @@ impl Seen {
 mod tests {
     use super::*;
 
-    fn kind(cells: &[&str], file: Option<Decimal>) -> Option<Type> {
+    fn kind(cells: &[&str], file: Option<DecimalSeparator>) -> Option<Type> {
         let mut seen = Seen::default();
         for cell in cells {
             seen.see(cell, 0, 0);
@@ -255,18 +255,18 @@ mod tests {
             ("01/02/2024", None, None),
             ("1.2.2024", None, None),
         ] {
-            assert_eq!(Decimal::Point.number(cell).as_deref(), point, "{cell}");
-            assert_eq!(Decimal::Comma.number(cell).as_deref(), comma, "{cell}");
+            assert_eq!(DecimalSeparator::Point.number(cell).as_deref(), point, "{cell}");
+            assert_eq!(DecimalSeparator::Comma.number(cell).as_deref(), comma, "{cell}");
         }
     }
 
     #[test]
     fn an_ambiguous_decimal_sign_is_not_guessed() {
-        let (point, comma) = (Some(Type::Number(Decimal::Point)), Some(Type::Number(Decimal::Comma)));
+        let (point, comma) = (Some(Type::Number(DecimalSeparator::Point)), Some(Type::Number(DecimalSeparator::Comma)));
         assert_eq!(kind(&["1.234", "5.5"], None), point);
         assert_eq!(kind(&["1.234", "5,5"], None), comma);
         assert_eq!(kind(&["1.234"], None), None);
-        assert_eq!(kind(&["1.234"], Some(Decimal::Comma)), comma);
+        assert_eq!(kind(&["1.234"], Some(DecimalSeparator::Comma)), comma);
         assert_eq!(kind(&["1.5", "1,5"], None), Some(Type::Text));
         assert_eq!(kind(&["7", "007"], None), Some(Type::Text));
         assert_eq!(kind(&["TRUE", "FALSE"], None), Some(Type::Boolean));
@@ -274,12 +274,12 @@ mod tests {
         assert_eq!(kind(&[], None), Some(Type::Text));
         let mut seen = Seen::default();
         seen.see("1,5", 0, 0);
-        assert_eq!(seen.kind(Some(Decimal::Point), None), Some(Type::Text));
+        assert_eq!(seen.kind(Some(DecimalSeparator::Point), None), Some(Type::Text));
     }
 
     #[test]
     fn missing_numbers_are_no_texts() {
-        assert_eq!(kind(&["1.5", "n/a", "-", "#DIV/0!"], None), Some(Type::Number(Decimal::Point)));
+        assert_eq!(kind(&["1.5", "n/a", "-", "#DIV/0!"], None), Some(Type::Number(DecimalSeparator::Point)));
         assert_eq!(kind(&["-", "n/a"], None), Some(Type::Text));
         assert_eq!(kind(&["TRUE", "NA"], None), Some(Type::Boolean));
     }

@@ -14,7 +14,7 @@ use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
 use super::batches;
-pub use super::cells::Decimal;
+pub use super::cells::DecimalSeparator;
 use super::cells::{Odd, Seen, Type, boolean, is_missing};
 use super::odd_rows::{OddRow, OddRows};
 use super::padding::Unpadded;
@@ -30,7 +30,7 @@ pub struct CsvOptions {
     /// The separator between cells.
     pub separator: Option<u8>,
     /// The decimal sign.
-    pub decimal: Option<Decimal>,
+    pub decimal: Option<DecimalSeparator>,
     /// The line with the names of the columns; 0 if there is none.
     pub header: Option<u64>,
     /// The column whose cells are the keys.
@@ -341,9 +341,9 @@ impl Csv {
             row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
         }
         let reveals = |sign| seen.iter().any(|seen| seen.decimal() == Some(sign));
-        let file = match (reveals(Decimal::Point), reveals(Decimal::Comma)) {
-            (true, false) => Some(Decimal::Point),
-            (false, true) => Some(Decimal::Comma),
+        let file = match (reveals(DecimalSeparator::Point), reveals(DecimalSeparator::Comma)) {
+            (true, false) => Some(DecimalSeparator::Point),
+            (false, true) => Some(DecimalSeparator::Comma),
             _ => None,
         };
         let columns = names.into_iter().zip(&seen).map(|(name, seen)| {
@@ -352,8 +352,8 @@ impl Csv {
             }
             let unclear = || {
                 let cell = seen.unclear.as_deref().unwrap_or_default();
-                let read = |decimal: Decimal| decimal.number(cell).unwrap_or_default();
-                let (point, comma) = (read(Decimal::Point), read(Decimal::Comma));
+                let read = |decimal: DecimalSeparator| decimal.number(cell).unwrap_or_default();
+                let (point, comma) = (read(DecimalSeparator::Point), read(DecimalSeparator::Comma));
                 notices.push(format!(
                     "column {name:?} is sent as text: {cell} may be {point} or {comma}; use --decimal to parse it as \
                      a number"
@@ -363,7 +363,7 @@ impl Csv {
             let kind = match seen.kind(options.decimal, file) {
                 // The schema then refuses only the cells that are no numbers.
                 Some(Type::Text) if options.declared[1].contains(&name) => {
-                    Type::Number(options.decimal.or(file).unwrap_or(Decimal::Point))
+                    Type::Number(options.decimal.or(file).unwrap_or(DecimalSeparator::Point))
                 }
                 kind => kind.unwrap_or_else(unclear),
             };
@@ -472,7 +472,8 @@ fn header<R: Read>(
             notices.push(format!("line {line} ({first:?}) is above the header: it is not sent"));
             continue;
         }
-        let is_number = |cell: &str| Decimal::Point.number(cell).or(Decimal::Comma.number(cell)).is_some();
+        let is_number =
+            |cell: &str| DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_some();
         if given.is_none() && rows.cells().all(is_number) {
             return Err(format!(
                 "line {line} has numbers instead of column names: set --header to the header line, or to 0 if there \

@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | [`packed`] | unpacking gzip, zstd and zip: [`Source`] |
+//! | [`compressed`] | unpacking gzip, zstd and zip: [`ClusterSource`] |
 //! | [`text`] | converting any encoding to UTF-8 |
 //! | [`csv`] | a table of cells, which become JSON objects: [`Csv`] |
 //! | `cells` | recognising numbers and their decimal sign |
@@ -15,10 +15,10 @@
 //! `odd_rows` tells a row of units from a record by its look. Both can be wrong.
 
 mod cells;
+pub mod compressed;
 pub mod csv;
 pub mod lines;
 mod odd_rows;
-pub mod packed;
 mod padding;
 pub mod text;
 mod values;
@@ -29,9 +29,9 @@ use arrow_array::builder::{ArrayBuilder, LargeStringBuilder};
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{ArrowError, DataType, Field, Schema, SchemaRef};
 
+pub use self::compressed::InputFile;
 pub use self::csv::{Csv, CsvOptions};
-pub use self::packed::Source;
-pub use self::text::Utf8;
+pub use self::text::Utf8Reader;
 
 /// The column of keys in the result.
 pub const KEY: &str = "key";

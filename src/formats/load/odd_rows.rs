@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::cells::{Decimal, is_missing};
+use super::cells::{DecimalSeparator, is_missing};
 
 /// How many rows below the names may be no records.
 const MAX_UNITS: usize = 2;
@@ -47,7 +47,7 @@ fn numbers(cell: &str) -> [Option<f64>; 2] {
     match cell.parse::<u32>() {
         Ok(number) => [Some(number.into()); 2],
         Err(_) if !cell.starts_with(|it: char| it.is_ascii_digit() || it == '-') => [None; 2],
-        Err(_) => [Decimal::Point, Decimal::Comma].map(|sign| sign.number(cell)?.parse().ok()),
+        Err(_) => [DecimalSeparator::Point, DecimalSeparator::Comma].map(|sign| sign.number(cell)?.parse().ok()),
     }
 }
 

@@ -12,7 +12,7 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 const BLOCK: usize = 64 << 10;
 
 /// Reads a source as UTF-8, without a byte order mark.
-pub struct Utf8<R> {
+pub struct Utf8Reader<R> {
     source: R,
     encoding: &'static Encoding,
     decoder: Option<Decoder>,
@@ -45,11 +45,11 @@ fn marked(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
     })
 }
 
-impl<R: Read> Utf8<R> {
+impl<R: Read> Utf8Reader<R> {
     /// Reads a source in `encoding` (by default UTF-8), unless its beginning reveals another one.
-    pub fn new(source: R, encoding: Option<&'static Encoding>) -> Utf8<R> {
+    pub fn new(source: R, encoding: Option<&'static Encoding>) -> Utf8Reader<R> {
         let encoding = encoding.unwrap_or(UTF_8);
-        Utf8 { source, encoding, decoder: None, decoded: Vec::new(), given: 0, line: 1, ended: false }
+        Utf8Reader { source, encoding, decoder: None, decoded: Vec::new(), given: 0, line: 1, ended: false }
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -99,7 +99,7 @@ impl<R: Read> Utf8<R> {
     }
 }
 
-impl<R: Read> Read for Utf8<R> {
+impl<R: Read> Read for Utf8Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.given == self.decoded.len() && !self.ended {
             self.fill()?;
@@ -112,7 +112,7 @@ impl<R: Read> Read for Utf8<R> {
     }
 }
 
-impl<R> std::fmt::Debug for Utf8<R> {
+impl<R> std::fmt::Debug for Utf8Reader<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Utf8")
             .field("encoding", &self.encoding.name())
@@ -141,7 +141,7 @@ pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     }
     Ok(match MARKS.iter().position(|mark| **mark == beginning) {
         Some(0) => source,
-        Some(_) => Box::new(Utf8::new(io::Cursor::new(beginning).chain(source), None)),
+        Some(_) => Box::new(Utf8Reader::new(io::Cursor::new(beginning).chain(source), None)),
         None => Box::new(io::Cursor::new(beginning).chain(source)),
     })
 }
@@ -153,7 +153,7 @@ mod tests {
     fn read(bytes: &[u8], name: Option<&str>) -> Result<String, String> {
         let mut text = String::new();
         let encoding = name.map(|name| encoding(name).unwrap());
-        Utf8::new(bytes, encoding).read_to_string(&mut text).map_err(|error| error.to_string())?;
+        Utf8Reader::new(bytes, encoding).read_to_string(&mut text).map_err(|error| error.to_string())?;
         Ok(text)
     }
 

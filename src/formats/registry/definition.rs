@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use strandline_common::ids::Uuid;
 
 use super::avro::{self, AvroSchema};
-use super::difference::{Difference, Roles};
+use super::difference::{Difference, SchemaPair};
 use super::json::{self, JsonSchema};
 use super::protobuf::{self, ProtoSchema};
 
@@ -94,7 +94,7 @@ pub struct Definition {
     /// Its rules, which the registry only stores.
     pub rule_set: Option<Value>,
     /// The parsed schema, once it was needed.
-    pub(super) parsed: OnceLock<Result<Arc<Parsed>, String>>,
+    pub(super) parsed: OnceLock<Result<Arc<ParsedSchema>, String>>,
 }
 
 impl Definition {
@@ -151,8 +151,8 @@ impl Definition {
     pub fn parsed(
         &self,
         resolve: impl FnOnce() -> Result<Vec<(String, Arc<Definition>)>, String>,
-    ) -> Result<Arc<Parsed>, String> {
-        let parse = || Parsed::read(self.kind, &self.text, &resolve()?).map(Arc::new);
+    ) -> Result<Arc<ParsedSchema>, String> {
+        let parse = || ParsedSchema::read(self.kind, &self.text, &resolve()?).map(Arc::new);
         self.parsed.get_or_init(parse).clone()
     }
 
@@ -182,7 +182,7 @@ pub fn guid_bytes(text: &str) -> Option<[u8; 16]> {
 /// A schema that was understood.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each schema, which is shared")]
-pub enum Parsed {
+pub enum ParsedSchema {
     /// Avro.
     Avro(AvroSchema),
     /// JSON Schema.
@@ -191,13 +191,13 @@ pub enum Parsed {
     Protobuf(ProtoSchema),
 }
 
-impl Parsed {
+impl ParsedSchema {
     /// Parses a new schema with those that it refers to.
     ///
     /// # Errors
     /// Why it is no schema.
-    pub fn of(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<Parsed, String> {
-        let parsed = Parsed::read(kind, text, references)?;
+    pub fn of(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<ParsedSchema, String> {
+        let parsed = ParsedSchema::read(kind, text, references)?;
         parsed.check()?;
         Ok(parsed)
     }
@@ -208,9 +208,9 @@ impl Parsed {
     /// The rule that the schema breaks.
     pub fn check(&self) -> Result<(), String> {
         match self {
-            Parsed::Avro(schema) => schema.check(),
-            Parsed::Json(schema) => schema.check(),
-            Parsed::Protobuf(schema) => schema.file().check_lengths(),
+            ParsedSchema::Avro(schema) => schema.check(),
+            ParsedSchema::Json(schema) => schema.check(),
+            ParsedSchema::Protobuf(schema) => schema.file().check_lengths(),
         }
     }
 
@@ -218,7 +218,11 @@ impl Parsed {
     ///
     /// # Errors
     /// Why values cannot be decoded with it.
-    pub fn read(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<Parsed, String> {
+    pub fn read(
+        kind: SchemaType,
+        text: &str,
+        references: &[(String, Arc<Definition>)],
+    ) -> Result<ParsedSchema, String> {
         let named: Vec<(&str, &str)> =
             references.iter().map(|(name, schema)| (name.as_str(), schema.text.as_str())).collect();
         if named.iter().map(|(_, text)| text.len()).sum::<usize>() > MAX_REFERENCED {
@@ -227,38 +231,38 @@ impl Parsed {
         match kind {
             SchemaType::Avro => {
                 let texts: Vec<&str> = named.iter().map(|(_, text)| *text).collect();
-                AvroSchema::read(text, &texts).map(Parsed::Avro)
+                AvroSchema::read(text, &texts).map(ParsedSchema::Avro)
             }
-            SchemaType::Json => JsonSchema::read(text, &named).map(Parsed::Json),
-            SchemaType::Protobuf => ProtoSchema::parse(text, &named).map(Parsed::Protobuf),
+            SchemaType::Json => JsonSchema::read(text, &named).map(ParsedSchema::Json),
+            SchemaType::Protobuf => ProtoSchema::parse(text, &named).map(ParsedSchema::Protobuf),
         }
     }
 
     /// Returns the text that is stored.
     pub fn text(&self, normalize: bool) -> String {
         match self {
-            Parsed::Avro(schema) if normalize => schema.clone().normalized().text(),
-            Parsed::Avro(schema) => schema.text(),
-            Parsed::Json(schema) => schema.text(normalize),
-            Parsed::Protobuf(schema) => schema.text(normalize),
+            ParsedSchema::Avro(schema) if normalize => schema.clone().normalized().text(),
+            ParsedSchema::Avro(schema) => schema.text(),
+            ParsedSchema::Json(schema) => schema.text(normalize),
+            ParsedSchema::Protobuf(schema) => schema.text(normalize),
         }
     }
 
     /// Returns the schema in a format of its language that a client requests; `None` means the stored text.
     pub fn formatted(&self, format: &str) -> Option<String> {
         match (self, format) {
-            (Parsed::Avro(schema), "resolved") => Some(schema.resolved_text()),
-            (Parsed::Protobuf(schema), "serialized") => Some(schema.serialized()),
+            (ParsedSchema::Avro(schema), "resolved") => Some(schema.resolved_text()),
+            (ParsedSchema::Protobuf(schema), "serialized") => Some(schema.serialized()),
             _ => None,
         }
     }
 
     /// Returns whether two schemas mean the same, although their texts may differ.
-    pub fn is_same(&self, other: &Parsed) -> bool {
+    pub fn is_same(&self, other: &ParsedSchema) -> bool {
         match (self, other) {
-            (Parsed::Avro(one), Parsed::Avro(other)) => one.resolved_text() == other.resolved_text(),
-            (Parsed::Json(one), Parsed::Json(other)) => one.is_same(other),
-            (Parsed::Protobuf(one), Parsed::Protobuf(other)) => {
+            (ParsedSchema::Avro(one), ParsedSchema::Avro(other)) => one.resolved_text() == other.resolved_text(),
+            (ParsedSchema::Json(one), ParsedSchema::Json(other)) => one.is_same(other),
+            (ParsedSchema::Protobuf(one), ParsedSchema::Protobuf(other)) => {
                 one.descriptor() == other.descriptor() && one.custom_options() == other.custom_options()
             }
             _ => false,
@@ -266,13 +270,15 @@ impl Parsed {
     }
 
     /// Returns why this schema cannot read records of `writer`; empty if it can.
-    pub fn differences(&self, writer: &Parsed, roles: Roles<'_>, is_lenient: bool) -> Vec<Difference> {
+    pub fn differences(&self, writer: &ParsedSchema, roles: SchemaPair<'_>, is_lenient: bool) -> Vec<Difference> {
         match (self, writer) {
-            (Parsed::Avro(reader), Parsed::Avro(writer)) => avro::compatibility::differences(reader, writer, roles),
-            (Parsed::Json(reader), Parsed::Json(writer)) => {
+            (ParsedSchema::Avro(reader), ParsedSchema::Avro(writer)) => {
+                avro::compatibility::differences(reader, writer, roles)
+            }
+            (ParsedSchema::Json(reader), ParsedSchema::Json(writer)) => {
                 json::compatibility::differences(reader, writer, roles, is_lenient)
             }
-            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => {
+            (ParsedSchema::Protobuf(reader), ParsedSchema::Protobuf(writer)) => {
                 protobuf::compatibility::differences(reader, writer, roles)
             }
             _ => {

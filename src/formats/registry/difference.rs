@@ -4,14 +4,14 @@ use crate::sizes::clipped;
 
 /// The two schemas of a comparison. One of them is new, the other is a registered version.
 #[derive(Debug, Clone, Copy)]
-pub struct Roles<'a> {
+pub struct SchemaPair<'a> {
     /// The registered version, as a sentence names it: "version 3".
     pub old: &'a str,
     /// Whether the new schema reads records of the old one (BACKWARD); otherwise the old one reads new records.
     pub new_reads: bool,
 }
 
-impl<'a> Roles<'a> {
+impl<'a> SchemaPair<'a> {
     /// Returns the name of the schema that reads.
     pub fn reader(self) -> &'a str {
         if self.new_reads { "the new schema" } else { self.old }

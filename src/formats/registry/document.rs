@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
-use strandline_json::number::Parts;
+use strandline_json::number::NumberParts;
 use strandline_json::{MAX_DEPTH, Reader, Strictness};
 
 /// A parsed text; see the module.
@@ -21,7 +21,7 @@ pub struct Document {
 }
 
 /// Members to add to objects of a document, or to replace in them, by the [`address`] of the object.
-pub type Edits = HashMap<usize, Map<String, Value>>;
+pub type DocumentEdits = HashMap<usize, Map<String, Value>>;
 
 /// Returns the identity of a part of a document.
 pub fn address(value: &Value) -> usize {
@@ -59,11 +59,11 @@ impl Document {
     }
 
     /// Returns the exact number in a part of the tree; `None` if it is no number.
-    pub(crate) fn number(&self, value: &Value) -> Option<Parts> {
+    pub(crate) fn number(&self, value: &Value) -> Option<NumberParts> {
         let number = value.as_number()?;
         self.digits
             .get(&address(value))
-            .map_or_else(|| Parts::of(number.to_string().as_bytes()), |text| Parts::of(text.as_bytes()))
+            .map_or_else(|| NumberParts::of(number.to_string().as_bytes()), |text| NumberParts::of(text.as_bytes()))
     }
 
     /// Returns whether a part of this document equals a part of another one. 1.0 equals 1.
@@ -82,13 +82,13 @@ impl Document {
     }
 
     /// Returns a part as compact text with these edits, and with its keys in alphabetical order if `sorts` is set.
-    pub(crate) fn text(&self, value: &Value, sorts: bool, edits: &Edits) -> String {
+    pub(crate) fn text(&self, value: &Value, sorts: bool, edits: &DocumentEdits) -> String {
         let mut out = String::new();
         self.write(value, sorts, edits, &mut out);
         out
     }
 
-    fn write(&self, value: &Value, sorts: bool, edits: &Edits, out: &mut String) {
+    fn write(&self, value: &Value, sorts: bool, edits: &DocumentEdits, out: &mut String) {
         match value {
             Value::Object(own) => {
                 let edit = edits.get(&address(value));
@@ -177,7 +177,7 @@ impl Parser {
                 let value: Value = text.parse().ok()?;
                 let may_be_rounded = value.is_f64() && (text.len() > 15 || text.contains(['e', 'E']));
                 let is_rounded =
-                    may_be_rounded && Parts::of(text.as_bytes()) != Parts::of(value.to_string().as_bytes());
+                    may_be_rounded && NumberParts::of(text.as_bytes()) != NumberParts::of(value.to_string().as_bytes());
                 self.has_rounded |= is_rounded;
                 if is_rounded && self.quotes { text.into() } else { value }
             }
@@ -193,7 +193,7 @@ mod tests {
     fn numbers_keep_their_digits() {
         let text = r#"{"b":[99999999999999999999.99,1.5,"\"1"],"a":123456789012345678901234567890}"#;
         let document = Document::parse(text.as_bytes()).unwrap();
-        assert_eq!(document.clone().text(document.root(), false, &Edits::new()), text);
+        assert_eq!(document.clone().text(document.root(), false, &DocumentEdits::new()), text);
         assert_ne!(document, Document::parse(text.replace(".99", ".98").as_bytes()).unwrap());
     }
 

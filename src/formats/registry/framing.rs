@@ -47,17 +47,17 @@ impl fmt::Display for SchemaKey {
 /// # Errors
 /// Why the value has no schema.
 #[inline]
-pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey, Framed<'a>), &'static str> {
+pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey, FramedPayload<'a>), &'static str> {
     if let Some(header) = header {
         let [1, rest @ ..] = header else { return Err("its header has no schema id of a known form") };
         let (hash, indexes) = rest.split_first_chunk().ok_or("the schema id in its header is truncated")?;
-        return Ok((SchemaKey::Guid(*hash), Framed { indexes: Some(indexes), data: value }));
+        return Ok((SchemaKey::Guid(*hash), FramedPayload { indexes: Some(indexes), data: value }));
     }
     match value {
         [0, 0, 0, 0, 0, a, b, c, d, data @ ..] | [0, a, b, c, d, data @ ..] => {
             match i32::from_be_bytes([*a, *b, *c, *d]) {
                 0 => Err("its schema id is 0"),
-                id => Ok((SchemaKey::Id(id), Framed { indexes: None, data })),
+                id => Ok((SchemaKey::Id(id), FramedPayload { indexes: None, data })),
             }
         }
         [0, ..] => Err("its schema id is truncated"),
@@ -67,14 +67,14 @@ pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey
 
 /// What follows the id of a schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Framed<'a> {
+pub struct FramedPayload<'a> {
     /// The indexes of a Protobuf message, if they are in the header.
     indexes: Option<&'a [u8]>,
     /// The data, with the indexes before it if they are not in the header.
     pub data: &'a [u8],
 }
 
-impl<'a> Framed<'a> {
+impl<'a> FramedPayload<'a> {
     /// Returns the indexes of a Protobuf message as they were written, and its data.
     ///
     /// # Errors
@@ -186,7 +186,7 @@ mod tests {
         // One index that is written in full means the same as the short form.
         assert_eq!([path(&[0]), path(&[2, 0])], [[0], [0]]);
         for damaged in [&[][..], &[4, 0], &[1], &[2, 1], &[0xff, 0xff, 3]] {
-            assert!(Framed { indexes: None, data: damaged }.message().is_err(), "{damaged:?}");
+            assert!(FramedPayload { indexes: None, data: damaged }.message().is_err(), "{damaged:?}");
         }
     }
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
-use super::definition::{Definition, Parsed, Reference};
+use super::definition::{Definition, ParsedSchema, Reference};
 use super::framing::SchemaKey;
 use super::levels::{DEFAULT_LEVEL, Level, Mode};
-use super::problem::Problem;
+use super::problem::RegistryApiError;
 use super::records::{Record, StoredSchema};
 use super::subject::{DEFAULT_CONTEXT, GLOBAL_CONTEXT, Subject};
 
@@ -20,7 +20,7 @@ const MAX_REFERENCES: usize = 1000;
 
 /// The content of a registry.
 #[derive(Debug, Clone, Default)]
-pub struct Image {
+pub struct RegistryImage {
     pub(super) subjects: BTreeMap<Subject, BTreeMap<i32, Version>>,
     pub(super) contexts: BTreeMap<String, Ids>,
     configs: HashMap<Subject, Map<String, Value>>,
@@ -48,7 +48,7 @@ pub(super) struct Ids {
     last: i32,
 }
 
-impl Image {
+impl RegistryImage {
     /// Applies a record.
     pub fn replay(&mut self, record: Record) {
         match record {
@@ -239,13 +239,13 @@ impl Image {
     /// # Errors
     /// 40403 if there is no such schema; 42201 if it cannot be parsed, or if the subject has other schemas with this id in
     /// several contexts.
-    pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<Parsed>), Problem> {
+    pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<ParsedSchema>), RegistryApiError> {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
             SchemaKey::Id(id) => {
                 let rivals = self.rivals(*id, &hint);
                 if !rivals.is_empty() {
-                    return Err(Problem::new(42201, ambiguous(*id, &rivals)));
+                    return Err(RegistryApiError::new(42201, ambiguous(*id, &rivals)));
                 }
                 let any =
                     || self.contexts.keys().map(String::as_str).find(|context| self.by_id(context, *id).is_some());
@@ -254,24 +254,25 @@ impl Image {
             SchemaKey::Guid(hash) => self.by_hash(hash).next().map(|(context, id)| (context.as_str(), id)),
         };
         let found = found.and_then(|(context, id)| Some((context, id, self.by_id(context, id)?)));
-        let (context, id, definition) = found.ok_or_else(|| Problem::new(40403, format!("{key} not found")))?;
+        let (context, id, definition) =
+            found.ok_or_else(|| RegistryApiError::new(40403, format!("{key} not found")))?;
         let parsed = self.parsed(definition, &Subject::all_of(context));
-        parsed.map(|parsed| (id, parsed)).map_err(|problem| Problem::new(42201, format!("{key}: {problem}")))
+        parsed.map(|parsed| (id, parsed)).map_err(|problem| RegistryApiError::new(42201, format!("{key}: {problem}")))
     }
 
-    /// Returns the latest version of a subject like [`Image::schema_of`]; `None` if there is none.
-    pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<Parsed>), Problem>> {
+    /// Returns the latest version of a subject like [`RegistryImage::schema_of`]; `None` if there is none.
+    pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<ParsedSchema>), RegistryApiError>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live(&subject).next_back()?;
         let parsed = self.parsed(&version.definition, &subject).map(|parsed| (version.id, parsed));
-        Some(parsed.map_err(|problem| Problem::new(42201, format!("schema {}: {problem}", version.id))))
+        Some(parsed.map_err(|problem| RegistryApiError::new(42201, format!("schema {}: {problem}", version.id))))
     }
 
     /// Returns the parsed schema of a definition in this subject.
     ///
     /// # Errors
     /// Why it cannot be parsed.
-    pub(super) fn parsed(&self, definition: &Definition, subject: &Subject) -> Result<Arc<Parsed>, String> {
+    pub(super) fn parsed(&self, definition: &Definition, subject: &Subject) -> Result<Arc<ParsedSchema>, String> {
         definition.parsed(|| self.resolved(&definition.references, subject))
     }
 
@@ -315,7 +316,7 @@ impl Image {
     }
 }
 
-/// The field of a response with the subjects of [`Image::rivals`].
+/// The field of a response with the subjects of [`RegistryImage::rivals`].
 pub(super) const RIVALS: &str = "ambiguousSubjects";
 
 /// Returns the error for an id that means other schemas in these subjects.

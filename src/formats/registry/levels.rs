@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::problem::Problem;
+use super::problem::RegistryApiError;
 
 /// Which schemas must read records of which others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +60,14 @@ const SETTINGS: [&str; 9] = [
 pub(super) fn updated(
     old: Option<&Map<String, Value>>,
     request: &Map<String, Value>,
-) -> Result<Map<String, Value>, Problem> {
+) -> Result<Map<String, Value>, RegistryApiError> {
     let mut config = old.cloned().unwrap_or_default();
     if let Some(level) = request.get("compatibility").filter(|level| !level.is_null()) {
         let name = level.as_str().unwrap_or_default().to_ascii_uppercase();
         if Level::named(&name).is_none() {
             let sentence = "Invalid compatibility level. Valid values are none, backward, forward, full, \
                             backward_transitive, forward_transitive, and full_transitive";
-            return Err(Problem::new(42203, sentence));
+            return Err(RegistryApiError::new(42203, sentence));
         }
         config.insert("compatibilityLevel".to_owned(), name.into());
     }
@@ -106,10 +106,10 @@ impl Mode {
     ///
     /// # Errors
     /// 42204
-    pub fn named(name: &str) -> Result<Mode, Problem> {
+    pub fn named(name: &str) -> Result<Mode, RegistryApiError> {
         let all = [Mode::ReadWrite, Mode::ReadOnly, Mode::Import];
-        all.into_iter()
-            .find(|mode| mode.name().eq_ignore_ascii_case(name))
-            .ok_or_else(|| Problem::new(42204, "Invalid mode. Valid values are READWRITE, READONLY, and IMPORT"))
+        all.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
+            RegistryApiError::new(42204, "Invalid mode. Valid values are READWRITE, READONLY, and IMPORT")
+        })
     }
 }

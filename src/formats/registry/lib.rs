@@ -38,14 +38,14 @@ mod sizes;
 mod subject;
 mod write;
 
-pub use definition::{Definition, Parsed, Reference, SchemaType};
-pub use image::Image;
-pub use problem::Problem;
-pub use read::{Answer, Surroundings};
+pub use definition::{Definition, ParsedSchema, Reference, SchemaType};
+pub use image::RegistryImage;
+pub use problem::RegistryApiError;
+pub use read::{RegistryEnvironment, RegistryResponse};
 pub use records::Record;
 pub use routes::Operation;
 pub use subject::Subject;
-pub use write::Decision;
+pub use write::WritePlan;
 
 #[cfg(test)]
 mod pairs;

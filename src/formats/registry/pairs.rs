@@ -1,15 +1,15 @@
 //! Verdicts about pairs of schemas, held against those of other registries: `pairs.txt` has the pairs and their sources.
 
-use super::difference::Roles;
-use super::{Parsed, SchemaType};
+use super::difference::SchemaPair;
+use super::{ParsedSchema, SchemaType};
 
 /// Returns the schema in a column of the table.
-fn schema(kind: SchemaType, text: &str) -> Parsed {
+fn schema(kind: SchemaType, text: &str) -> ParsedSchema {
     let text = match kind {
         SchemaType::Protobuf if !text.starts_with("syntax") => format!("syntax = \"proto3\"; {text}"),
         _ => text.to_owned(),
     };
-    Parsed::of(kind, &text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
+    ParsedSchema::of(kind, &text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 #[test]
@@ -25,8 +25,8 @@ fn pairs_are_judged_as_by_other_registries() {
         count += 1;
         let (old, new) = (schema(kind, old), schema(kind, new));
         let found = [
-            (backward, new.differences(&old, Roles { old: "version 1", new_reads: true }, false)),
-            (forward, old.differences(&new, Roles { old: "version 1", new_reads: false }, false)),
+            (backward, new.differences(&old, SchemaPair { old: "version 1", new_reads: true }, false)),
+            (forward, old.differences(&new, SchemaPair { old: "version 1", new_reads: false }, false)),
         ];
         for (expected, differences) in found {
             if expected != "-" && (expected == "yes") != differences.is_empty() {

@@ -4,17 +4,17 @@ use serde_json::{Value, json};
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct RegistryApiError {
     /// The code, whose first three digits are the HTTP status.
     pub code: u32,
     /// The sentence.
     pub message: String,
 }
 
-impl Problem {
+impl RegistryApiError {
     /// Creates an error.
-    pub fn new(code: u32, message: impl Into<String>) -> Problem {
-        Problem { code, message: message.into() }
+    pub fn new(code: u32, message: impl Into<String>) -> RegistryApiError {
+        RegistryApiError { code, message: message.into() }
     }
 
     /// Returns the HTTP status.
@@ -28,20 +28,20 @@ impl Problem {
         json!({"error_code": self.code, "message": self.message})
     }
 
-    pub(super) fn no_subject(subject: impl std::fmt::Display) -> Problem {
-        Problem::new(40401, format!("Subject '{subject}' not found."))
+    pub(super) fn no_subject(subject: impl std::fmt::Display) -> RegistryApiError {
+        RegistryApiError::new(40401, format!("Subject '{subject}' not found."))
     }
 
-    pub(super) fn no_version(version: impl std::fmt::Display) -> Problem {
-        Problem::new(40402, format!("Version {version} not found."))
+    pub(super) fn no_version(version: impl std::fmt::Display) -> RegistryApiError {
+        RegistryApiError::new(40402, format!("Version {version} not found."))
     }
 
-    pub(super) fn no_schema(id: impl std::fmt::Display) -> Problem {
-        Problem::new(40403, format!("Schema {id} not found"))
+    pub(super) fn no_schema(id: impl std::fmt::Display) -> RegistryApiError {
+        RegistryApiError::new(40403, format!("Schema {id} not found"))
     }
 
-    pub(super) fn forbidden_by_mode(sentence: impl Into<String>) -> Problem {
-        Problem::new(42205, sentence)
+    pub(super) fn forbidden_by_mode(sentence: impl Into<String>) -> RegistryApiError {
+        RegistryApiError::new(42205, sentence)
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn the_status_is_the_beginning_of_the_code() {
         for (code, status) in [(40401, 404), (404, 404), (42201, 422), (50002, 500)] {
-            assert_eq!(Problem::new(code, "").status(), status);
+            assert_eq!(RegistryApiError::new(code, "").status(), status);
         }
     }
 }

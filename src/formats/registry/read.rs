@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::definition::{Definition, Parsed, SchemaType};
-use super::difference::{Difference, Roles};
-use super::image::{Image, RIVALS, Version, referred};
+use super::definition::{Definition, ParsedSchema, SchemaType};
+use super::difference::{Difference, SchemaPair};
+use super::image::{RIVALS, RegistryImage, Version, referred};
 use super::levels::Level;
-use super::problem::Problem;
-use super::routes::{Hint, Listing, Number, Operation, Page, Posted, Shown};
+use super::problem::RegistryApiError;
+use super::routes::{ListQuery, LookupHint, Number, Operation, Page, PostedSchema, VersionFilter};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// The largest number of schemas in one list.
@@ -19,7 +19,7 @@ const MAX_DIFFERENCES: usize = 1000;
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum RegistryResponse {
     /// A JSON value.
     Json(Value),
     /// The text of a schema.
@@ -30,27 +30,31 @@ pub enum Answer {
 
 /// What the registry knows about its surroundings.
 #[derive(Debug, Clone, Default)]
-pub struct Surroundings {
+pub struct RegistryEnvironment {
     /// The id of the Kafka cluster.
     pub cluster_id: String,
 }
 
-impl Image {
+impl RegistryImage {
     /// Answers a request that changes nothing. Returns `None` for one that may change something.
     ///
     /// # Errors
     /// The errors of the registry, with their codes.
-    pub fn read(&self, operation: &Operation, surroundings: &Surroundings) -> Option<Result<Answer, Problem>> {
+    pub fn read(
+        &self,
+        operation: &Operation,
+        surroundings: &RegistryEnvironment,
+    ) -> Option<Result<RegistryResponse, RegistryApiError>> {
         Some(match operation {
-            Operation::Hello => Ok(Answer::Json(json!({}))),
+            Operation::Hello => Ok(RegistryResponse::Json(json!({}))),
             Operation::Types => Ok(list(SchemaType::ALL.map(|kind| kind.name().into()))),
             Operation::ClusterId => {
                 let id = &surroundings.cluster_id;
                 let clusters = json!({"kafka-cluster": id, "schema-registry-cluster": "schema-registry"});
-                Ok(Answer::Json(json!({"id": "", "scope": {"path": [], "clusters": clusters}})))
+                Ok(RegistryResponse::Json(json!({"id": "", "scope": {"path": [], "clusters": clusters}})))
             }
             Operation::ServerVersion => {
-                Ok(Answer::Json(json!({"version": env!("CARGO_PKG_VERSION"), "commitId": "strandline"})))
+                Ok(RegistryResponse::Json(json!({"version": env!("CARGO_PKG_VERSION"), "commitId": "strandline"})))
             }
             Operation::Contexts(page) => {
                 let known = self.subjects.keys().map(|subject| subject.context.as_str());
@@ -72,19 +76,21 @@ impl Image {
                 let versions = self.versions(&subject).filter(|(_, version)| is_shown(version, shown));
                 let numbers: Vec<Value> = versions.map(|(number, _)| number.into()).collect();
                 match numbers.is_empty() {
-                    true => Err(Problem::no_subject(&subject)),
+                    true => Err(RegistryApiError::no_subject(&subject)),
                     false => Ok(list(paged(numbers.into_iter(), *page))),
                 }
             }
             Operation::Version(subject, number, shown) => {
                 let subject = self.aliased(subject);
-                self.version(&subject, *number, shown.deleted)
-                    .map(|(number, version)| Answer::Json(self.described(&subject, number, version, &shown.format)))
+                self.version(&subject, *number, shown.deleted).map(|(number, version)| {
+                    RegistryResponse::Json(self.described(&subject, number, version, &shown.format))
+                })
             }
             Operation::VersionText(subject, number, shown) => {
                 let subject = self.aliased(subject);
-                self.version(&subject, *number, shown.deleted)
-                    .map(|(_, version)| Answer::Text(self.formatted(&version.definition, &subject, &shown.format)))
+                self.version(&subject, *number, shown.deleted).map(|(_, version)| {
+                    RegistryResponse::Text(self.formatted(&version.definition, &subject, &shown.format))
+                })
             }
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
             Operation::ById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
@@ -110,10 +116,10 @@ impl Image {
                 if hint.with_max_id {
                     answer.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
                 }
-                Answer::Json(Value::Object(answer))
+                RegistryResponse::Json(Value::Object(answer))
             }),
             Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
-                Answer::Text(self.formatted(&definition, &Subject::all_of(&context), &hint.shown.format))
+                RegistryResponse::Text(self.formatted(&definition, &Subject::all_of(&context), &hint.shown.format))
             }),
             Operation::SubjectsById(id, hint) => self.with_id(*id, hint).map(|found| {
                 let subjects: BTreeSet<String> = found.into_iter().map(|(subject, _)| subject).collect();
@@ -125,7 +131,7 @@ impl Image {
             Operation::ByGuid(hash, shown) => {
                 let found =
                     self.by_hash(hash).next().and_then(|(context, id)| Some((context, self.by_id(context, id)?)));
-                let found = found.ok_or_else(|| Problem::no_schema(super::definition::guid(hash)));
+                let found = found.ok_or_else(|| RegistryApiError::no_schema(super::definition::guid(hash)));
                 found.map(|(context, definition)| {
                     let text = self.formatted(definition, &Subject::all_of(context), &shown.format);
                     let mut answer = Map::new();
@@ -133,7 +139,7 @@ impl Image {
                     answer.insert("schema".to_owned(), text.into());
                     answer.insert("guid".to_owned(), definition.guid().into());
                     definition.describe(&mut answer);
-                    Answer::Json(Value::Object(answer))
+                    RegistryResponse::Json(Value::Object(answer))
                 })
             }
             Operation::IdsByGuid(hash) => {
@@ -141,11 +147,12 @@ impl Image {
             }
             Operation::Config(scope, or_global) => self.config(scope, *or_global),
             Operation::Mode(scope, or_global) => match (self.own_mode(scope), or_global) {
-                (Some(mode), _) => Ok(Answer::Json(json!({"mode": mode.name()}))),
-                (None, true) => Ok(Answer::Json(json!({"mode": self.mode(scope).name()}))),
-                (None, false) => {
-                    Err(Problem::new(40409, format!("Subject '{scope}' does not have subject-level mode configured")))
-                }
+                (Some(mode), _) => Ok(RegistryResponse::Json(json!({"mode": mode.name()}))),
+                (None, true) => Ok(RegistryResponse::Json(json!({"mode": self.mode(scope).name()}))),
+                (None, false) => Err(RegistryApiError::new(
+                    40409,
+                    format!("Subject '{scope}' does not have subject-level mode configured"),
+                )),
             },
             Operation::DeleteContext(_)
             | Operation::Register(..)
@@ -168,7 +175,7 @@ impl Image {
     }
 
     /// Returns the subjects of a list, in the order of their names.
-    pub(super) fn listed(&self, listing: &Listing) -> impl Iterator<Item = &Subject> {
+    pub(super) fn listed(&self, listing: &ListQuery) -> impl Iterator<Item = &Subject> {
         let prefix = listing.prefix.clone();
         self.subjects
             .iter()
@@ -185,7 +192,7 @@ impl Image {
             .map(|(subject, _)| subject)
     }
 
-    fn schemas(&self, listing: &Listing) -> Result<Answer, Problem> {
+    fn schemas(&self, listing: &ListQuery) -> Result<RegistryResponse, RegistryApiError> {
         let versions = self.listed(listing).flat_map(|subject| {
             let shown = self.versions(subject).filter(|(_, version)| is_shown(version, &listing.shown));
             let most = if listing.latest_only { 1 } else { usize::MAX };
@@ -198,15 +205,22 @@ impl Image {
     }
 
     /// Returns a version of a subject.
-    pub(super) fn version(&self, subject: &Subject, number: Number, deleted: bool) -> Result<(i32, &Version), Problem> {
+    pub(super) fn version(
+        &self,
+        subject: &Subject,
+        number: Number,
+        deleted: bool,
+    ) -> Result<(i32, &Version), RegistryApiError> {
         let is_known = self.versions(subject).any(|(_, version)| deleted || !version.is_deleted);
         if !is_known {
-            return Err(Problem::no_subject(subject));
+            return Err(RegistryApiError::no_subject(subject));
         }
         let mut versions = self.versions(subject).filter(|(_, version)| deleted || !version.is_deleted);
         match number {
-            None => versions.next_back().ok_or_else(|| Problem::no_subject(subject)),
-            Some(number) => versions.find(|(known, _)| *known == number).ok_or_else(|| Problem::no_version(number)),
+            None => versions.next_back().ok_or_else(|| RegistryApiError::no_subject(subject)),
+            Some(number) => {
+                versions.find(|(known, _)| *known == number).ok_or_else(|| RegistryApiError::no_version(number))
+            }
         }
     }
 
@@ -233,7 +247,12 @@ impl Image {
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
     }
 
-    fn with_metadata(&self, subject: &Subject, wanted: &[(String, String)], shown: &Shown) -> Result<Answer, Problem> {
+    fn with_metadata(
+        &self,
+        subject: &Subject,
+        wanted: &[(String, String)],
+        shown: &VersionFilter,
+    ) -> Result<RegistryResponse, RegistryApiError> {
         self.version(subject, None, shown.deleted)?;
         let has = |version: &Version| {
             let properties = version.definition.metadata.as_ref().and_then(|metadata| metadata.get("properties"));
@@ -242,19 +261,20 @@ impl Image {
             })
         };
         let mut found = self.versions(subject).filter(|(_, version)| is_shown(version, shown) && has(version));
-        let (number, version) = found.next_back().ok_or_else(|| Problem::no_schema("with these properties"))?;
-        Ok(Answer::Json(self.described(subject, number, version, &shown.format)))
+        let (number, version) =
+            found.next_back().ok_or_else(|| RegistryApiError::no_schema("with these properties"))?;
+        Ok(RegistryResponse::Json(self.described(subject, number, version, &shown.format)))
     }
 
     /// Returns the schema with an id, and its context.
-    fn find(&self, id: i32, hint: &Hint) -> Result<(String, std::sync::Arc<Definition>), Problem> {
+    fn find(&self, id: i32, hint: &LookupHint) -> Result<(String, std::sync::Arc<Definition>), RegistryApiError> {
         let context = self.context_of(id, &hint.subject);
         let found = context.and_then(|context| Some((context.to_owned(), self.by_id(context, id)?.clone())));
-        found.ok_or_else(|| Problem::no_schema(id))
+        found.ok_or_else(|| RegistryApiError::no_schema(id))
     }
 
     /// Returns the subjects and versions with an id.
-    fn with_id(&self, id: i32, hint: &Hint) -> Result<Vec<(String, i32)>, Problem> {
+    fn with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<(String, i32)>, RegistryApiError> {
         let (context, _) = self.find(id, hint)?;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
             let wanted = hint.subject.is_context() || subject.name == hint.subject.name;
@@ -266,7 +286,12 @@ impl Image {
         Ok(versions.collect())
     }
 
-    fn referenced_by(&self, subject: &Subject, number: Number, shown: &Shown) -> Result<Answer, Problem> {
+    fn referenced_by(
+        &self,
+        subject: &Subject,
+        number: Number,
+        shown: &VersionFilter,
+    ) -> Result<RegistryResponse, RegistryApiError> {
         let (number, _) = self.version(subject, number, true)?;
         let target = (subject.clone(), number);
         let ids: BTreeSet<i32> = self
@@ -282,7 +307,7 @@ impl Image {
         Ok(list(ids.into_iter().map(Value::from)))
     }
 
-    fn config(&self, scope: &Subject, or_global: bool) -> Result<Answer, Problem> {
+    fn config(&self, scope: &Subject, or_global: bool) -> Result<RegistryResponse, RegistryApiError> {
         let level = || Value::from(self.level_name(scope));
         let own = self.own_config(scope).cloned();
         let mut config = match own {
@@ -290,22 +315,22 @@ impl Image {
             None if or_global => Map::new(),
             None => {
                 let sentence = format!("Subject '{scope}' does not have subject-level compatibility configured");
-                return Err(Problem::new(40408, sentence));
+                return Err(RegistryApiError::new(40408, sentence));
             }
         };
         if or_global || !config.contains_key("compatibilityLevel") {
             config.entry("compatibilityLevel").or_insert_with(level);
         }
-        Ok(Answer::Json(Value::Object(config)))
+        Ok(RegistryResponse::Json(Value::Object(config)))
     }
 
     /// Returns the version of a subject that has this schema already.
     pub(super) fn equal(
         &self,
         subject: &Subject,
-        posted: &Posted,
+        posted: &PostedSchema,
         is_lookup: bool,
-    ) -> Result<Option<(i32, &Version)>, Problem> {
+    ) -> Result<Option<(i32, &Version)>, RegistryApiError> {
         let deleted = is_lookup && posted.shown.deleted;
         let wanted = self.prepared(subject, posted)?;
         let hash = wanted.hash();
@@ -315,11 +340,13 @@ impl Image {
         }
         let parsed = self.parsed(&wanted, subject).map_err(|problem| invalid(&wanted, &problem))?;
         // A descriptor lacks most custom options.
-        let is_same = |known: &Parsed| match (known, &*parsed) {
-            (Parsed::Protobuf(known), Parsed::Protobuf(own)) if is_lookup && posted.definition.is_descriptor() => {
+        let is_same = |known: &ParsedSchema| match (known, &*parsed) {
+            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(own))
+                if is_lookup && posted.definition.is_descriptor() =>
+            {
                 known.descriptor_of_text() == own.descriptor_of_text()
             }
-            (Parsed::Protobuf(known), Parsed::Protobuf(own))
+            (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(own))
                 if posted.definition.is_descriptor() && own.custom_options().is_empty() =>
             {
                 known.descriptor() == own.descriptor()
@@ -340,7 +367,7 @@ impl Image {
     ///
     /// # Errors
     /// 42201 if it is no schema.
-    pub(super) fn prepared(&self, subject: &Subject, posted: &Posted) -> Result<Definition, Problem> {
+    pub(super) fn prepared(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
         let mut definition = posted.definition.clone();
         for reference in &mut definition.references {
             if reference.version == -1
@@ -366,7 +393,7 @@ impl Image {
     ///
     /// # Errors
     /// 42201.
-    pub(super) fn checked(&self, subject: &Subject, posted: &Posted) -> Result<Definition, Problem> {
+    pub(super) fn checked(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
         let mut definition = self.prepared(subject, posted)?;
         // Readers get the stored text, not the posted one.
         definition.parsed.take();
@@ -375,19 +402,24 @@ impl Image {
         Ok(definition)
     }
 
-    fn lookup(&self, subject: &Subject, posted: &Posted) -> Result<Answer, Problem> {
+    fn lookup(&self, subject: &Subject, posted: &PostedSchema) -> Result<RegistryResponse, RegistryApiError> {
         if self.versions(subject).all(|(_, version)| version.is_deleted && !posted.shown.deleted) {
-            return Err(Problem::no_subject(subject));
+            return Err(RegistryApiError::no_subject(subject));
         }
         let found = self.equal(subject, posted, true)?;
         if found.is_none() {
             self.checked(subject, posted)?;
         }
-        let (number, version) = found.ok_or_else(|| Problem::new(40403, "Schema not found"))?;
-        Ok(Answer::Json(self.described(subject, number, version, &posted.shown.format)))
+        let (number, version) = found.ok_or_else(|| RegistryApiError::new(40403, "Schema not found"))?;
+        Ok(RegistryResponse::Json(self.described(subject, number, version, &posted.shown.format)))
     }
 
-    fn check(&self, subject: &Subject, version: Option<Number>, posted: &Posted) -> Result<Answer, Problem> {
+    fn check(
+        &self,
+        subject: &Subject,
+        version: Option<Number>,
+        posted: &PostedSchema,
+    ) -> Result<RegistryResponse, RegistryApiError> {
         let definition = self.checked(subject, posted)?;
         let level = self.level(subject);
         let latest = || self.live(subject).next_back().into_iter().collect::<Vec<_>>();
@@ -402,7 +434,7 @@ impl Image {
         if posted.verbose {
             answer.insert("messages".to_owned(), found.iter().map(|found| Value::from(found.as_str())).collect());
         }
-        Ok(Answer::Json(Value::Object(answer)))
+        Ok(RegistryResponse::Json(Value::Object(answer)))
     }
 
     /// Returns sentences about why a schema does not fit these versions; empty if it does.
@@ -412,7 +444,7 @@ impl Image {
         definition: &Definition,
         level: Level,
         versions: &[(i32, &Version)],
-    ) -> Result<Vec<String>, Problem> {
+    ) -> Result<Vec<String>, RegistryApiError> {
         let new = self.parsed(definition, subject).map_err(|problem| invalid(definition, &problem))?;
         let policy = self.setting(subject, "compatibilityPolicy").and_then(Value::as_str).unwrap_or_default();
         let is_lenient = policy.eq_ignore_ascii_case("lenient");
@@ -421,17 +453,20 @@ impl Image {
             let name = format!("version {number}");
             // A stored schema that this registry cannot parse has nothing to compare.
             let old = self.parsed(&version.definition, subject).map_err(|problem| {
-                Problem::new(42201, format!("version {number} of subject {subject} is not a valid schema: {problem}"))
+                RegistryApiError::new(
+                    42201,
+                    format!("version {number} of subject {subject} is not a valid schema: {problem}"),
+                )
             })?;
             let mut add = |found: Vec<Difference>| {
                 let found = found.into_iter().take(MAX_DIFFERENCES);
                 messages.extend(found.map(|one| format!("{} ({} at {})", one.sentence, one.code, one.path)));
             };
             if level.backward {
-                add(new.differences(&old, Roles { old: &name, new_reads: true }, is_lenient));
+                add(new.differences(&old, SchemaPair { old: &name, new_reads: true }, is_lenient));
             }
             if level.forward {
-                add(old.differences(&new, Roles { old: &name, new_reads: false }, is_lenient));
+                add(old.differences(&new, SchemaPair { old: &name, new_reads: false }, is_lenient));
             }
             if !messages.is_empty() {
                 break;
@@ -442,16 +477,16 @@ impl Image {
 }
 
 /// Returns the error for a text that is no schema.
-pub(super) fn invalid(definition: &Definition, problem: &str) -> Problem {
-    Problem::new(42201, format!("Invalid schema of type {}, details: {problem}", definition.kind.name()))
+pub(super) fn invalid(definition: &Definition, problem: &str) -> RegistryApiError {
+    RegistryApiError::new(42201, format!("Invalid schema of type {}, details: {problem}", definition.kind.name()))
 }
 
-fn is_shown(version: &Version, shown: &Shown) -> bool {
+fn is_shown(version: &Version, shown: &VersionFilter) -> bool {
     if shown.deleted_only { version.is_deleted } else { shown.deleted || !version.is_deleted }
 }
 
-fn list(items: impl IntoIterator<Item = Value>) -> Answer {
-    Answer::Json(items.into_iter().collect())
+fn list(items: impl IntoIterator<Item = Value>) -> RegistryResponse {
+    RegistryResponse::Json(items.into_iter().collect())
 }
 
 fn paged<T>(items: impl Iterator<Item = T>, page: Page) -> impl Iterator<Item = T> {

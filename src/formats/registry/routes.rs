@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::definition::{Definition, Reference, SchemaType, guid_bytes};
 use super::levels::Mode;
 use super::percent;
-use super::problem::Problem;
+use super::problem::RegistryApiError;
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// The largest schema.
@@ -31,39 +31,39 @@ pub enum Operation {
     /// Removes a context without subjects.
     DeleteContext(String),
     /// The names of subjects that begin with this text.
-    Subjects(Listing),
+    Subjects(ListQuery),
     /// All schemas.
-    Schemas(Listing),
+    Schemas(ListQuery),
     /// The version of a subject with this schema.
-    Lookup(Subject, Posted),
+    Lookup(Subject, PostedSchema),
     /// Registers a schema.
-    Register(Subject, Posted),
+    Register(Subject, PostedSchema),
     /// Compares a schema with a version of a subject, or with all.
-    Check(Subject, Option<Number>, Posted),
+    Check(Subject, Option<Number>, PostedSchema),
     /// Deletes a subject.
     DeleteSubject(Subject, bool),
     /// The newest version whose metadata has these properties.
-    WithMetadata(Subject, Vec<(String, String)>, Shown),
+    WithMetadata(Subject, Vec<(String, String)>, VersionFilter),
     /// The numbers of a subject's versions.
-    Versions(Subject, Shown, Page),
+    Versions(Subject, VersionFilter, Page),
     /// A version of a subject.
-    Version(Subject, Number, Shown),
+    Version(Subject, Number, VersionFilter),
     /// The schema of a version, without anything around it.
-    VersionText(Subject, Number, Shown),
+    VersionText(Subject, Number, VersionFilter),
     /// The ids of schemas that refer to a version.
-    ReferencedBy(Subject, Number, Shown),
+    ReferencedBy(Subject, Number, VersionFilter),
     /// Deletes a version.
     DeleteVersion(Subject, Number, bool),
     /// The schema with an id.
-    ById(i32, Hint),
+    ById(i32, LookupHint),
     /// The same, without anything around it.
-    TextById(i32, Hint),
+    TextById(i32, LookupHint),
     /// The subjects that have the schema with an id.
-    SubjectsById(i32, Hint),
+    SubjectsById(i32, LookupHint),
     /// The subjects and versions that have the schema with an id.
-    VersionsById(i32, Hint),
+    VersionsById(i32, LookupHint),
     /// The schema with a GUID.
-    ByGuid([u8; 16], Shown),
+    ByGuid([u8; 16], VersionFilter),
     /// The id of the schema with a GUID in each context.
     IdsByGuid([u8; 16]),
     /// The settings of a subject or a context; with `true` those that apply to it.
@@ -94,7 +94,7 @@ pub struct Page {
 
 /// Which versions are shown, and how.
 #[derive(Debug, Clone, Default)]
-pub struct Shown {
+pub struct VersionFilter {
     /// Whether deleted versions are shown too.
     pub deleted: bool,
     /// Whether only deleted ones are.
@@ -105,22 +105,22 @@ pub struct Shown {
 
 /// Where to look for an id first.
 #[derive(Debug, Clone)]
-pub struct Hint {
+pub struct LookupHint {
     /// The subject, or a whole context.
     pub subject: Subject,
     /// Which versions are shown, and how.
-    pub shown: Shown,
+    pub shown: VersionFilter,
     /// Whether to return the largest id too.
     pub with_max_id: bool,
 }
 
 /// A list of subjects or schemas.
 #[derive(Debug, Clone)]
-pub struct Listing {
+pub struct ListQuery {
     /// What the names of the subjects begin with.
     pub prefix: String,
     /// Which versions are shown, and how.
-    pub shown: Shown,
+    pub shown: VersionFilter,
     /// Whether only the latest version of each subject is shown.
     pub latest_only: bool,
     /// The part of the list.
@@ -129,7 +129,7 @@ pub struct Listing {
 
 /// A schema in a request.
 #[derive(Debug, Clone)]
-pub struct Posted {
+pub struct PostedSchema {
     /// The schema.
     pub definition: Definition,
     /// The id in another registry.
@@ -143,7 +143,7 @@ pub struct Posted {
     /// Whether explanations are returned.
     pub verbose: bool,
     /// Which versions are compared, and how the answer shows the schema.
-    pub shown: Shown,
+    pub shown: VersionFilter,
 }
 
 /// The part of a URL after `?`.
@@ -179,8 +179,8 @@ impl Query {
         Page { offset: self.count("offset").unwrap_or(0), limit: self.count("limit").unwrap_or(usize::MAX) }
     }
 
-    fn shown(&self) -> Shown {
-        Shown {
+    fn shown(&self) -> VersionFilter {
+        VersionFilter {
             deleted: self.is("deleted") || self.is("lookupDeletedSchema"),
             deleted_only: self.is("deletedOnly"),
             format: self.text("format").unwrap_or_default().to_owned(),
@@ -192,7 +192,7 @@ impl Query {
 ///
 /// # Errors
 /// 404 for an unknown path, 405 for another method, 42202 for a version that is no number, and errors about the body.
-pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Operation, Problem> {
+pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Operation, RegistryApiError> {
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let (context, parts) = match parts.as_slice() {
         // `/contexts/.name` alone deletes it.
@@ -200,23 +200,23 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         parts => (DEFAULT_CONTEXT.to_owned(), parts),
     };
     let query = Query::parse(query);
-    let subject = |text: &str| -> Result<Subject, Problem> {
+    let subject = |text: &str| -> Result<Subject, RegistryApiError> {
         let subject = Subject::parse(&part(text)?, &context);
         let is_odd = subject.name.chars().any(char::is_control);
         if is_odd {
-            Err(Problem::new(42208, format!("The specified subject '{subject}' is not a valid.")))
+            Err(RegistryApiError::new(42208, format!("The specified subject '{subject}' is not a valid.")))
         } else {
             Ok(subject)
         }
     };
     let whole = || Subject::all_of(&context);
-    let posted = || Posted::read(body, &query);
-    let hint = || Hint {
+    let posted = || PostedSchema::read(body, &query);
+    let hint = || LookupHint {
         subject: query.text("subject").map_or_else(whole, |text| Subject::parse(text, &context)),
         shown: query.shown(),
         with_max_id: query.is("fetchMaxId"),
     };
-    let listing = |prefix: String| Listing {
+    let listing = |prefix: String| ListQuery {
         prefix,
         shown: query.shown(),
         latest_only: query.is("latestOnly"),
@@ -280,8 +280,8 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         ("PUT", ["mode", name]) => Operation::PutMode(subject(name)?, mode(body)?, query.is("force")),
         ("DELETE", ["mode"]) => Operation::DeleteMode(whole()),
         ("DELETE", ["mode", name]) => Operation::DeleteMode(subject(name)?),
-        (_, parts) if is_known(parts) => return Err(Problem::new(405, "HTTP 405 Method Not Allowed")),
-        _ => return Err(Problem::new(404, "HTTP 404 Not Found")),
+        (_, parts) if is_known(parts) => return Err(RegistryApiError::new(405, "HTTP 405 Method Not Allowed")),
+        _ => return Err(RegistryApiError::new(404, "HTTP 404 Not Found")),
     })
 }
 
@@ -301,15 +301,15 @@ fn is_known(parts: &[&str]) -> bool {
     }
 }
 
-fn part(text: &str) -> Result<String, Problem> {
-    percent::decode(text).ok_or_else(|| Problem::new(400, format!("{text} is not a valid URL component")))
+fn part(text: &str) -> Result<String, RegistryApiError> {
+    percent::decode(text).ok_or_else(|| RegistryApiError::new(400, format!("{text} is not a valid URL component")))
 }
 
-fn number(text: &str) -> Result<Number, Problem> {
+fn number(text: &str) -> Result<Number, RegistryApiError> {
     match text {
         "latest" | "-1" => Ok(None),
         text => text.parse().ok().filter(|version| *version > 0).map(Some).ok_or_else(|| {
-            Problem::new(
+            RegistryApiError::new(
                 42202,
                 format!(
                     "The specified version '{text}' is not a valid version id. Allowed values are between [1, 2^31-1] and \
@@ -320,30 +320,30 @@ fn number(text: &str) -> Result<Number, Problem> {
     }
 }
 
-fn schema_id(text: &str) -> Result<i32, Problem> {
-    text.parse().map_err(|_| Problem::new(404, "HTTP 404 Not Found"))
+fn schema_id(text: &str) -> Result<i32, RegistryApiError> {
+    text.parse().map_err(|_| RegistryApiError::new(404, "HTTP 404 Not Found"))
 }
 
-fn hash(text: &str) -> Result<[u8; 16], Problem> {
-    guid_bytes(text).ok_or_else(|| Problem::no_schema(text))
+fn hash(text: &str) -> Result<[u8; 16], RegistryApiError> {
+    guid_bytes(text).ok_or_else(|| RegistryApiError::no_schema(text))
 }
 
-fn object(body: &[u8]) -> Result<Map<String, Value>, Problem> {
+fn object(body: &[u8]) -> Result<Map<String, Value>, RegistryApiError> {
     match serde_json::from_slice(body) {
         Ok(Value::Object(object)) => Ok(object),
-        Ok(other) => Err(Problem::new(422, format!("the body is {other}: it must be an object"))),
-        Err(error) => Err(Problem::new(400, format!("the body is not valid JSON: {error}"))),
+        Ok(other) => Err(RegistryApiError::new(422, format!("the body is {other}: it must be an object"))),
+        Err(error) => Err(RegistryApiError::new(400, format!("the body is not valid JSON: {error}"))),
     }
 }
 
-fn mode(body: &[u8]) -> Result<Mode, Problem> {
+fn mode(body: &[u8]) -> Result<Mode, RegistryApiError> {
     Mode::named(object(body)?.get("mode").and_then(Value::as_str).unwrap_or_default())
 }
 
-impl Posted {
-    fn read(body: &[u8], query: &Query) -> Result<Posted, Problem> {
+impl PostedSchema {
+    fn read(body: &[u8], query: &Query) -> Result<PostedSchema, RegistryApiError> {
         let object = object(body)?;
-        let wrong = |sentence: String| Problem::new(42201, sentence);
+        let wrong = |sentence: String| RegistryApiError::new(42201, sentence);
         let kind = match object.get("schemaType") {
             None | Some(Value::Null) => SchemaType::Avro,
             Some(name) => {
@@ -357,7 +357,10 @@ impl Posted {
             Some(_) => return Err(wrong("the schema is not text: it must be a JSON string".to_owned())),
         };
         if text.len() > MAX_SCHEMA {
-            return Err(Problem::new(42209, format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len())));
+            return Err(RegistryApiError::new(
+                42209,
+                format!("the schema has {} bytes: the limit is {MAX_SCHEMA}", text.len()),
+            ));
         }
         let references = match object.get("references") {
             None | Some(Value::Null) => Vec::new(),
@@ -373,7 +376,7 @@ impl Posted {
             let number = object.get(key).and_then(Value::as_i64).and_then(|number| i32::try_from(number).ok());
             number.filter(|number| *number > 0)
         };
-        Ok(Posted {
+        Ok(PostedSchema {
             definition: Definition {
                 references,
                 metadata: extra("metadata"),
@@ -394,7 +397,7 @@ impl Posted {
 mod tests {
     use super::*;
 
-    fn route(method: &str, url: &str) -> Result<Operation, Problem> {
+    fn route(method: &str, url: &str) -> Result<Operation, RegistryApiError> {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         operation(method, path, query, br#"{"schema":"\"int\"","references":null,"other":1}"#)
     }

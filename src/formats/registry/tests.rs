@@ -7,7 +7,7 @@ use super::*;
 /// A registry that stores its records in memory.
 #[derive(Default)]
 pub(crate) struct Memory {
-    pub(crate) image: Image,
+    pub(crate) image: RegistryImage,
     pub(crate) log: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
@@ -19,8 +19,8 @@ impl Memory {
             Ok(operation) => operation,
             Err(problem) => return (problem.status(), problem.body()),
         };
-        let answered = self.image.read(&operation, &Surroundings::default()).unwrap_or_else(|| {
-            let Decision { records, answer } = self.image.decide(&operation)?;
+        let answered = self.image.read(&operation, &RegistryEnvironment::default()).unwrap_or_else(|| {
+            let WritePlan { records, answer } = self.image.decide(&operation)?;
             for record in records {
                 let (key, value) = record.encode();
                 self.image.replay(Record::decode(&key, value.as_deref()).unwrap().unwrap());
@@ -29,9 +29,9 @@ impl Memory {
             Ok(answer)
         });
         match answered {
-            Ok(Answer::Json(value)) => (200, value),
-            Ok(Answer::Text(text)) => (200, text.into()),
-            Ok(Answer::Nothing) => (204, Value::Null),
+            Ok(RegistryResponse::Json(value)) => (200, value),
+            Ok(RegistryResponse::Text(text)) => (200, text.into()),
+            Ok(RegistryResponse::Nothing) => (204, Value::Null),
             Err(problem) => (problem.status(), problem.body()),
         }
     }
@@ -48,7 +48,7 @@ impl Memory {
 
     /// Returns a registry that was started again with the same records, after compaction.
     fn restarted(&self) -> Memory {
-        let mut image = Image::default();
+        let mut image = RegistryImage::default();
         for (index, (key, value)) in self.log.iter().enumerate() {
             if !self.log[index + 1..].iter().any(|(later, _)| later == key) {
                 image.replay(Record::decode(key, value.as_deref()).unwrap().unwrap());

@@ -4,40 +4,40 @@
 
 use serde_json::{Map, Value, json};
 
-use super::image::{Image, referred};
+use super::image::{RegistryImage, referred};
 use super::levels::{self, Mode};
-use super::problem::Problem;
-use super::read::Answer;
+use super::problem::RegistryApiError;
+use super::read::RegistryResponse;
 use super::records::{Record, StoredSchema};
-use super::routes::{Number, Operation, Posted};
+use super::routes::{Number, Operation, PostedSchema};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// What a request does.
 #[derive(Debug, Clone)]
-pub struct Decision {
+pub struct WritePlan {
     /// The records to write, all or none.
     pub records: Vec<Record>,
     /// The answer, once they are stored.
-    pub answer: Answer,
+    pub answer: RegistryResponse,
 }
 
-impl Decision {
-    fn answer(answer: Value) -> Decision {
-        Decision { records: Vec::new(), answer: Answer::Json(answer) }
+impl WritePlan {
+    fn answer(answer: Value) -> WritePlan {
+        WritePlan { records: Vec::new(), answer: RegistryResponse::Json(answer) }
     }
 }
 
-impl Image {
+impl RegistryImage {
     /// Decides about a request that may change something.
     ///
     /// # Errors
     /// The errors of the registry, with their codes.
-    pub fn decide(&self, operation: &Operation) -> Result<Decision, Problem> {
+    pub fn decide(&self, operation: &Operation) -> Result<WritePlan, RegistryApiError> {
         match operation {
             Operation::Register(subject, posted) => {
                 let mut decision = self.register(subject, posted)?;
                 // Python's client keeps the schema of the answer for its deserializer, which needs the form that was sent.
-                if let Answer::Json(Value::Object(answer)) = &mut decision.answer
+                if let RegistryResponse::Json(Value::Object(answer)) = &mut decision.answer
                     && posted.shown.format.is_empty()
                     && posted.definition.is_descriptor()
                 {
@@ -56,7 +56,7 @@ impl Image {
                 let answer: Map<_, _> =
                     level.into_iter().chain(others.map(|(key, value)| (key.clone(), value.clone()))).collect();
                 let records = vec![Record::Config(name(scope), Some(config))];
-                Ok(Decision { records, answer: Answer::Json(Value::Object(answer)) })
+                Ok(WritePlan { records, answer: RegistryResponse::Json(Value::Object(answer)) })
             }
             Operation::DeleteConfig(scope) => {
                 self.check_writable(scope)?;
@@ -66,47 +66,56 @@ impl Image {
                     (None, false) => {
                         let sentence =
                             format!("Subject '{scope}' does not have subject-level compatibility configured");
-                        return Err(Problem::new(40408, sentence));
+                        return Err(RegistryApiError::new(40408, sentence));
                     }
                 };
-                Ok(Decision { records: vec![Record::Config(name(scope), None)], answer: Answer::Json(old.into()) })
+                Ok(WritePlan {
+                    records: vec![Record::Config(name(scope), None)],
+                    answer: RegistryResponse::Json(old.into()),
+                })
             }
             Operation::PutMode(scope, mode, force) => self.put_mode(scope, *mode, *force),
             Operation::DeleteMode(scope) => {
                 let old = self.own_mode(scope).or(scope.is_context().then_some(Mode::ReadWrite));
                 let old = old.ok_or_else(|| {
-                    Problem::new(40409, format!("Subject '{scope}' does not have subject-level mode configured"))
+                    RegistryApiError::new(
+                        40409,
+                        format!("Subject '{scope}' does not have subject-level mode configured"),
+                    )
                 })?;
                 let records = vec![Record::Mode(name(scope), None)];
-                Ok(Decision { records, answer: Answer::Json(json!({"mode": old.name()})) })
+                Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": old.name()})) })
             }
             Operation::DeleteContext(context) => {
                 if self.in_context(context).next().is_some() {
-                    return Err(Problem::new(42211, format!("The specified context '{context}' is not empty.")));
+                    return Err(RegistryApiError::new(
+                        42211,
+                        format!("The specified context '{context}' is not empty."),
+                    ));
                 }
-                Ok(Decision { records: Vec::new(), answer: Answer::Nothing })
+                Ok(WritePlan { records: Vec::new(), answer: RegistryResponse::Nothing })
             }
-            _ => Err(Problem::new(500, "this request changes nothing")),
+            _ => Err(RegistryApiError::new(500, "this request changes nothing")),
         }
     }
 
     /// Returns an error if nothing may be changed.
-    fn check_writable(&self, scope: &Subject) -> Result<(), Problem> {
+    fn check_writable(&self, scope: &Subject) -> Result<(), RegistryApiError> {
         if self.mode(scope) == Mode::ReadOnly {
             let what = if scope.is_context() { "The registry".to_owned() } else { format!("Subject {scope}") };
-            return Err(Problem::forbidden_by_mode(format!("{what} is in read-only mode")));
+            return Err(RegistryApiError::forbidden_by_mode(format!("{what} is in read-only mode")));
         }
         Ok(())
     }
 
-    fn register(&self, subject: &Subject, posted: &Posted) -> Result<Decision, Problem> {
+    fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
         let import = (self.mode(subject) == Mode::Import).then_some(posted.id).flatten();
         // A producer that starts again may register its schema in any mode.
         if import.is_none()
             && let Some((number, version)) = self.equal(subject, posted, false)?
             && posted.id.is_none_or(|id| id == version.id)
         {
-            return Ok(Decision::answer(self.described(subject, number, version, &posted.shown.format)));
+            return Ok(WritePlan::answer(self.described(subject, number, version, &posted.shown.format)));
         }
         self.check_writable(subject)?;
         if let Some(id) = import {
@@ -114,18 +123,20 @@ impl Image {
         }
         match (self.mode(subject), posted.id) {
             (Mode::Import, _) => {
-                return Err(Problem::forbidden_by_mode(format!(
+                return Err(RegistryApiError::forbidden_by_mode(format!(
                     "Subject {subject} is in import mode: give the schema's id"
                 )));
             }
-            (_, Some(_)) => return Err(Problem::forbidden_by_mode(format!("Subject {subject} is not in import mode"))),
+            (_, Some(_)) => {
+                return Err(RegistryApiError::forbidden_by_mode(format!("Subject {subject} is not in import mode")));
+            }
             _ => {}
         }
         let definition = self.checked(subject, posted)?;
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         if let Some(version) = posted.version.filter(|version| *version != last + 1) {
             let sentence = format!("version is {version}: the next version of subject {subject} is {}", last + 1);
-            return Err(Problem::new(42201, sentence));
+            return Err(RegistryApiError::new(42201, sentence));
         }
         if !posted.force {
             self.check_compatible(subject, &definition)?;
@@ -144,7 +155,7 @@ impl Image {
 
     /// Returns the decision that adds a version. The version is written before `others`, which delete older ones, so that
     /// its schema always has a version.
-    fn added(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> Decision {
+    fn added(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> WritePlan {
         let mut answer = Map::new();
         answer.insert("subject".to_owned(), subject.to_string().into());
         answer.insert("version".to_owned(), number.into());
@@ -155,23 +166,29 @@ impl Image {
         answer.insert("schema".to_owned(), schema.definition.text.as_str().into());
         let mut records = vec![Record::Schema { subject: subject.to_string(), version: number, schema: Some(schema) }];
         records.extend(others);
-        Decision { records, answer: Answer::Json(Value::Object(answer)) }
+        WritePlan { records, answer: RegistryResponse::Json(Value::Object(answer)) }
     }
 
     /// Registers a schema with the id, and the version if there is one, of another registry.
-    fn import(&self, subject: &Subject, posted: &Posted, id: i32) -> Result<Decision, Problem> {
+    fn import(&self, subject: &Subject, posted: &PostedSchema, id: i32) -> Result<WritePlan, RegistryApiError> {
         let definition = posted.definition.clone();
         // The text stays as it is, but it must be a schema.
         self.parsed(&definition, subject).map_err(|problem| super::read::invalid(&definition, &problem))?;
         if self.by_id(&subject.context, id).is_some_and(|known| known.hash() != definition.hash()) {
-            return Err(Problem::forbidden_by_mode(format!("Overwrite new schema with id {id} is not permitted.")));
+            return Err(RegistryApiError::forbidden_by_mode(format!(
+                "Overwrite new schema with id {id} is not permitted."
+            )));
         }
         let last = self.versions(subject).next_back().map_or(0, |(number, _)| number);
         let number = posted.version.unwrap_or(last + 1);
         Ok(self.added(subject, number, StoredSchema { id, definition, is_deleted: false }, Vec::new()))
     }
 
-    fn check_compatible(&self, subject: &Subject, definition: &super::definition::Definition) -> Result<(), Problem> {
+    fn check_compatible(
+        &self,
+        subject: &Subject,
+        definition: &super::definition::Definition,
+    ) -> Result<(), RegistryApiError> {
         let level = self.level(subject);
         // With a group, only the versions with the same value of that property are compared.
         let group = self.setting(subject, "compatibilityGroup").and_then(Value::as_str).map(str::to_owned);
@@ -192,41 +209,41 @@ impl Image {
             found.join("; "),
             self.level_name(subject)
         );
-        Err(Problem::new(40901, sentence))
+        Err(RegistryApiError::new(40901, sentence))
     }
 
-    fn delete_subject(&self, subject: &Subject, permanent: bool) -> Result<Decision, Problem> {
+    fn delete_subject(&self, subject: &Subject, permanent: bool) -> Result<WritePlan, RegistryApiError> {
         self.check_writable(subject)?;
         let all: Vec<i32> = self.versions(subject).map(|(number, _)| number).collect();
         let live: Vec<i32> = self.live(subject).map(|(number, _)| number).collect();
         match (all.last(), permanent, live.is_empty()) {
-            (None, ..) => Err(Problem::no_subject(subject)),
+            (None, ..) => Err(RegistryApiError::no_subject(subject)),
             (_, true, false) => {
                 let sentence = format!("Subject '{subject}' was not deleted first before being permanently deleted");
-                Err(Problem::new(40405, sentence))
+                Err(RegistryApiError::new(40405, sentence))
             }
             (_, false, true) => {
                 let sentence = format!("Subject '{subject}' was soft deleted.Set permanent=true to delete permanently");
-                Err(Problem::new(40404, sentence))
+                Err(RegistryApiError::new(40404, sentence))
             }
             (_, true, true) => {
                 self.check_unreferenced(subject, true)?;
                 let mut records = self.removal(subject, &all);
                 records.extend(self.settings_of(subject));
-                Ok(Decision { records, answer: Answer::Json(all.into()) })
+                Ok(WritePlan { records, answer: RegistryResponse::Json(all.into()) })
             }
             (Some(last), false, false) => {
                 self.check_unreferenced(subject, false)?;
                 let mut records = vec![Record::DeleteSubject(subject.to_string(), *last)];
                 records.extend(self.settings_of(subject));
-                Ok(Decision { records, answer: Answer::Json(live.into()) })
+                Ok(WritePlan { records, answer: RegistryResponse::Json(live.into()) })
             }
         }
     }
 
     /// Returns an error if another subject refers to this one. The records of a deleted version can still be read, so it
     /// counts for a permanent deletion.
-    fn check_unreferenced(&self, subject: &Subject, permanent: bool) -> Result<(), Problem> {
+    fn check_unreferenced(&self, subject: &Subject, permanent: bool) -> Result<(), RegistryApiError> {
         for (other, versions) in self.subjects.iter().filter(|(other, _)| *other != subject) {
             let versions = versions.values().filter(|version| permanent || !version.is_deleted);
             let mut targets = versions.flat_map(|version| &version.definition.references).map(|it| referred(it, other));
@@ -249,14 +266,19 @@ impl Image {
         config.into_iter().chain(mode).collect()
     }
 
-    fn delete_version(&self, subject: &Subject, number: Number, permanent: bool) -> Result<Decision, Problem> {
+    fn delete_version(
+        &self,
+        subject: &Subject,
+        number: Number,
+        permanent: bool,
+    ) -> Result<WritePlan, RegistryApiError> {
         self.check_writable(subject)?;
         let (number, version) = match number {
             None => self.version(subject, None, permanent)?,
             Some(_) => self.version(subject, number, true)?,
         };
         let refuse = |code, sentence: &str| {
-            Err(Problem::new(code, format!("Subject '{subject}' Version {number} was {sentence}")))
+            Err(RegistryApiError::new(code, format!("Subject '{subject}' Version {number} was {sentence}")))
         };
         match (version.is_deleted, permanent) {
             (true, false) => return refuse(40406, "soft deleted.Set permanent=true to delete permanently"),
@@ -277,10 +299,10 @@ impl Image {
             let schema = Some(StoredSchema { id: version.id, definition, is_deleted: true });
             vec![Record::Schema { subject: subject.to_string(), version: number, schema }]
         };
-        Ok(Decision { records, answer: Answer::Json(number.into()) })
+        Ok(WritePlan { records, answer: RegistryResponse::Json(number.into()) })
     }
 
-    fn put_mode(&self, scope: &Subject, mode: Mode, force: bool) -> Result<Decision, Problem> {
+    fn put_mode(&self, scope: &Subject, mode: Mode, force: bool) -> Result<WritePlan, RegistryApiError> {
         let mut records = Vec::new();
         if mode == Mode::Import && self.mode(scope) != Mode::Import {
             let affected: Vec<&Subject> = match scope.is_context() {
@@ -289,7 +311,7 @@ impl Image {
             };
             if !force && affected.iter().any(|subject| self.live(subject).next().is_some()) {
                 let sentence = "Cannot import since found existing subjects: delete them, or add force=true";
-                return Err(Problem::forbidden_by_mode(sentence));
+                return Err(RegistryApiError::forbidden_by_mode(sentence));
             }
             // The ids of deleted schemas may belong to others in the registry that they come from.
             let has_deleted = |subject: &&Subject| self.versions(subject).any(|(_, version)| version.is_deleted);
@@ -298,13 +320,13 @@ impl Image {
             );
         }
         records.push(Record::Mode(name(scope), Some(mode.name().to_owned())));
-        Ok(Decision { records, answer: Answer::Json(json!({"mode": mode.name()})) })
+        Ok(WritePlan { records, answer: RegistryResponse::Json(json!({"mode": mode.name()})) })
     }
 }
 
-fn referenced(subject: &Subject, number: i32) -> Problem {
+fn referenced(subject: &Subject, number: i32) -> RegistryApiError {
     let key = format!("{{magic=1,keytype=SCHEMA,subject={subject},version={number}}}");
-    Problem::new(42206, format!("One or more references exist to the schema {key}."))
+    RegistryApiError::new(42206, format!("One or more references exist to the schema {key}."))
 }
 
 /// Returns the subject of a record; the default context has none.

@@ -22,7 +22,7 @@ use strandline_registry::percent;
 
 use super::committer::open_table;
 use super::folder::{Folder, Result, TableError, metadata_name, stored_name};
-use super::{BAD_FOLDER, BAD_TABLE, Tables, folder_name, options};
+use super::{BAD_FOLDER, BAD_TABLE, IcebergTables, folder_name, options};
 
 /// The namespace of all tables.
 const NAMESPACE: &str = "topics";
@@ -56,7 +56,7 @@ impl CatalogResponse {
     }
 }
 
-impl Tables {
+impl IcebergTables {
     /// Answers a request with this method and path, which may have a query.
     pub async fn answer(&self, method: &str, path: &str, client: (&Principal, IpAddr)) -> CatalogResponse {
         if !matches!(method, "GET" | "HEAD") {

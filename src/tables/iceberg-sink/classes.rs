@@ -2,7 +2,7 @@
 
 use arrow_schema::{DataType, Fields};
 use strandline_columns::join::join_json;
-use strandline_iceberg::schema::{Field, Ids, Plain, Type};
+use strandline_iceberg::schema::{Field, FieldIdAllocator, PrimitiveType, Type};
 pub(super) use strandline_json::Type as Leaf;
 use strandline_json::raw;
 
@@ -68,28 +68,28 @@ impl Class {
                 return (Class { lists: inner.lists + 1, ..inner }, fields);
             }
             Type::Struct(fields) => return (Class { lists: 0, leaf: Leaf::Object }, fields),
-            Type::Plain(Plain::Boolean) => Leaf::Boolean,
-            Type::Plain(Plain::Long) => Leaf::Long,
-            Type::Plain(Plain::Decimal(20, 0)) => Leaf::Unsigned,
-            Type::Plain(Plain::Double) => Leaf::Double,
-            Type::Plain(Plain::String) => Leaf::Text,
+            Type::Plain(PrimitiveType::Boolean) => Leaf::Boolean,
+            Type::Plain(PrimitiveType::Long) => Leaf::Long,
+            Type::Plain(PrimitiveType::Decimal(20, 0)) => Leaf::Unsigned,
+            Type::Plain(PrimitiveType::Double) => Leaf::Double,
+            Type::Plain(PrimitiveType::String) => Leaf::Text,
             _ => Leaf::Other,
         };
         (Class { lists: 0, leaf }, &[])
     }
 
-    fn plain(self) -> Plain {
+    fn plain(self) -> PrimitiveType {
         match self.leaf {
-            Leaf::Boolean => Plain::Boolean,
-            Leaf::Small | Leaf::Long => Plain::Long,
-            Leaf::Unsigned => Plain::Decimal(20, 0),
-            Leaf::Double => Plain::Double,
-            _ => Plain::String,
+            Leaf::Boolean => PrimitiveType::Boolean,
+            Leaf::Small | Leaf::Long => PrimitiveType::Long,
+            Leaf::Unsigned => PrimitiveType::Decimal(20, 0),
+            Leaf::Double => PrimitiveType::Double,
+            _ => PrimitiveType::String,
         }
     }
 
     /// Returns the type of a new column; its structs have no fields yet.
-    pub(super) fn column(self, ids: &mut Ids) -> Type {
+    pub(super) fn column(self, ids: &mut FieldIdAllocator) -> Type {
         let leaf = if self.leaf == Leaf::Object { Type::Struct(Vec::new()) } else { Type::Plain(self.plain()) };
         let list =
             |kind, _| Type::List(Box::new(Field { id: ids.take(), name: "element".into(), required: false, kind }));

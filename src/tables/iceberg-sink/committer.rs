@@ -16,14 +16,14 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::fields::FieldColumns;
 use strandline_iceberg::metadata::{Partitioning, TableMetadata};
-use strandline_iceberg::schema::{Field, Plain, Schema, Type};
+use strandline_iceberg::schema::{Field, PrimitiveType, Schema, Type};
 use tokio::runtime::Handle;
 
 use super::fill::{Columns, Files, Filled, Filling, Uploads, Values};
 use super::folder::{Folder, Result, TableError};
 use super::source::{Reached, Readable};
 use super::table::{Change, Table, commit_name};
-use super::{BAD_TABLE, KEY_VALUE, Tables};
+use super::{BAD_TABLE, IcebergTables, KEY_VALUE};
 
 pub(super) use inherit::Heir;
 use modes::Modes;
@@ -47,14 +47,15 @@ pub(super) async fn open_table(folder: Folder, mode: &str, by: Partitioning, now
 /// Returns the metadata of a new table of a topic at `location`. Fields of values get their columns with the first records;
 /// `fields` has those that are known already.
 fn new_table(location: String, fields: &[(&str, DataType)], by: Partitioning, now: Timestamp) -> TableMetadata {
-    let header = [Field::plain(8, "key", true, Plain::String), Field::plain(9, "value", false, Plain::Binary)];
+    let header =
+        [Field::plain(8, "key", true, PrimitiveType::String), Field::plain(9, "value", false, PrimitiveType::Binary)];
     let header = Field { id: 7, name: "element".to_owned(), required: true, kind: Type::Struct(header.into()) };
     let headers = Field { id: 6, name: "headers".to_owned(), required: true, kind: Type::List(Box::new(header)) };
     let own = vec![
-        Field::plain(1, "partition", true, Plain::Int),
-        Field::plain(2, "offset", true, Plain::Long),
-        Field::plain(3, "timestamp", false, Plain::Timestamptz),
-        Field::plain(4, "key", false, Plain::Binary),
+        Field::plain(1, "partition", true, PrimitiveType::Int),
+        Field::plain(2, "offset", true, PrimitiveType::Long),
+        Field::plain(3, "timestamp", false, PrimitiveType::Timestamptz),
+        Field::plain(4, "key", false, PrimitiveType::Binary),
         headers,
     ];
     let mut columns = Columns { schema: Schema { id: 0, fields: own }, ids: 9, fields: FieldColumns::default() };
@@ -201,7 +202,7 @@ impl TopicTables {
     }
 
     /// Sends the tables to the other catalog, unless it has them already.
-    pub(super) async fn send_to_external(&mut self, tables: &Tables, topic: &str) {
+    pub(super) async fn send_to_external(&mut self, tables: &IcebergTables, topic: &str) {
         let sent = &mut self.sent;
         let second = self.bad.as_ref().and_then(|(_, table)| Some((format!("{topic}{BAD_TABLE}"), table.as_ref()?)));
         for (name, table) in [(topic.to_owned(), &self.table)].into_iter().chain(second) {

@@ -20,14 +20,14 @@ use strandline_config::security::SecurityConfigReader;
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_connection::ConnectionFactory;
 use strandline_iceberg::metadata::TableMetadata;
-use strandline_iceberg::rest::{self, Origin};
+use strandline_iceberg::rest::{self, TableOwner};
 use strandline_registry::percent;
 use strandline_security::http::{HttpRequestSpec, HttpUrl, exchange};
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_store::tables_folder;
 use tokio::sync::OnceCell;
 
-use super::Tables;
+use super::IcebergTables;
 
 /// The options, besides those of TLS.
 const OPTIONS: [&str; 7] = ["warehouse", "namespace", "token", "credential", "scope", "oauth2-server-uri", "replaces"];
@@ -81,24 +81,24 @@ impl ExternalCatalog {
         let tables = format!("{prefix}/namespaces/{}/tables", percent::encode(self.namespace()));
         let (mut there, replaced) = (plain, self.option("replaces").map(tables_folder));
         let mut copy = self.copy(&tables, &there, own, token).await?;
-        if rest::origin(own, &copy, replaced.as_deref()) == Origin::OtherTopic {
+        if rest::origin(own, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             there = format!("{there}_{:08x}", crc32c::crc32c(name.as_bytes()));
             copy = self.copy(&tables, &there, own, token).await?;
         }
         let path = format!("{tables}/{there}");
         match rest::origin(own, &copy, replaced.as_deref()) {
-            Origin::EarlierTopic => {
+            TableOwner::EarlierTopic => {
                 // Its files stay.
                 self.understood(self.ask("DELETE", &format!("{path}?purgeRequested=false"), None, token).await?)?;
                 copy = self.copy(&tables, &there, own, token).await?;
             }
-            Origin::OtherCluster(id) => {
+            TableOwner::OtherCluster(id) => {
                 return Err(format!(
                     "table {there} there belongs to cluster {id}: if this cluster takes its place, add replaces={id} to {}",
                     key::ICEBERG_REST_CATALOG_OPTIONS.name()
                 ));
             }
-            Origin::Other | Origin::OtherTopic => {}
+            TableOwner::Other | TableOwner::OtherTopic => {}
         }
         if let Some(request) = rest::update(own, &copy)? {
             self.understood(self.ask("POST", &path, Some(&request), token).await?)?;
@@ -271,7 +271,7 @@ pub(crate) fn check(values: &ConfigValues) -> Result<(), String> {
     url(values)?.filter(|url| url.is_secure).map_or(Ok(()), |url| tls(&url, &options).map(drop))
 }
 
-impl Tables {
+impl IcebergTables {
     /// Sends a table to the other catalog, if there is one. Returns whether the copy there is up to date.
     pub(super) async fn send_to_external(&self, name: &str, own: &TableMetadata) -> bool {
         let sent = async {

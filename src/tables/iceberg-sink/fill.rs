@@ -10,7 +10,7 @@ use arrow_select::take::take;
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_common::ids::Offset;
 use strandline_common::shutdown::Shutdown;
-use strandline_iceberg::Written;
+use strandline_iceberg::WrittenDataFile;
 use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::fields::FieldColumns;
 use strandline_iceberg::manifest::DataFile;
@@ -105,8 +105,8 @@ impl Files {
         self.upload(done.unwrap_or_default(), uploads)
     }
 
-    fn upload(&mut self, files: Vec<Written>, uploads: &Uploads) -> Result<()> {
-        for Written { bytes, mut file } in files {
+    fn upload(&mut self, files: Vec<WrittenDataFile>, uploads: &Uploads) -> Result<()> {
+        for WrittenDataFile { bytes, mut file } in files {
             let name = format!("data/{}-{}.parquet", self.name, self.files.len());
             file.path = self.folder.url_of(&name);
             uploads.run(self.folder.put(&name, bytes))?;
@@ -168,7 +168,7 @@ impl Filling {
             start: ScanBound::Offset(range.start),
             end: ScanBound::Offset(range.end),
             partitions: Some(vec![range.partition]),
-            shape: ScanSchema { binary: Binary::Small, ..ScanSchema::default() },
+            scan_schema: ScanSchema { binary: Binary::Small, ..ScanSchema::default() },
             ..ScanOptions::default()
         };
         if let Values::WithSchemas(schemas) = &self.values {

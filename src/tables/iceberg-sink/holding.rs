@@ -15,7 +15,7 @@ use strandline_metadata::image::TopicImage;
 use strandline_replica::Partition;
 
 use super::folder::Folder;
-use super::{Tables, folder_name};
+use super::{IcebergTables, folder_name};
 
 /// How often the offsets of tables that other brokers commit are read.
 const READ: Duration = Duration::from_secs(30);
@@ -60,9 +60,9 @@ impl Wait {
     }
 }
 
-impl Tables {
+impl IcebergTables {
     /// Makes compaction and retention wait for the tables.
-    pub(super) fn hold_records(self: &Arc<Tables>) {
+    pub(super) fn hold_records(self: &Arc<IcebergTables>) {
         let tables = Arc::downgrade(self);
         let limit = move |partition: &Partition| tables.upgrade().map_or(0, |tables| tables.removable(partition));
         self.broker.limit_removal(limit);
@@ -108,7 +108,7 @@ impl Tables {
     }
 
     /// Reads the offsets of the tables that other brokers commit, until this one stops.
-    pub(super) async fn follow_offsets(self: Arc<Tables>, mut turn: ClockWorkGuard) {
+    pub(super) async fn follow_offsets(self: Arc<IcebergTables>, mut turn: ClockWorkGuard) {
         let Some(store) = &self.store else { return };
         loop {
             let next = self.node.clock.turn(READ);

@@ -67,9 +67,9 @@ use folder::{Folder, TableError};
 pub use catalog::CatalogResponse;
 use external_catalog::ExternalCatalog;
 
-/// Gives a broker its [`Tables`].
+/// Gives a broker its [`IcebergTables`].
 pub const PROVIDER: IcebergSinkServiceFactory =
-    IcebergSinkServiceFactory { check: check_options, create: Tables::create };
+    IcebergSinkServiceFactory { check: check_options, create: IcebergTables::create };
 
 /// How often the broker looks for topics that have become tables, or that it leads now.
 const LOOK: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ const KEY_VALUE: &str = "key_value";
 
 /// The tables of the cluster, as one broker serves them.
 #[derive(Debug)]
-pub struct Tables {
+pub struct IcebergTables {
     node: Arc<LocalNode>,
     broker: BrokerHandle,
     store: Option<Store>,
@@ -136,15 +136,15 @@ fn folder_name(topic: &str, id: Uuid) -> String {
     format!("{topic}-{id}")
 }
 
-impl Tables {
+impl IcebergTables {
     /// Returns the tables of a broker that was started with [`PROVIDER`].
-    pub fn of(service: &dyn IcebergSinkService) -> Option<&Tables> {
+    pub fn of(service: &dyn IcebergSinkService) -> Option<&IcebergTables> {
         (service as &dyn Any).downcast_ref()
     }
 
     fn create(broker: BrokerHandle, store: Option<Store>) -> Result<Arc<dyn IcebergSinkService>, String> {
         let external = ExternalCatalog::of(&broker.node().values(), broker.connector())?;
-        let tables = Arc::new(Tables {
+        let tables = Arc::new(IcebergTables {
             node: broker.node().clone(),
             broker,
             store,
@@ -207,7 +207,7 @@ impl Tables {
     }
 
     /// Starts a task for each table that this broker commits, unless it already has one.
-    fn start_committers(self: &Arc<Tables>) {
+    fn start_committers(self: &Arc<IcebergTables>) {
         for led in self.led() {
             if let Entry::Vacant(entry) = self.running.lock().entry(led.id) {
                 entry.insert((led.name.clone(), self.node.clock.now()));
@@ -217,7 +217,7 @@ impl Tables {
     }
 
     /// Commits a table until another broker leads its topic, or it is no table any more.
-    async fn keep(self: Arc<Tables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
+    async fn keep(self: Arc<IcebergTables>, name: String, id: Uuid, mut turn: ClockWorkGuard) {
         let mut table = None;
         loop {
             let led = self.broker.read(|image| self.led_in(image, image.topic_by_id(id)?));
@@ -318,8 +318,8 @@ impl Tables {
     }
 }
 
-impl IcebergSinkService for Tables {
-    fn start(self: Arc<Tables>) {
+impl IcebergSinkService for IcebergTables {
+    fn start(self: Arc<IcebergTables>) {
         if self.store.is_none() {
             return;
         }
@@ -343,7 +343,7 @@ impl IcebergSinkService for Tables {
         });
     }
 
-    fn drain(self: Arc<Tables>) -> BoxFuture<'static, ()> {
+    fn drain(self: Arc<IcebergTables>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if self.store.is_none() {
                 return;

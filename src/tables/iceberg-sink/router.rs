@@ -14,8 +14,8 @@ use std::collections::{HashMap, HashSet};
 use std::io::Write;
 
 use arrow_schema::{Field as ArrowField, Fields};
-use strandline_iceberg::fields::{FieldColumns, Notes, Role, short_name};
-use strandline_iceberg::schema::{FIELD_ID, Field, Ids};
+use strandline_iceberg::fields::{ColumnAnnotations, ColumnRole, FieldColumns, short_name};
+use strandline_iceberg::schema::{FIELD_ID, Field, FieldIdAllocator};
 use strandline_json::raw::{self, Member};
 
 use super::classes::{Class, JSON, Leaf, MAX_DEPTH, most_lists};
@@ -75,7 +75,7 @@ impl Column {
 /// What all objects share.
 #[derive(Debug)]
 struct State {
-    ids: Ids,
+    ids: FieldIdAllocator,
     /// The id from which on columns are not in the table yet, so that their types may change.
     first_new: i32,
     count: usize,
@@ -98,7 +98,7 @@ impl Router {
         let FieldColumns { top, notes } = &columns.fields;
         let names: HashMap<i32, &str> =
             top.iter().flat_map(|(name, ids)| ids.iter().map(|id| (*id, name.as_str()))).collect();
-        let (ids, first_new) = (Ids { last: columns.ids }, columns.ids + 1);
+        let (ids, first_new) = (FieldIdAllocator { last: columns.ids }, columns.ids + 1);
         let lists_left = most_lists(&columns.schema.fields);
         let mut state = State { ids, first_new, count: 0, stamp: 0, cells: 0, lists_left };
         let mut root = Object::of(&columns.schema.fields, notes, Some(&names), &mut state.count);
@@ -136,18 +136,18 @@ impl Router {
 
 impl Object {
     /// Returns the columns of a struct, or with `top` those of a table that belong to fields of these names.
-    fn of(fields: &[Field], notes: &Notes, top: Option<&HashMap<i32, &str>>, count: &mut usize) -> Object {
+    fn of(fields: &[Field], notes: &ColumnAnnotations, top: Option<&HashMap<i32, &str>>, count: &mut usize) -> Object {
         let mut object = Object::default();
         for field in fields {
             let (class, inner) = Class::of_column(&field.kind);
             let class = match notes.roles.get(&field.id) {
-                Some(Role::Others) => {
+                Some(ColumnRole::Others) => {
                     object.others = Some(field.id);
                     continue;
                 }
-                Some(Role::Replaced) => continue,
-                Some(Role::Json) => JSON,
-                Some(Role::Empty) => Class { leaf: Leaf::Unknown, ..class },
+                Some(ColumnRole::Replaced) => continue,
+                Some(ColumnRole::Json) => JSON,
+                Some(ColumnRole::Empty) => Class { leaf: Leaf::Unknown, ..class },
                 None => class,
             };
             let Some(name) = top.map_or(Some(notes.source(field)), |names| names.get(&field.id).copied()) else {
@@ -269,7 +269,7 @@ impl Object {
         all.map(|(own, kind)| ArrowField::new(own.to_string(), kind, true).with_metadata(id(own))).collect()
     }
 
-    fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut Ids) {
+    fn store(&self, fields: &mut Vec<Field>, known: &mut FieldColumns, is_top: bool, ids: &mut FieldIdAllocator) {
         let mut places: HashMap<i32, usize> = fields.iter().map(|field| field.id).zip(0..).collect();
         for slot in &self.slots {
             // Whether a column has the name of the field itself.
@@ -283,12 +283,12 @@ impl Object {
                         _ => slot.name.clone(),
                     };
                     // The first lists with items take over the name of the empty ones.
-                    let is_empty = |it: &&Column| known.notes.roles.get(&it.id) == Some(&Role::Empty);
+                    let is_empty = |it: &&Column| known.notes.roles.get(&it.id) == Some(&ColumnRole::Empty);
                     let empty = slot.columns.iter().filter(|_| class.lists > 0).find(is_empty);
                     if let Some(old) = empty.and_then(|old| places.get(&old.id)).map(|at| &mut fields[*at]) {
                         name = old.name.clone();
                         old.name.push_str("_empty");
-                        known.notes.roles.insert(old.id, Role::Replaced);
+                        known.notes.roles.insert(old.id, ColumnRole::Replaced);
                         known.notes.sources.extend((!is_top).then(|| (old.id, slot.name.clone())));
                     }
                     match is_top {
@@ -300,8 +300,8 @@ impl Object {
                 }
                 is_named |= *class != JSON;
                 match class.leaf {
-                    Leaf::Json => known.notes.roles.insert(*id, Role::Json),
-                    Leaf::Unknown => known.notes.roles.insert(*id, Role::Empty),
+                    Leaf::Json => known.notes.roles.insert(*id, ColumnRole::Json),
+                    Leaf::Unknown => known.notes.roles.insert(*id, ColumnRole::Empty),
                     _ => known.notes.roles.remove(id),
                 };
                 if let Some(inner) = fields[places[id]].kind.fields_mut().filter(|_| class.leaf == Leaf::Object) {
@@ -311,7 +311,7 @@ impl Object {
         }
         if let Some(id) = self.others.filter(|id| !places.contains_key(id)) {
             fields.push(Field { id, name: OTHERS.to_owned(), required: false, kind: JSON.column(ids) });
-            known.notes.roles.insert(id, Role::Others);
+            known.notes.roles.insert(id, ColumnRole::Others);
         }
     }
 }

@@ -12,9 +12,9 @@ use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
-use strandline_scan::{Form, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
+use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
-use super::Tables;
+use super::IcebergTables;
 use super::folder::{Result, TableError};
 
 /// The delays of the client for other brokers.
@@ -79,7 +79,7 @@ impl ScanSource for OnePartition {
     }
 }
 
-impl Tables {
+impl IcebergTables {
     /// Returns the partitions of a topic, whose leaders are given in their order. Those without a leader are left out. The
     /// next records to read are at the offsets in `next`. Reads from other brokers fail after `stop`.
     pub(super) async fn partitions_of(
@@ -161,7 +161,7 @@ impl Tables {
                 }
             }
         };
-        let reading = self.node.shutdown.blocking(move || strandline_scan::stored_schemas(source, Form::Value));
+        let reading = self.node.shutdown.blocking(move || strandline_scan::stored_schemas(source, ColumnForm::Value));
         Ok(reading.await.ok_or(TableError::Stopping)??)
     }
 

@@ -108,7 +108,7 @@ impl Topic {
                 partition: TopicPartition::new("t", partition),
                 dir: format!("/t-{partition}").into(),
                 config: LogConfig::default(),
-                handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
+                file_cache: FileCache::new(Arc::new(MemoryFs::new()), 64),
                 recovery_point: 0,
                 log_start_offset: 0,
                 cleaned_to: 0,

@@ -15,8 +15,8 @@ use std::borrow::Cow;
 use arrow_schema::DataType;
 use strandline_columns::join::join;
 use strandline_columns::types::pair_of;
-use strandline_iceberg::fields::{Notes, Role, short_name};
-use strandline_iceberg::schema::{Field, Ids, Plain, Type, is_untyped};
+use strandline_iceberg::fields::{ColumnAnnotations, ColumnRole, short_name};
+use strandline_iceberg::schema::{Field, FieldIdAllocator, PrimitiveType, Type, is_untyped};
 
 use super::fill::Columns;
 
@@ -32,7 +32,8 @@ impl Columns {
         for id in known.iter().rev().copied() {
             let column = schema.fields.iter_mut().find(|field| field.id == id && takes_values(field, notes));
             let Some(column) = column else { continue };
-            let (mut wider, mut changed, mut ids) = (column.clone(), Cow::Borrowed(&*notes), Ids { last: self.ids });
+            let (mut wider, mut changed, mut ids) =
+                (column.clone(), Cow::Borrowed(&*notes), FieldIdAllocator { last: self.ids });
             if widen_field(&mut wider, kind, &mut changed, &mut ids).is_some() {
                 if let Cow::Owned(changed) = changed {
                     *notes = changed;
@@ -47,7 +48,7 @@ impl Columns {
         for column in schema.fields.iter_mut().filter(|field| known.contains(&field.id)) {
             free_name = free_name.or_else(|| replace(column, kind, notes));
         }
-        let mut ids = Ids { last: self.ids };
+        let mut ids = FieldIdAllocator { last: self.ids };
         let mut column = new_field(name, kind, notes, &mut ids);
         if !known.is_empty() {
             column.name = free_name.unwrap_or_else(|| format!("{name}_{}", short_name(&column.kind)));
@@ -60,32 +61,33 @@ impl Columns {
     }
 }
 
-fn takes_values(column: &Field, notes: &Notes) -> bool {
-    matches!(notes.roles.get(&column.id), None | Some(Role::Empty))
+fn takes_values(column: &Field, notes: &ColumnAnnotations) -> bool {
+    matches!(notes.roles.get(&column.id), None | Some(ColumnRole::Empty))
 }
 
 /// Renames a column that has had no typed values, if those of `kind` may be its first ones. Returns the name that it had.
-fn replace(column: &mut Field, kind: &DataType, notes: &mut Notes) -> Option<String> {
-    *notes.roles.get_mut(&column.id).filter(|role| **role == Role::Empty && kind.is_nested())? = Role::Replaced;
+fn replace(column: &mut Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Option<String> {
+    *notes.roles.get_mut(&column.id).filter(|role| **role == ColumnRole::Empty && kind.is_nested())? =
+        ColumnRole::Replaced;
     let renamed = format!("{}_empty", column.name);
     Some(std::mem::replace(&mut column.name, renamed))
 }
 
-fn new_field(name: &str, kind: &DataType, notes: &mut Notes, ids: &mut Ids) -> Field {
+fn new_field(name: &str, kind: &DataType, notes: &mut ColumnAnnotations, ids: &mut FieldIdAllocator) -> Field {
     let field = Field { id: ids.take(), name: name.to_owned(), required: false, kind: Type::of_arrow(kind, ids) };
     with_role(field, kind, notes)
 }
 
 /// Returns a field made from `kind` [`without_nulls`], and notes if it has no type yet.
-fn with_role(field: Field, kind: &DataType, notes: &mut Notes) -> Field {
-    notes.roles.extend(is_untyped(kind).then_some((field.id, Role::Empty)));
+fn with_role(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Field {
+    notes.roles.extend(is_untyped(kind).then_some((field.id, ColumnRole::Empty)));
     without_nulls(field, kind, notes)
 }
 
 /// Returns a field made from `kind` without the fields in it that are always null.
-fn without_nulls(field: Field, kind: &DataType, notes: &mut Notes) -> Field {
+fn without_nulls(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Field {
     let kind = match (field.kind, kind, pair_of(kind)) {
-        (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(Plain::String),
+        (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(PrimitiveType::String),
         (Type::Struct(fields), DataType::Struct(kinds), _) => {
             let left = fields.into_iter().zip(kinds).filter(|(_, kind)| !kind.data_type().is_null());
             Type::Struct(left.map(|(field, kind)| with_role(field, kind.data_type(), notes)).collect())
@@ -100,7 +102,12 @@ fn without_nulls(field: Field, kind: &DataType, notes: &mut Notes) -> Field {
 }
 
 /// Calls [`widen`] for a column. With its first typed values it becomes an ordinary one.
-fn widen_field(column: &mut Field, kind: &DataType, notes: &mut Cow<'_, Notes>, ids: &mut Ids) -> Option<()> {
+fn widen_field(
+    column: &mut Field,
+    kind: &DataType,
+    notes: &mut Cow<'_, ColumnAnnotations>,
+    ids: &mut FieldIdAllocator,
+) -> Option<()> {
     widen(&mut column.kind, kind, notes, ids)?;
     if notes.roles.contains_key(&column.id) && !is_untyped(kind) {
         notes.to_mut().roles.remove(&column.id);
@@ -109,10 +116,15 @@ fn widen_field(column: &mut Field, kind: &DataType, notes: &mut Cow<'_, Notes>, 
 }
 
 /// Changes a type so that it holds the values of `kind` too. Returns `None` if it cannot: the type is then partly changed.
-fn widen(known: &mut Type, kind: &DataType, notes: &mut Cow<'_, Notes>, ids: &mut Ids) -> Option<()> {
+fn widen(
+    known: &mut Type,
+    kind: &DataType,
+    notes: &mut Cow<'_, ColumnAnnotations>,
+    ids: &mut FieldIdAllocator,
+) -> Option<()> {
     match (&mut *known, kind) {
         (_, DataType::Null) => {}
-        (Type::Plain(Plain::String), _) if is_untyped(kind) => {}
+        (Type::Plain(PrimitiveType::String), _) if is_untyped(kind) => {}
         (Type::Struct(fields), DataType::Struct(kinds)) => {
             for (name, kind) in kinds.iter().map(|it| (it.name(), it.data_type())).filter(|(_, it)| !it.is_null()) {
                 if let Some(field) = fields.iter_mut().find(|it| notes.source(it) == name && takes_values(it, notes)) {
@@ -135,7 +147,7 @@ fn widen(known: &mut Type, kind: &DataType, notes: &mut Cow<'_, Notes>, ids: &mu
         }
         (Type::Plain(_), kind) => {
             // Plain types need no ids.
-            let new = Type::of_arrow(kind, &mut Ids { last: 0 });
+            let new = Type::of_arrow(kind, &mut FieldIdAllocator { last: 0 });
             let (own, other) = (known.to_arrow(), new.to_arrow());
             if join(&own, &other).filter(|_| may_promote(&own, &other))? != own {
                 *known = new;
@@ -164,7 +176,7 @@ mod tests {
     use super::*;
 
     fn table() -> Columns {
-        let fields = vec![Field::plain(1, "offset", true, Plain::Long)];
+        let fields = vec![Field::plain(1, "offset", true, PrimitiveType::Long)];
         Columns { schema: Schema { id: 0, fields }, ids: 1, fields: FieldColumns::default() }
     }
 

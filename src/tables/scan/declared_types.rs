@@ -10,7 +10,7 @@ use arrow_schema::{ArrowError, DataType, Field, Fields, Schema, SchemaRef};
 use arrow_select::take::take;
 use strandline_codecs::recast;
 use strandline_columns::types::{item_of, names, retyped, with_children};
-use strandline_columns::{BadValue, Reason};
+use strandline_columns::{BadValue, MismatchReason};
 
 /// Returns the columns to decode for these declared columns.
 pub(super) fn decodable(declared: &Schema) -> SchemaRef {
@@ -54,7 +54,8 @@ pub(super) fn narrow(
         let cast = recast(&cell, kind);
         kept.push(cast.is_ok().then_some(row as u64));
         if let Err(error) = cast {
-            let reason = Reason::Value(format!("field {} does not fit its declared type: {error}", declared.name()));
+            let reason =
+                MismatchReason::Value(format!("field {} does not fit its declared type: {error}", declared.name()));
             bad.push(BadValue { row, bytes: raw.get(row).cloned().unwrap_or_default(), reason });
         }
     }

@@ -9,7 +9,7 @@ use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
 use super::schema::error_fields;
-use strandline_columns::model::Findings;
+use strandline_columns::model::ModelFindings;
 use strandline_columns::{BadValue, count};
 
 /// What a reader has found in the values so far, for warnings to the user.
@@ -23,7 +23,7 @@ pub struct DecodeWarnings {
     /// The warnings about values that were read otherwise than they were probably meant.
     pub warnings: BTreeSet<String>,
     /// What the columns of a model have had.
-    pub of_model: Findings,
+    pub of_model: ModelFindings,
 }
 
 impl DecodeWarnings {

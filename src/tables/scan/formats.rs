@@ -12,18 +12,18 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 use strandline_columns::data;
 use strandline_json::raw;
 use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
-use super::schema::{DecodeErrorPolicy, Inferred, PrimitiveSerdeFormat, ScanColumn, ScanSchema};
+use super::schema::{DecodeErrorPolicy, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
 
 /// Returns the schemas of one topic's keys or values; `None` if there is no registry. A call may read a topic, so it is made
 /// only for records that have the id of a schema.
-pub type SchemaLookup = Arc<dyn Fn(Form) -> Result<Option<Arc<ValueSchemas>>, ScanError> + Send + Sync>;
+pub type SchemaLookup = Arc<dyn Fn(ColumnForm) -> Result<Option<Arc<ValueSchemas>>, ScanError> + Send + Sync>;
 
 /// A format that `auto` can choose.
 #[derive(Debug, Clone)]
@@ -108,13 +108,13 @@ fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
 }
 
 impl TopicScan {
-    /// Returns the format of the keys ([`Form::Key`]) or the values, from about `rows` records, or from all if it is `None`.
+    /// Returns the format of the keys ([`ColumnForm::Key`]) or the values, from about `rows` records, or from all if it is `None`.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`](super::ScanReader::next_batch), and of a registry that does not answer.
     pub fn format(
         &self,
-        form: Form,
+        form: ColumnForm,
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<DetectedPayloadFormat, ScanError> {
@@ -145,31 +145,31 @@ impl TopicScan {
             }
         }
         // Other bytes may begin like an id, as the int64 16777216 does.
-        let is_usable = self.shape.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
+        let is_usable = self.scan_schema.on_error != DecodeErrorPolicy::Raise || surveyed.sample_decodes(&schemas)?;
         Ok(if is_usable { DetectedPayloadFormat::Schema(schemas) } else { found.plain_format() })
     }
 
     /// Returns whether the keys or the values of a sample can be decoded with their schemas.
     fn sample_decodes(&self, schemas: &Arc<ValueSchemas>) -> Result<bool, ScanError> {
         let rows = Some(INFERRED_FROM);
-        let shape = match schemas.form() {
-            Form::Key => {
+        let scan_schema = match schemas.form() {
+            ColumnForm::Key => {
                 let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
                 ScanSchema { key_schemas, ..ScanSchema::of(&[ScanColumn::Key]) }
             }
-            Form::Value | Form::Debezium => {
+            ColumnForm::Value | ColumnForm::Debezium => {
                 let json = Some(Arc::new(self.infer_schemas(schemas, rows)?));
-                let shape = ScanSchema {
+                let scan_schema = ScanSchema {
                     json,
                     schemas: Some(schemas.clone()),
-                    inferred: Inferred::Fields,
+                    inferred: SchemaOrigin::Fields,
                     ..ScanSchema::default()
                 };
-                shape.choose(None)?
+                scan_schema.choose(None)?
             }
         };
         for part in self.sample_or_all(rows) {
-            let mut reader = part.with_shape(shape.clone())?.reader_of_all();
+            let mut reader = part.with_shape(scan_schema.clone())?.reader_of_all();
             loop {
                 match reader.next_batch() {
                     Ok(Some(_)) => {}
@@ -196,7 +196,7 @@ impl TopicScan {
         let mut has_object = false;
         let mut ids = HashSet::new();
         for part in self.sample_or_all(rows) {
-            part.look(Form::Value, &mut |value, header| {
+            part.look(ColumnForm::Value, &mut |value, header| {
                 has_object = has_object || is_object(data(value));
                 ids.extend(framing::split(value, header).ok().map(|(id, _)| id));
                 Ok(())
@@ -208,7 +208,7 @@ impl TopicScan {
         if ids.is_empty() {
             return Ok(None);
         }
-        let Some(schemas) = catalog(Form::Value)? else { return Ok(None) };
+        let Some(schemas) = catalog(ColumnForm::Value)? else { return Ok(None) };
         schemas.set_topic(self.topic());
         for id in &ids {
             if is_known(&schemas, id)? {
@@ -225,26 +225,30 @@ impl TopicScan {
     /// The errors of [`TopicScan::format`], [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
     pub fn auto_shape(
         &self,
-        mut shape: ScanSchema,
+        mut scan_schema: ScanSchema,
         [keys, values]: [bool; 2],
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<ScanSchema, ScanError> {
-        match keys.then(|| self.format(Form::Key, catalog, rows)).transpose()? {
+        match keys.then(|| self.format(ColumnForm::Key, catalog, rows)).transpose()? {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
-                shape.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
+                scan_schema.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
             }
-            Some(DetectedPayloadFormat::Json) => shape.key_json = Some(self.infer_json_key(rows)?),
-            Some(DetectedPayloadFormat::Text) => shape.key = PrimitiveSerdeFormat::Utf8,
+            Some(DetectedPayloadFormat::Json) => scan_schema.key_json = Some(self.infer_json_key(rows)?),
+            Some(DetectedPayloadFormat::Text) => scan_schema.key = PrimitiveSerdeFormat::Utf8,
             Some(DetectedPayloadFormat::Binary) | None => {}
         }
-        let fields = match values.then(|| self.format(Form::Value, catalog, rows)).transpose()? {
-            Some(DetectedPayloadFormat::Schema(schemas)) => self.infer_schemas(shape.schemas.insert(schemas), rows)?,
+        let fields = match values.then(|| self.format(ColumnForm::Value, catalog, rows)).transpose()? {
+            Some(DetectedPayloadFormat::Schema(schemas)) => {
+                self.infer_schemas(scan_schema.schemas.insert(schemas), rows)?
+            }
             Some(DetectedPayloadFormat::Json) => self.infer_json(rows.unwrap_or(usize::MAX))?,
-            Some(DetectedPayloadFormat::Text) => return Ok(ScanSchema { value: PrimitiveSerdeFormat::Utf8, ..shape }),
-            Some(DetectedPayloadFormat::Binary) | None => return Ok(shape),
+            Some(DetectedPayloadFormat::Text) => {
+                return Ok(ScanSchema { value: PrimitiveSerdeFormat::Utf8, ..scan_schema });
+            }
+            Some(DetectedPayloadFormat::Binary) | None => return Ok(scan_schema),
         };
-        Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: Inferred::Fields, ..shape })
+        Ok(ScanSchema { json: Some(Arc::new(fields)), inferred: SchemaOrigin::Fields, ..scan_schema })
     }
 
     /// Returns the same rows for a person: with the format `auto` for the keys, the values or both, as in
@@ -253,15 +257,15 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::auto_shape`].
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
-        let has = |wanted| self.shape.columns.iter().any(|(_, column)| *column == wanted);
+        let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
-        let shape = self.auto_shape(self.shape.clone(), parts, catalog, None)?;
+        let scan_schema = self.auto_shape(self.scan_schema.clone(), parts, catalog, None)?;
         if !parts[1] {
-            return self.with_shape(shape);
+            return self.with_shape(scan_schema);
         }
-        let own = self.shape.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
+        let own = self.scan_schema.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
         let own: Vec<_> = own.map(|(name, column)| (name.clone(), column.name().to_owned())).collect();
-        self.with_shape(shape.choose(Some(&own))?)
+        self.with_shape(scan_schema.choose(Some(&own))?)
     }
 
     /// Returns a scan of all records of its topic.
@@ -287,7 +291,7 @@ impl ScanSchema {
             (None, None) => self.key.name(),
         };
         let value = match (&self.schemas, &self.json) {
-            (Some(schemas), _) if schemas.form() == Form::Debezium => "debezium",
+            (Some(schemas), _) if schemas.form() == ColumnForm::Debezium => "debezium",
             (Some(_), _) => "schema",
             (None, Some(_)) => "json",
             (None, None) => self.value.name(),

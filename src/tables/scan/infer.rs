@@ -6,16 +6,16 @@ use std::sync::Arc;
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, Schema};
-use strandline_codecs::catalog::{Form, ValueSchemas};
-use strandline_codecs::infer::{Look, PIECE, Sample, header};
-use strandline_codecs::json_schema::marks::with_untyped;
+use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
+use strandline_codecs::infer::{PIECE, Sample, SampleVisitor, header};
+use strandline_codecs::json_schema::annotations::with_untyped;
 use strandline_codecs::json_schema::settles;
 use strandline_columns::{DateFields, Inference, settled};
 use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, TopicScan};
-use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
+use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
 use super::source::PartitionOffsetRange;
 
 impl TopicScan {
@@ -48,20 +48,21 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
     pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
-        let shape = &self.shape;
-        let is_inferred_json = shape.schemas.is_none() && shape.inferred != Inferred::No;
-        let Some(known) = shape.json.as_ref().filter(|_| is_inferred_json && shape.date_fields == DateFields::None)
+        let scan_schema = &self.scan_schema;
+        let is_inferred_json = scan_schema.schemas.is_none() && scan_schema.inferred != SchemaOrigin::No;
+        let Some(known) =
+            scan_schema.json.as_ref().filter(|_| is_inferred_json && scan_schema.date_fields == DateFields::None)
         else {
             return Ok(Vec::new());
         };
-        let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..shape.clone() })?;
+        let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..scan_schema.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());
         // The known fields keep their indexes, so the columns stay valid.
         let found = parsing.infer(&self.samples(INFERRED_FROM as u64), Inference::new(names), 0)?;
-        let parsed = ScanSchema { json: Some(Arc::new(found)), ..shape.clone() };
+        let parsed = ScanSchema { json: Some(Arc::new(found)), ..scan_schema.clone() };
         let mut paths = Vec::new();
-        for (column, (_, content)) in parsed.schema().fields().iter().zip(&shape.columns) {
-            if shape.field_of(*content).is_some() {
+        for (column, (_, content)) in parsed.schema().fields().iter().zip(&scan_schema.columns) {
+            if scan_schema.field_of(*content).is_some() {
                 add_dates(column.data_type(), &[column.name().clone()], &mut paths);
             }
         }
@@ -71,8 +72,9 @@ impl TopicScan {
     /// Checks that each value is null or a JSON object.
     fn check_json(&self) -> Result<(), ScanError> {
         let json = Some(Arc::new(Schema::empty()));
-        let shape = ScanSchema { columns: Vec::new(), json, on_error: DecodeErrorPolicy::Raise, ..self.shape.clone() };
-        let mut reader = self.with_shape(shape)?.reader();
+        let scan_schema =
+            ScanSchema { columns: Vec::new(), json, on_error: DecodeErrorPolicy::Raise, ..self.scan_schema.clone() };
+        let mut reader = self.with_shape(scan_schema)?.reader();
         loop {
             match reader.next_batch() {
                 Ok(None) => return Ok(()),
@@ -93,16 +95,16 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
     pub fn widened(&self) -> Result<TopicScan, ScanError> {
-        let mut shape = self.shape.clone();
-        if let Some((schemas, kind)) = &mut shape.key_schemas {
+        let mut scan_schema = self.scan_schema.clone();
+        if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
             *kind = self.infer_key(schemas, None)?;
         }
-        if let Some(fields) = &mut shape.key_json {
+        if let Some(fields) = &mut scan_schema.key_json {
             *fields = self.infer_json_key(None)?;
         }
-        match shape.inferred {
-            Inferred::No if shape.is_inferred() => self.with_shape(shape),
-            _ => self.with_shape(shape)?.widened_value(),
+        match scan_schema.inferred {
+            SchemaOrigin::No if scan_schema.is_inferred() => self.with_shape(scan_schema),
+            _ => self.with_shape(scan_schema)?.widened_value(),
         }
     }
 
@@ -111,16 +113,16 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
     pub fn infer_keeping(&self, kept: &Fields) -> Result<Schema, ScanError> {
-        let known = self.shape.json.iter().flat_map(|json| json.fields());
+        let known = self.scan_schema.json.iter().flat_map(|json| json.fields());
         let mut inference = Inference::new(known.map(|field| field.name().as_str()));
         inference.keep(kept);
         self.infer(std::slice::from_ref(self), inference, 0)
     }
 
     fn widened_value(&self) -> Result<TopicScan, ScanError> {
-        let known = self.shape.json.as_ref().map_or(&[][..], |json| json.fields());
+        let known = self.scan_schema.json.as_ref().map_or(&[][..], |json| json.fields());
         let names: Vec<&str> = known.iter().map(|field| field.name().as_str()).collect();
-        let json = match &self.shape.schemas {
+        let json = match &self.scan_schema.schemas {
             Some(schemas) => {
                 let all = self.infer_schemas(schemas, None)?;
                 // The columns refer to the known fields by their indexes, so each stays in its place. One that only other
@@ -135,7 +137,7 @@ impl TopicScan {
             }
             None => self.infer(std::slice::from_ref(self), Inference::new(names.into_iter()), 0)?,
         };
-        self.with_shape(self.shape.widened(json))
+        self.with_shape(self.scan_schema.widened(json))
     }
 
     /// Returns scans of about `rows` records in total.
@@ -164,7 +166,7 @@ impl TopicScan {
 
     /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
     fn infer(&self, scans: &[TopicScan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
-        let mut inference = inference.parsing_dates(self.shape.date_fields.clone());
+        let mut inference = inference.parsing_dates(self.scan_schema.date_fields.clone());
         for scan in scans {
             let mut reader = scan.with_shape(ScanSchema::of(&[ScanColumn::Value]))?.reader();
             while let Some(batch) = reader.next_batch()? {
@@ -176,7 +178,7 @@ impl TopicScan {
     }
 
     /// Returns the columns of values with schemas, from about `rows` records, or from all if it is `None`; for
-    /// [`Form::Key`], the column of the key. Without any record, the schema has the fields of the topic's other records,
+    /// [`ColumnForm::Key`], the column of the key. Without any record, the schema has the fields of the topic's other records,
     /// or none.
     ///
     /// # Errors
@@ -219,8 +221,8 @@ impl TopicScan {
     }
 
     /// Looks at the records of this scan.
-    pub(crate) fn look(&self, form: Form, look: Look<'_>) -> Result<(), ScanError> {
-        let shown = if form == Form::Key { ScanColumn::Key } else { ScanColumn::Value };
+    pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+        let shown = if form == ColumnForm::Key { ScanColumn::Key } else { ScanColumn::Value };
         let mut reader = self.with_shape(ScanSchema::of(&[shown, ScanColumn::Headers]))?.reader();
         while let Some(batch) = reader.next_batch()? {
             let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());

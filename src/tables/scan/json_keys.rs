@@ -5,8 +5,8 @@ use std::sync::Arc;
 use arrow_array::{ArrayRef, StructArray};
 use arrow_buffer::NullBufferBuilder;
 use arrow_schema::{Field, Fields, Schema};
-use strandline_codecs::catalog::Form;
-use strandline_columns::{DateFields, Inference, Inferred, JsonBuilder, Reason, settled};
+use strandline_codecs::catalog::ColumnForm;
+use strandline_columns::{DateFields, Inference, JsonBuilder, MismatchReason, SchemaOrigin, settled};
 
 use super::ScanError;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
@@ -19,9 +19,9 @@ impl TopicScan {
     /// # Errors
     /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
-        let own = infer(&self.sample_or_all(rows), &self.shape.date_fields)?;
+        let own = infer(&self.sample_or_all(rows), &self.scan_schema.date_fields)?;
         if own.is_empty() {
-            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), &self.shape.date_fields)
+            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), &self.scan_schema.date_fields)
         } else {
             Ok(own)
         }
@@ -31,7 +31,7 @@ impl TopicScan {
 fn infer(scans: &[TopicScan], date_fields: &DateFields) -> Result<Fields, ScanError> {
     let mut inference = Inference::default().parsing_dates(date_fields.clone());
     for scan in scans {
-        scan.look(Form::Key, &mut |key, _| {
+        scan.look(ColumnForm::Key, &mut |key, _| {
             inference.push(key);
             Ok(())
         })?;
@@ -49,7 +49,7 @@ pub(super) struct JsonKeyColumnBuilder {
 
 impl JsonKeyColumnBuilder {
     pub(super) fn new(fields: &Fields) -> JsonKeyColumnBuilder {
-        let json = JsonBuilder::new(&Arc::new(Schema::new(fields.clone())), Inferred::Fields);
+        let json = JsonBuilder::new(&Arc::new(Schema::new(fields.clone())), SchemaOrigin::Fields);
         JsonKeyColumnBuilder { fields: fields.clone(), json, nulls: NullBufferBuilder::new(0) }
     }
 
@@ -68,8 +68,8 @@ impl JsonKeyColumnBuilder {
         let mut misfits = false;
         for bad in &decoded.bad {
             match &bad.reason {
-                Reason::Field(misfit) => misfits |= !misfit.is_unreadable,
-                Reason::Value(_) => self.nulls.set_bit(bad.row, false),
+                MismatchReason::Field(misfit) => misfits |= !misfit.is_unreadable,
+                MismatchReason::Value(_) => self.nulls.set_bit(bad.row, false),
             }
         }
         problems.note("key", "json", decoded.bad);

@@ -31,14 +31,14 @@ impl LatestByKeySearch {
     /// # Errors
     /// The errors of [`TopicScan::with_shape`].
     pub fn new(scan: &TopicScan, before: Option<Timestamp>) -> Result<LatestByKeySearch, ScanError> {
-        let shape = ScanSchema::of(&[
+        let scan_schema = ScanSchema::of(&[
             ScanColumn::Partition,
             ScanColumn::Offset,
             ScanColumn::Timestamp,
             ScanColumn::Key,
             ScanColumn::Tombstone,
         ]);
-        let reader = scan.with_shape(shape)?.reader();
+        let reader = scan.with_shape(scan_schema)?.reader();
         Ok(LatestByKeySearch { scan: scan.clone(), reader, before, has_later: false, keys: KeyIndex::default() })
     }
 

@@ -88,7 +88,7 @@ pub use selection::SelectedOffsetsByPartition;
 pub use send::ArrowTableProducer;
 pub use source::{LocalLogSource, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource};
 pub use stored::stored_schemas;
-pub use strandline_codecs::catalog::{Form, ValueSchemas};
+pub use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 pub use time_range::TimeRange;
 
 #[cfg(test)]

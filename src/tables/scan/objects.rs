@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use arrow_array::{ArrayRef, new_empty_array};
 use arrow_schema::{ArrowError, Field, FieldRef};
-use strandline_codecs::json_schema::marks;
-use strandline_codecs::json_schema::write::{Checker, Framing};
+use strandline_codecs::json_schema::annotations;
+use strandline_codecs::json_schema::write::{Framing, RowValidator};
 use strandline_columns::encoder::{self, Encoder, Format};
 use strandline_json::write::Style;
 
@@ -45,7 +45,8 @@ impl JsonEncodingPlan {
                 ));
             }
         }
-        let warning = columns.iter().find_map(|(_, it)| marks::warning(it)).map(OnceLock::from).unwrap_or_default();
+        let warning =
+            columns.iter().find_map(|(_, it)| annotations::warning(it)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
         Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
     }
@@ -62,12 +63,12 @@ impl JsonEncodingPlan {
 pub(super) struct JsonRowWriter<'a> {
     recipe: &'a JsonEncodingPlan,
     row: JsonRowEncoder,
-    checker: Option<Box<Checker<'a>>>,
+    checker: Option<Box<RowValidator<'a>>>,
     buffer: Vec<u8>,
 }
 
 enum JsonRowEncoder {
-    Object(encoder::Objects),
+    Object(encoder::ObjectEncoder),
     /// The only column is the value itself.
     Alone(Encoder),
 }
@@ -79,11 +80,13 @@ impl<'a> JsonRowWriter<'a> {
             (Some(framing), [field], [column]) if framing.top.is_alone() => {
                 Encoder::new(field, column, recipe.format).map(JsonRowEncoder::Alone)
             }
-            (_, fields, columns) => encoder::Objects::new(fields, columns, recipe.format).map(JsonRowEncoder::Object),
+            (_, fields, columns) => {
+                encoder::ObjectEncoder::new(fields, columns, recipe.format).map(JsonRowEncoder::Object)
+            }
         };
         let row = row.ok_or_else(|| ArrowError::SchemaError("a column's type does not match the schema".to_owned()))?;
         let own: Vec<&Field> = recipe.fields.iter().map(AsRef::as_ref).collect();
-        let checker = recipe.framing.as_ref().and_then(|framing| Checker::new(framing, &own)).map(Box::new);
+        let checker = recipe.framing.as_ref().and_then(|framing| RowValidator::new(framing, &own)).map(Box::new);
         Ok(JsonRowWriter { recipe, row, checker, buffer: Vec::new() })
     }
 

@@ -23,7 +23,7 @@ pub struct TopicScanSpec {
     /// The offsets to read.
     pub ranges: Vec<PartitionOffsetRange>,
     /// The columns.
-    pub shape: ScanSchema,
+    pub scan_schema: ScanSchema,
     /// The largest number of rows in one record batch.
     pub batch_rows: usize,
     /// The largest number of rows in total.
@@ -43,7 +43,7 @@ impl TopicScan {
             topic: self.source.topic().to_owned(),
             topic_id: self.source.topic_id(),
             ranges: self.ranges.clone(),
-            shape: self.shape.clone(),
+            scan_schema: self.scan_schema.clone(),
             batch_rows: self.batch_rows,
             limit: self.limit,
             read_committed: self.read_committed,
@@ -57,15 +57,24 @@ impl TopicScan {
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns, batches without rows, and ranges that end before they begin.
     pub fn of_parts(source: SharedScanSource, parts: TopicScanSpec) -> Result<TopicScan, ScanError> {
-        let TopicScanSpec { topic: _, topic_id: _, ranges, shape, batch_rows, limit, read_committed, times, selection } =
-            parts;
-        shape.check()?;
+        let TopicScanSpec {
+            topic: _,
+            topic_id: _,
+            ranges,
+            scan_schema,
+            batch_rows,
+            limit,
+            read_committed,
+            times,
+            selection,
+        } = parts;
+        scan_schema.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
         }
-        let fields = shape.json.as_ref().map_or(0, |json| json.fields().len());
+        let fields = scan_schema.json.as_ref().map_or(0, |json| json.fields().len());
         if let Some((name, _)) =
-            shape.columns.iter().find(|(_, shown)| matches!(shown, ScanColumn::Field(index) if *index >= fields))
+            scan_schema.columns.iter().find(|(_, shown)| matches!(shown, ScanColumn::Field(index) if *index >= fields))
         {
             return Err(ScanError::Invalid(format!(
                 "column {name:?} refers to a field that is missing from the value"
@@ -80,7 +89,7 @@ impl TopicScan {
         Ok(TopicScan {
             source,
             ranges,
-            shape,
+            scan_schema,
             batch_rows,
             limit,
             read_committed,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use arrow_array::RecordBatch;
 use arrow_schema::{ArrowError, Field, Schema};
 use futures_util::future::BoxFuture;
-use strandline_codecs::declared::{Declared, DeclaredRows, EncodedValues};
-use strandline_codecs::json_schema::{marks, write as json_schema};
-use strandline_codecs::{avro_rows, given, protobuf_rows, written_columns};
+use strandline_codecs::declared::{DeclaredRows, DeclaredSchema, EncodedValues};
+use strandline_codecs::json_schema::{annotations, write as json_schema};
+use strandline_codecs::{avro_rows, column_hints, protobuf_rows, written_columns};
 use strandline_registry::SchemaType;
 use strandline_registry::client::{RegistryClient, RegistryError};
 
@@ -28,7 +28,7 @@ impl ArrowProducePlan {
     pub fn declared(
         schema: &Schema,
         options: &ArrowProduceOptions,
-        [key, value]: [Option<Arc<Declared>>; 2],
+        [key, value]: [Option<Arc<DeclaredSchema>>; 2],
     ) -> Result<ArrowProducePlan, ArrowProduceError> {
         let mut own = options.clone();
         for (made, declared) in [(&mut own.key, &key), (&mut own.value, &value)] {
@@ -137,10 +137,11 @@ impl ArrowProducePlan {
                     fields[at].set_name(name);
                 }
                 if let Some(cells) = first.and_then(|first| first.columns().get(indexes[at])) {
-                    fields[at] = given::with_first_cells(&fields[at], cells);
+                    fields[at] = column_hints::with_first_cells(&fields[at], cells);
                 }
             }
-            let (untyped, declaration) = (fields.iter().find_map(marks::warning), given::declaration(&fields, kind));
+            let (untyped, declaration) =
+                (fields.iter().find_map(annotations::warning), column_hints::declaration(&fields, kind));
             let recipe = async {
                 let written =
                     written_columns(registry, (topic, kind), indexes.into_iter().zip(fields).collect()).await?;

@@ -35,13 +35,13 @@ const PARTS_PER_THREAD: usize = 4;
 impl TopicScan {
     /// Reads the scan from its beginning, in its own columns.
     pub fn reader(&self) -> ScanReader {
-        self.read_as(self.schema(), self.shape.clone())
+        self.read_as(self.schema(), self.scan_schema.clone())
     }
 
     /// Reads the scan from its beginning, for a table with all its rows. If its columns were inferred and a value does
     /// not fit, this ends with [`ScanError::Outgrown`], and [`TopicScan::widened`] returns columns that fit.
     pub fn reader_of_all(&self) -> ScanReader {
-        ScanReader { may_outgrow: self.shape.is_inferred(), ..self.reader() }
+        ScanReader { may_outgrow: self.scan_schema.is_inferred(), ..self.reader() }
     }
 
     /// Reads the scan in the types of `wanted`, which must have the same column names in the same order.
@@ -59,15 +59,15 @@ impl TopicScan {
             )));
         }
         let types = || wanted.fields().iter().map(|field| field.data_type());
-        let mut shape = self.shape.clone();
+        let mut scan_schema = self.scan_schema.clone();
         if types().any(|t| matches!(t, DataType::BinaryView | DataType::Utf8View)) {
-            shape.binary = Binary::View;
+            scan_schema.binary = Binary::View;
         } else if types().any(|t| matches!(t, DataType::LargeBinary | DataType::LargeUtf8)) {
-            shape.binary = Binary::Large;
+            scan_schema.binary = Binary::Large;
         } else if types().any(|t| matches!(t, DataType::Binary | DataType::Utf8)) {
-            shape.binary = Binary::Small;
+            scan_schema.binary = Binary::Small;
         }
-        let own = shape.schema();
+        let own = scan_schema.schema();
         for (own, wanted) in own.fields().iter().zip(wanted.fields()) {
             let (from, to) = (own.data_type(), wanted.data_type());
             if !(from.equals_datatype(to) || can_cast_types(from, to)) {
@@ -81,17 +81,17 @@ impl TopicScan {
             if same { own.as_ref().clone() } else { own.as_ref().clone().with_data_type(wanted.data_type().clone()) }
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        Ok(self.read_as(schema, shape))
+        Ok(self.read_as(schema, scan_schema))
     }
 
-    fn read_as(&self, schema: SchemaRef, shape: ScanSchema) -> ScanReader {
-        let of_keys = shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
-        shape.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
+    fn read_as(&self, schema: SchemaRef, scan_schema: ScanSchema) -> ScanReader {
+        let of_keys = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+        scan_schema.schemas.iter().chain(of_keys).for_each(|schemas| schemas.set_topic(self.topic()));
         ScanReader {
-            is_parallel: shape.json.is_some() && self.limit.is_none(),
-            own: shape.schema(),
+            is_parallel: scan_schema.json.is_some() && self.limit.is_none(),
+            own: scan_schema.schema(),
             schema,
-            shape,
+            scan_schema,
             source: self.source.clone(),
             waiting: self.ranges.iter().copied().filter(|range| range.start < range.end).collect(),
             current: None,
@@ -216,7 +216,7 @@ pub struct ScanReader {
     /// The schema in which the rows are built, and the schema in which they are returned.
     own: SchemaRef,
     schema: SchemaRef,
-    shape: ScanSchema,
+    scan_schema: ScanSchema,
     source: SharedScanSource,
     waiting: VecDeque<PartitionOffsetRange>,
     current: Option<ActivePartitionScan>,
@@ -261,7 +261,7 @@ impl ScanReader {
 
     /// Returns whether a valid JSON value so far is null because it does not fit the inferred type of its column.
     pub fn has_lost_values(&self) -> bool {
-        self.has_misfits && self.shape.schemas.is_none() && self.shape.on_error == DecodeErrorPolicy::Null
+        self.has_misfits && self.scan_schema.schemas.is_none() && self.scan_schema.on_error == DecodeErrorPolicy::Null
     }
 
     /// Returns the next rows; `None` at the end. After an error there are no more.
@@ -323,7 +323,7 @@ impl ScanReader {
         }
         self.notices.add(notices);
         self.has_misfits |= misfits;
-        self.notices.untyped.extend(self.shape.untyped(&batch).cloned());
+        self.notices.untyped.extend(self.scan_schema.untyped(&batch).cloned());
         match failed {
             Some(error) if batch.num_rows() == 0 => Err(error),
             failed => {
@@ -336,9 +336,9 @@ impl ScanReader {
 
     /// Converts the next chunks on this thread; returns `None` if they have no rows.
     fn collect(&mut self) -> Result<Option<DecodedArrowRows>, ScanError> {
-        let (shape, selection) = (self.shape.clone(), self.selection.clone());
+        let (scan_schema, selection) = (self.scan_schema.clone(), self.selection.clone());
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut rows = ArrowRowsBuilder::new(&shape, self.own.clone(), most, self.may_outgrow);
+        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
@@ -374,10 +374,10 @@ impl ScanReader {
             }
             parts.push(part);
         }
-        let (shape, schema, times, may_outgrow) = (&self.shape, &self.own, self.times, self.may_outgrow);
+        let (scan_schema, schema, times, may_outgrow) = (&self.scan_schema, &self.own, self.times, self.may_outgrow);
         let selection = self.selection.as_ref();
         self.decoded.extend(parallel::map(parts, |part| {
-            let mut rows = ArrowRowsBuilder::new(shape, schema.clone(), usize::MAX, may_outgrow);
+            let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, may_outgrow);
             (rows.times, rows.selection) = (times, selection);
             part.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
             rows.finish()

@@ -22,11 +22,11 @@ use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::HeadersBuilder;
 use super::json_keys::JsonKeyColumnBuilder;
-use super::schema::{DecodeErrorPolicy, Inferred, ScanColumn, ScanSchema};
+use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
-use strandline_columns::{BadValue, JsonBuilder, Misfit, Reason};
+use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch};
 
 /// The maximum decompressed size of a batch, and the size at which a block is flushed. Arrow views use 32-bit offsets.
 const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
@@ -36,7 +36,7 @@ const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so p
 
 /// Decodes records into Arrow column builders.
 pub(super) struct ArrowRowsBuilder<'a> {
-    shape: &'a ScanSchema,
+    scan_schema: &'a ScanSchema,
     schema: SchemaRef,
     /// The run-length encoded partition column: each partition with the exclusive end of its rows.
     partition_runs: Vec<(Arc<TopicPartition>, usize)>,
@@ -87,43 +87,44 @@ impl<'a> ArrowRowsBuilder<'a> {
     /// Creates a builder for up to `max_rows` rows. With `strict_nulls`, a value in a field inferred as always null is
     /// a type mismatch. Otherwise the field is read as text.
     pub(super) fn new(
-        shape: &'a ScanSchema,
+        scan_schema: &'a ScanSchema,
         schema: SchemaRef,
         max_rows: usize,
         strict_nulls: bool,
     ) -> ArrowRowsBuilder<'a> {
-        let is_projected = |column| shape.columns.iter().any(|(_, projected)| *projected == column);
+        let is_projected = |column| scan_schema.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
-        let (json, schema_values) = match (shape.json_wanted(strict_nulls), &shape.schemas) {
+        let (json, schema_values) = match (scan_schema.json_wanted(strict_nulls), &scan_schema.schemas) {
             (Some((projected, schema)), Some(schemas)) => {
-                let casts = shape.inferred == Inferred::No
+                let casts = scan_schema.inferred == SchemaOrigin::No
                     && schema.fields().iter().any(|field| declared_types::needs_cast(field));
-                uncast_values = (casts && shape.on_error == DecodeErrorPolicy::Column).then(Vec::new);
+                uncast_values = (casts && scan_schema.on_error == DecodeErrorPolicy::Column).then(Vec::new);
                 let schema = if casts { declared_types::decodable(&schema) } else { schema };
-                (None, Some((projected, SchemaBuilder::new(schemas, schema, shape.inferred))))
+                (None, Some((projected, SchemaBuilder::new(schemas, schema, scan_schema.inferred))))
             }
             (wanted, _) => {
-                (wanted.map(|(projected, schema)| (projected, JsonBuilder::new(&schema, shape.inferred))), None)
+                (wanted.map(|(projected, schema)| (projected, JsonBuilder::new(&schema, scan_schema.inferred))), None)
             }
         };
 
-        let schema_keys = shape.key_schemas.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(|(schemas, _)| {
-            let wanted = Schema::new(vec![Field::new(KEY, shape.key_type(), true)]);
-            SchemaBuilder::new(schemas, Arc::new(wanted), Inferred::Types)
-        });
+        let schema_keys =
+            scan_schema.key_schemas.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(|(schemas, _)| {
+                let wanted = Schema::new(vec![Field::new(KEY, scan_schema.key_type(), true)]);
+                SchemaBuilder::new(schemas, Arc::new(wanted), SchemaOrigin::Types)
+            });
         let json_keys =
-            shape.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
+            scan_schema.key_json.as_ref().filter(|_| is_projected(ScanColumn::Key)).map(JsonKeyColumnBuilder::new);
 
         ArrowRowsBuilder {
-            shape,
+            scan_schema,
             schema,
             partition_runs: Vec::new(),
             offsets: Vec::new(),
             timestamps: Vec::new(),
             timestamp_validity: NullBufferBuilder::new(0),
             key: (is_projected(ScanColumn::Key) && schema_keys.is_none() && json_keys.is_none())
-                .then(|| ColumnBuilder::new(shape.key, shape.binary)),
-            value: is_projected(ScanColumn::Value).then(|| ColumnBuilder::new(shape.value, shape.binary)),
+                .then(|| ColumnBuilder::new(scan_schema.key, scan_schema.binary)),
+            value: is_projected(ScanColumn::Value).then(|| ColumnBuilder::new(scan_schema.value, scan_schema.binary)),
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
             json,
@@ -377,14 +378,15 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut problems = DecodeFailures::new(rows);
         let mut key = self.key.take().map(|key| key.finish(&self.blocks)).transpose()?;
         let mut value = self.value.take().map(|value| value.finish(&self.blocks)).transpose()?;
-        for (column, decoding, finished) in [("key", self.shape.key, &mut key), ("value", self.shape.value, &mut value)]
+        for (column, decoding, finished) in
+            [("key", self.scan_schema.key, &mut key), ("value", self.scan_schema.value, &mut value)]
         {
             let reason = || match decoding.width() {
                 Some(width) => format!("it must be {width} bytes long"),
                 None => "its bytes are not UTF-8".to_owned(),
             };
             let bad = finished.iter_mut().flat_map(|finished| finished.bad.drain(..));
-            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: Reason::Value(reason()) });
+            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
             problems.note(column, decoding.name(), bad);
         }
 
@@ -393,14 +395,14 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut notices = DecodeWarnings::default();
         if let Some((projected, json)) = self.json.take() {
             let mut decoded = json.finish()?;
-            notices.warnings.extend(decoded.warnings.into_iter().chain(self.shape.text_warnings()));
+            notices.warnings.extend(decoded.warnings.into_iter().chain(self.scan_schema.text_warnings()));
             for bad in &mut decoded.bad {
-                if let Reason::Field(misfit) = &mut bad.reason
-                    && self.shape.inferred != Inferred::No
+                if let MismatchReason::Field(misfit) = &mut bad.reason
+                    && self.scan_schema.inferred != SchemaOrigin::No
                     && !misfit.is_unreadable
                 {
                     misfits = true;
-                    match self.shape.on_error {
+                    match self.scan_schema.on_error {
                         DecodeErrorPolicy::Raise => {
                             misfit.problem = format!("{}: {INFERRED_TYPE_HINT}", misfit.problem)
                         }
@@ -419,8 +421,8 @@ impl<'a> ArrowRowsBuilder<'a> {
 
         if let Some((projected, values)) = self.schema_values.take() {
             let mut decoded = values.finish()?;
-            if self.shape.inferred == Inferred::No
-                && let Some((_, declared)) = self.shape.json_wanted(false)
+            if self.scan_schema.inferred == SchemaOrigin::No
+                && let Some((_, declared)) = self.scan_schema.json_wanted(false)
             {
                 for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
                     if declared_types::needs_cast(field) {
@@ -436,7 +438,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         }
 
         if let Some(declared) =
-            self.shape.json.as_ref().filter(|_| self.has_values && self.shape.inferred == Inferred::No)
+            self.scan_schema.json.as_ref().filter(|_| self.has_values && self.scan_schema.inferred == SchemaOrigin::No)
         {
             for (index, array) in &fields {
                 let field = declared.field(*index);
@@ -457,7 +459,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             misfits |= has_misfits;
         }
 
-        let failed = match self.shape.on_error {
+        let failed = match self.scan_schema.on_error {
             DecodeErrorPolicy::Raise => self.first_failure(&problems),
             DecodeErrorPolicy::Null | DecodeErrorPolicy::Column => None,
         };
@@ -465,8 +467,8 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
         let mut timestamp_validity = self.timestamp_validity.finish();
         let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
-        let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.shape.columns.len());
-        for ((_, column), field) in self.shape.columns.iter().zip(self.schema.fields()) {
+        let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.scan_schema.columns.len());
+        for ((_, column), field) in self.scan_schema.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
                 ScanColumn::Partition => Arc::new(self.partition_column()),
                 ScanColumn::Offset => Arc::new(Int64Array::from(std::mem::take(&mut self.offsets))),
@@ -487,9 +489,9 @@ impl<'a> ArrowRowsBuilder<'a> {
                     nulls => cast(&nulls, field.data_type())?,
                 },
                 ScanColumn::Path(index) => {
-                    let path = self.shape.paths.get(*index).ok_or_else(missing)?;
+                    let path = self.scan_schema.paths.get(*index).ok_or_else(missing)?;
                     let outer = fields.get(&path.field).ok_or_else(missing)?;
-                    path.values(&cast(outer, &self.shape.json_field(path.field))?)?
+                    path.values(&cast(outer, &self.scan_schema.json_field(path.field))?)?
                 }
                 ScanColumn::Tombstone => {
                     Arc::new(BooleanArray::new(self.tombstones.take().ok_or_else(missing)?.finish(), None))
@@ -523,14 +525,14 @@ impl<'a> ArrowRowsBuilder<'a> {
         let offset = self.offsets[row];
 
         let error = match &problem.bad.reason {
-            Reason::Field(Misfit { field, value, problem, .. }) => ScanError::Field {
+            MismatchReason::Field(TypeMismatch { field, value, problem, .. }) => ScanError::Field {
                 partition,
                 offset,
                 field: field.clone(),
                 value: value.clone(),
                 problem: problem.clone(),
             },
-            Reason::Value(reason) => ScanError::Decode {
+            MismatchReason::Value(reason) => ScanError::Decode {
                 partition,
                 offset,
                 column: problem.column,

@@ -59,7 +59,7 @@ pub struct ScanOptions {
     /// The partitions; `None` for all.
     pub partitions: Option<Vec<i32>>,
     /// The columns.
-    pub shape: ScanSchema,
+    pub scan_schema: ScanSchema,
     /// The largest number of rows in one record batch.
     pub batch_rows: usize,
     /// The largest number of rows in total.
@@ -75,7 +75,7 @@ impl Default for ScanOptions {
             start: ScanBound::Earliest,
             end: ScanBound::Latest,
             partitions: None,
-            shape: ScanSchema::default(),
+            scan_schema: ScanSchema::default(),
             batch_rows: BATCH_ROWS,
             limit: None,
             read_committed: true,
@@ -88,7 +88,7 @@ impl Default for ScanOptions {
 pub struct TopicScan {
     pub(super) source: SharedScanSource,
     pub(super) ranges: Vec<PartitionOffsetRange>,
-    pub(super) shape: ScanSchema,
+    pub(super) scan_schema: ScanSchema,
     pub(super) batch_rows: usize,
     pub(super) limit: Option<u64>,
     pub(super) read_committed: bool,
@@ -114,8 +114,8 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`TopicScan::new`].
     pub fn searching(source: SharedScanSource, options: ScanOptions, to_end: bool) -> Result<TopicScan, ScanError> {
-        let ScanOptions { start, end, partitions, shape, batch_rows, limit, read_committed } = options;
-        shape.check()?;
+        let ScanOptions { start, end, partitions, scan_schema, batch_rows, limit, read_committed } = options;
+        scan_schema.check()?;
         if batch_rows == 0 {
             return Err(ScanError::Invalid("batch_rows is 0: a record batch must have at least 1 row".to_owned()));
         }
@@ -144,7 +144,7 @@ impl TopicScan {
         Ok(TopicScan {
             ranges,
             source,
-            shape,
+            scan_schema,
             batch_rows,
             limit,
             read_committed,
@@ -170,30 +170,33 @@ impl TopicScan {
     }
 
     /// Returns the columns.
-    pub fn shape(&self) -> &ScanSchema {
-        &self.shape
+    pub fn scan_schema(&self) -> &ScanSchema {
+        &self.scan_schema
     }
 
     /// Returns the Arrow schema of its batches.
     pub fn schema(&self) -> SchemaRef {
-        self.shape.schema()
+        self.scan_schema.schema()
     }
 
     /// Returns the same rows in another shape.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for conflicting columns.
-    pub fn with_shape(&self, shape: ScanSchema) -> Result<TopicScan, ScanError> {
-        shape.check()?;
-        Ok(TopicScan { shape, ..self.clone() })
+    pub fn with_shape(&self, scan_schema: ScanSchema) -> Result<TopicScan, ScanError> {
+        scan_schema.check()?;
+        Ok(TopicScan { scan_schema, ..self.clone() })
     }
 
     /// Returns the same records with the columns, the size of batches and the limit of these options.
     ///
     /// # Errors
     /// The errors of [`TopicScan::of_parts`].
-    pub fn read_with(&self, ScanOptions { shape, batch_rows, limit, .. }: ScanOptions) -> Result<TopicScan, ScanError> {
-        TopicScan::of_parts(self.source.clone(), TopicScanSpec { shape, batch_rows, limit, ..self.parts() })
+    pub fn read_with(
+        &self,
+        ScanOptions { scan_schema, batch_rows, limit, .. }: ScanOptions,
+    ) -> Result<TopicScan, ScanError> {
+        TopicScan::of_parts(self.source.clone(), TopicScanSpec { scan_schema, batch_rows, limit, ..self.parts() })
     }
 
     /// Returns the source of its records.

@@ -20,10 +20,10 @@ use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use super::ScanError;
 use super::paths::FieldPath;
 use strandline_codecs::catalog::ValueSchemas;
-use strandline_codecs::json_schema::{marks, settles};
+use strandline_codecs::json_schema::{annotations, settles};
 use strandline_columns::settled;
 use strandline_columns::types::laid_out;
-pub use strandline_columns::{Binary, DateFields, Inferred};
+pub use strandline_columns::{Binary, DateFields, SchemaOrigin};
 
 /// Why a value may lack a column of the table that was sent. `python/strandline/_sql/hints.py` has the same sentence.
 pub const MOVED_COLUMNS: &str = "If the column was passed to send_table() as key= or timestamp=, read the key or \
@@ -214,7 +214,7 @@ pub struct ScanSchema {
     /// The fields of the key, if it is a JSON object.
     pub key_json: Option<Fields>,
     /// The origin of the value's fields.
-    pub inferred: Inferred,
+    pub inferred: SchemaOrigin,
     /// The JSON fields that are inferred as a date or a timestamp if all their strings are in ISO 8601.
     pub date_fields: DateFields,
     /// The memory layout of bytes and text.
@@ -235,7 +235,7 @@ impl Default for ScanSchema {
             schemas: None,
             key_schemas: None,
             key_json: None,
-            inferred: Inferred::No,
+            inferred: SchemaOrigin::No,
             date_fields: DateFields::None,
             binary: Binary::View,
             on_error: DecodeErrorPolicy::Raise,
@@ -264,7 +264,7 @@ impl ScanSchema {
     /// # Errors
     /// [`ScanError::Invalid`] for a missing column, with the names of all columns, and for conflicting names.
     pub fn choose(mut self, wanted: Option<&[(String, String)]>) -> Result<ScanSchema, ScanError> {
-        if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != Inferred::No)
+        if let (Some(json), Some(wanted), true) = (&mut self.json, wanted, self.inferred != SchemaOrigin::No)
             && json.fields().is_empty()
         {
             let is_other = |name: &&str| ScanColumn::ALL.iter().all(|column| column.name() != *name);
@@ -313,13 +313,13 @@ impl ScanSchema {
                     let others: Vec<usize> = (0..fields.len()).collect();
                     insert_fields(&mut columns, at, &fields, &others);
                 }
-                None if inferred == Inferred::Fields => inferred = Inferred::Types,
+                None if inferred == SchemaOrigin::Fields => inferred = SchemaOrigin::Types,
                 None => {}
             }
         }
-        let shape = ScanSchema { columns, inferred, ..self };
-        shape.check()?;
-        Ok(shape)
+        let scan_schema = ScanSchema { columns, inferred, ..self };
+        scan_schema.check()?;
+        Ok(scan_schema)
     }
 
     /// Returns the advice for a column name that does not exist.
@@ -332,12 +332,12 @@ impl ScanSchema {
 
     /// Returns whether the types of columns were inferred from a sample.
     pub fn is_inferred(&self) -> bool {
-        self.inferred != Inferred::No || self.key_schemas.is_some() || self.key_json.is_some()
+        self.inferred != SchemaOrigin::No || self.key_schemas.is_some() || self.key_json.is_some()
     }
 
     /// Returns the same shape with only these of its columns: fields that occur later are left out.
     pub fn only(self, columns: Vec<(String, ScanColumn)>) -> ScanSchema {
-        let inferred = if self.inferred == Inferred::Fields { Inferred::Types } else { self.inferred };
+        let inferred = if self.inferred == SchemaOrigin::Fields { SchemaOrigin::Types } else { self.inferred };
         ScanSchema { columns, inferred, ..self }
     }
 
@@ -346,7 +346,7 @@ impl ScanSchema {
     pub(super) fn widened(&self, json: Schema) -> ScanSchema {
         let known = self.json.as_ref().map_or(0, |json| json.fields().len());
         let mut columns = self.columns.clone();
-        if self.inferred == Inferred::Fields {
+        if self.inferred == SchemaOrigin::Fields {
             let last = columns.iter().rposition(|(_, column)| matches!(column, ScanColumn::Field(_)));
             let names: Vec<String> = json.fields().iter().map(|field| field.name().clone()).collect();
             let new: Vec<usize> = (known..names.len()).collect();
@@ -405,7 +405,7 @@ impl ScanSchema {
             } else {
                 None
             };
-            let mut metadata = of_value.map(|field| marks::metadata(field)).unwrap_or_default();
+            let mut metadata = of_value.map(|field| annotations::metadata(field)).unwrap_or_default();
             // polars describes its Enum and Categorical types in a declared field's metadata.
             let declared = of_value.into_iter().flat_map(|field| field.metadata().iter());
             for (key, value) in declared.filter(|(key, _)| key.starts_with("_PL_")) {
@@ -447,7 +447,7 @@ impl ScanSchema {
 
     /// Returns whether the parts of a field that have had no value are shown as text.
     pub(super) fn settles(&self, field: &Field) -> bool {
-        if self.schemas.is_some() { settles(field) } else { self.inferred != Inferred::No }
+        if self.schemas.is_some() { settles(field) } else { self.inferred != SchemaOrigin::No }
     }
 
     fn shown_type(&self, field: &Field, raw: bool) -> DataType {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use arrow_array::Array;
 use arrow_array::cast::AsArray;
-use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 use strandline_protocol::ErrorCode;
 use strandline_registry::framing::{self, SchemaKey};
-use strandline_registry::{Image, Record};
+use strandline_registry::{Record, RegistryImage};
 
 use crate::scan::{ScanOptions, TopicScan};
 use crate::schema::{ScanColumn, ScanSchema};
@@ -23,10 +23,10 @@ const PARTITIONS: usize = 8;
 ///
 /// # Errors
 /// The errors of a scan.
-pub fn stored_schemas(source: SharedScanSource, form: Form) -> Result<Arc<ValueSchemas>, ScanError> {
-    let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
-    let mut image = Image::default();
-    let mut reader = TopicScan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
+pub fn stored_schemas(source: SharedScanSource, form: ColumnForm) -> Result<Arc<ValueSchemas>, ScanError> {
+    let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
+    let mut image = RegistryImage::default();
+    let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
     while let Some(batch) = reader.next_batch()? {
         let (keys, values) = (batch.column(0).as_binary_view(), batch.column(1).as_binary_view());
         for row in (0..batch.num_rows()).filter(|row| keys.is_valid(*row)) {
@@ -61,7 +61,7 @@ fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<us
     let filled = scan.ranges().iter().filter(|range| range.start < range.end).take(PARTITIONS);
     let ends: Vec<_> = filled.map(|range| PartitionOffsetRange { start: range.end - NEWEST, ..*range }).collect();
     let mut found = HashSet::new();
-    scan.within(&ends).look(Form::Value, &mut |data, header| {
+    scan.within(&ends).look(ColumnForm::Value, &mut |data, header| {
         if let Ok((key, framed)) = framing::split(data, header) {
             found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
         }

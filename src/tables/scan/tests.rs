@@ -40,7 +40,7 @@ fn new_log(partition: i32) -> Log {
         partition: TopicPartition::new("t", partition),
         dir: format!("/t-{partition}").into(),
         config,
-        handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
+        file_cache: FileCache::new(Arc::new(MemoryFs::new()), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -149,9 +149,9 @@ proptest! {
             made.push(log);
         }
         for binary in [Binary::View, Binary::Large, Binary::Small] {
-            let shape = ScanSchema { binary, ..ScanSchema::default() };
+            let scan_schema = ScanSchema { binary, ..ScanSchema::default() };
             let (start, end) = (ScanBound::Offset(start), ScanBound::Offset(end));
-            let scan = scan(&made, ScanOptions { start, end, shape, batch_rows, ..ScanOptions::default() });
+            let scan = scan(&made, ScanOptions { start, end, scan_schema, batch_rows, ..ScanOptions::default() });
             prop_assert_eq!(&rows(&scan), &expected);
             prop_assert_eq!(scan.count().unwrap(), expected.len() as u64);
             prop_assert!(batches(&scan).iter().all(|batch| batch.num_rows() <= batch_rows && batch.num_rows() > 0));
@@ -168,7 +168,7 @@ fn a_mapped_batch_is_read_without_a_copy() {
         partition: TopicPartition::new("t", 0),
         dir: dir.path().join("t-0"),
         config: LogConfig::default(),
-        handles: FileCache::new(strandline_log::fs::RealFs::shared(), 64),
+        file_cache: FileCache::new(strandline_log::fs::RealFs::shared(), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -195,13 +195,13 @@ fn columns_are_chosen_named_and_decoded() {
     let typed =
         |offset, key: i64, value: &str| Row { key: Some(key.to_be_bytes().into()), ..row(offset, value.as_bytes()) };
     append(&mut log, &[typed(0, -7, "na\u{ef}ve, and longer than a view"), typed(1, i64::MAX, "")], Codec::Zstd);
-    let shape = ScanSchema {
+    let scan_schema = ScanSchema {
         columns: vec![("text".to_owned(), ScanColumn::Value), ("id".to_owned(), ScanColumn::Key)],
         key: PrimitiveSerdeFormat::Int64,
         value: PrimitiveSerdeFormat::Utf8,
         ..ScanSchema::default()
     };
-    let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
+    let scan = scan(&[log], ScanOptions { scan_schema, ..ScanOptions::default() });
     let [batch] = batches(&scan).try_into().unwrap();
     assert_eq!(
         batch.column(0).as_string_view().iter().flatten().collect::<Vec<_>>(),
@@ -217,23 +217,24 @@ fn undecodable_values_are_reported_or_null() {
         let mut log = new_log(0);
         let bad = [&[0xff; 20][..], b"\xffx"].map(|value| row(0, value));
         append(&mut log, &[row(0, b"fine, and longer than a view"), bad[0].clone(), bad[1].clone()], Codec::None);
-        let shape = ScanSchema { value: PrimitiveSerdeFormat::Utf8, binary, ..ScanSchema::default() };
+        let scan_schema = ScanSchema { value: PrimitiveSerdeFormat::Utf8, binary, ..ScanSchema::default() };
         let logs = [log];
-        let raise = scan(&logs, ScanOptions { shape: shape.clone(), ..ScanOptions::default() });
+        let raise = scan(&logs, ScanOptions { scan_schema: scan_schema.clone(), ..ScanOptions::default() });
         let mut reader = raise.reader();
         assert_eq!(reader.next_batch().unwrap().unwrap().num_rows(), 1, "the good rows come first");
         let error = reader.next_batch().unwrap_err().to_string();
         assert_eq!(error, "the value of the record at offset 1 of t-0 is not text: its bytes are not UTF-8");
         assert!(reader.next_batch().unwrap().is_none(), "nothing follows an error");
-        let shape = ScanSchema { on_error: DecodeErrorPolicy::Null, ..shape };
-        let found = rows(&raise.with_shape(shape).unwrap());
+        let scan_schema = ScanSchema { on_error: DecodeErrorPolicy::Null, ..scan_schema };
+        let found = rows(&raise.with_shape(scan_schema).unwrap());
         let values: Vec<_> = found.into_iter().map(|row| row.value).collect();
         assert_eq!(values, [Some(b"fine, and longer than a view".to_vec()), None, None]);
     }
     let mut log = new_log(0);
     append(&mut log, &[row(0, &[0; 8]), row(1, &[0; 7])], Codec::None);
-    let shape = ScanSchema { value: PrimitiveSerdeFormat::Float64, ..ScanSchema::default() };
-    let error = scan(&[log], ScanOptions { shape, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
+    let scan_schema = ScanSchema { value: PrimitiveSerdeFormat::Float64, ..ScanSchema::default() };
+    let error =
+        scan(&[log], ScanOptions { scan_schema, ..ScanOptions::default() }).reader().nth(1).unwrap().unwrap_err();
     assert_eq!(
         error.to_string(),
         "External error: the value of the record at offset 1 of t-0 is not float64: it must be 8 bytes long"
@@ -251,18 +252,18 @@ fn json_values_become_columns() {
     let schema = plain.infer_json(10).unwrap();
     let names: Vec<_> = schema.fields().iter().map(|field| field.name().as_str()).collect();
     assert_eq!(names, ["n", "s", "offset"]);
-    let shape =
+    let scan_schema =
         ScanSchema { json: Some(Arc::new(schema)), on_error: DecodeErrorPolicy::Column, ..ScanSchema::default() };
     let chosen = |pairs: &[(&str, &str)]| {
         let pairs: Vec<_> = pairs.iter().map(|(name, shown)| ((*name).to_owned(), (*shown).to_owned())).collect();
-        shape.clone().choose(Some(&pairs))
+        scan_schema.clone().choose(Some(&pairs))
     };
-    let names = |shape: ScanSchema| shape.columns.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
+    let names = |scan_schema: ScanSchema| scan_schema.columns.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
     let all = ["partition", "offset", "timestamp", "key", "n", "s", "value.offset", "headers", "error"];
-    assert_eq!(names(shape.clone().choose(None).unwrap()), all);
+    assert_eq!(names(scan_schema.clone().choose(None).unwrap()), all);
     assert_eq!(names(chosen(&[("value", "value")]).unwrap()), ["n", "s", "offset", "error"]);
-    let shape = chosen(&[("offset", "offset"), ("n", "n"), ("inner", "value.offset")]).unwrap();
-    let [batch] = batches(&plain.with_shape(shape).unwrap()).try_into().unwrap();
+    let scan_schema = chosen(&[("offset", "offset"), ("n", "n"), ("inner", "value.offset")]).unwrap();
+    let [batch] = batches(&plain.with_shape(scan_schema).unwrap()).try_into().unwrap();
     let numbers =
         |name: &str| batch.column_by_name(name).unwrap().as_primitive::<Int64Type>().iter().collect::<Vec<_>>();
     assert_eq!(numbers("offset"), [Some(0), Some(1), Some(2), Some(3)]);
@@ -303,10 +304,10 @@ fn a_scan_without_json_objects_has_the_fields_of_the_topic() {
     assert!(error.contains(expected), "{error}");
     // Any name may become a field.
     let wanted = ["offset", "km", "value.key"].map(|name| (name.to_owned(), name.to_owned()));
-    let inferred = schema::Inferred::Fields;
-    let shape = ScanSchema { json: Some(Arc::new(Schema::empty())), inferred, ..ScanSchema::default() };
-    let shape = shape.choose(Some(&wanted)).unwrap();
-    assert_eq!(shape.schema().field(2), &Field::new("value.key", DataType::Utf8, true));
+    let inferred = schema::SchemaOrigin::Fields;
+    let scan_schema = ScanSchema { json: Some(Arc::new(Schema::empty())), inferred, ..ScanSchema::default() };
+    let scan_schema = scan_schema.choose(Some(&wanted)).unwrap();
+    assert_eq!(scan_schema.schema().field(2), &Field::new("value.key", DataType::Utf8, true));
 }
 
 #[test]
@@ -319,8 +320,8 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     (0..8).for_each(|_| append(&mut log, &rows(&early), Codec::None));
     let plain = scan(&[log], ScanOptions::default());
     let json = Some(Arc::new(plain.infer_json(30).unwrap()));
-    let shape = ScanSchema { json, inferred: schema::Inferred::Fields, ..ScanSchema::default() };
-    let sampled = plain.with_shape(shape.choose(None).unwrap()).unwrap();
+    let scan_schema = ScanSchema { json, inferred: schema::SchemaOrigin::Fields, ..ScanSchema::default() };
+    let sampled = plain.with_shape(scan_schema.choose(None).unwrap()).unwrap();
     let types = |scan: &TopicScan| {
         let schema = scan.schema();
         let fields = schema.fields().iter().skip(4).map(|f| format!("{}: {}", f.name(), f.data_type()));
@@ -340,7 +341,7 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
     assert_eq!(batches(&whole).iter().map(RecordBatch::num_rows).sum::<usize>(), 601);
     // If columns were chosen, only their types are widened, and rows after a limit are ignored.
     let chosen =
-        sampled.with_shape(sampled.shape().clone().choose(Some(&[("n".into(), "n".into())])).unwrap()).unwrap();
+        sampled.with_shape(sampled.scan_schema().clone().choose(Some(&[("n".into(), "n".into())])).unwrap()).unwrap();
     assert_eq!(chosen.widened().unwrap().schema().fields().len(), 1);
     assert_eq!(sampled.with_limit(200).reader_of_all().next_batch().unwrap().unwrap().num_rows(), 200);
 }
@@ -349,11 +350,11 @@ fn columns_that_were_inferred_are_widened_for_all_records() {
 fn a_requested_schema_is_applied_or_refused() {
     let mut log = new_log(0);
     append(&mut log, &[row(0, b"a value that is longer than a view")], Codec::None);
-    let shape = ScanSchema {
+    let scan_schema = ScanSchema {
         columns: vec![("offset".into(), ScanColumn::Offset), ("value".into(), ScanColumn::Value)],
         ..ScanSchema::default()
     };
-    let scan = scan(&[log], ScanOptions { shape, ..ScanOptions::default() });
+    let scan = scan(&[log], ScanOptions { scan_schema, ..ScanOptions::default() });
     let wanted =
         |offset, value| Schema::new(vec![Field::new("offset", offset, true), Field::new("value", value, true)]);
     for value in

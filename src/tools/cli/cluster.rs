@@ -220,7 +220,7 @@ impl Status {
         loop {
             let status = Status::of(admin, admin.health().await?).await?;
             let outdated =
-                status.health.brokers.iter().filter(|one| one.facts().is_some_and(|facts| !facts.is_current));
+                status.health.brokers.iter().filter(|one| one.diagnostics().is_some_and(|facts| !facts.is_current));
             let outdated: Vec<NodeId> = outdated.map(|one| one.id).collect();
             let full = status.full_brokers();
             let is_unready = |id: &NodeId| outdated.contains(id) || full.contains(id);

@@ -17,7 +17,7 @@ pub(super) const COLUMNS: [&str; 7] =
 /// Returns the facts of each broker. Those of a broker that does not answer are null.
 pub(super) fn rows(health: &ClusterHealth) -> Vec<Vec<Value>> {
     let row = |broker: &BrokerHealth| {
-        let facts = broker.facts();
+        let facts = broker.diagnostics();
         let days = facts.and_then(|facts| facts.certificates.iter().map(|one| one.left_ms.div_euclid(DAY)).min());
         vec![
             json!(broker.id),

@@ -63,7 +63,7 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 
 pub use jobs::DeleteWithDatabase;
-pub use sql::{Engine, Query, Results, Rows};
+pub use sql::{Query, QueryEngine, QueryResults, Rows};
 
 #[derive(Debug, Parser)]
 #[command(
@@ -165,7 +165,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> i32 {
 #[derive(Debug, Clone, Copy)]
 pub struct PythonCommands {
     /// Runs `strandline sql`.
-    pub sql: Engine,
+    pub sql: QueryEngine,
     /// Runs `strandline jobs delete --url`.
     pub delete_job: DeleteWithDatabase,
 }

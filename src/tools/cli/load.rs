@@ -16,13 +16,13 @@ use strandline_admin::Admin;
 use strandline_admin::retention::LOOKUP_TIMEOUT;
 use strandline_client::ConnectionFactory;
 use strandline_client::producer::{BulkProducer, Producer};
-use strandline_codecs::declared::Declared;
+use strandline_codecs::declared::DeclaredSchema;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
 use strandline_common::ids::Timestamp;
 use strandline_config::ConfigScope;
-use strandline_load::csv::Decimal;
-use strandline_load::{self as files, Csv, CsvOptions, Source, Utf8, lines, text};
+use strandline_load::csv::DecimalSeparator;
+use strandline_load::{self as files, Csv, CsvOptions, InputFile, Utf8Reader, lines, text};
 use strandline_scan::plan::{KeyOrValueColumnMapping, with_key};
 use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer};
 
@@ -76,7 +76,7 @@ pub(super) struct Load {
     separator: Option<String>,
     /// CSV decimal separator [default: detected from the data]
     #[arg(long, value_parser = decimal, value_name = "SIGN")]
-    decimal: Option<Decimal>,
+    decimal: Option<DecimalSeparator>,
     /// Line number of the CSV header, or 0 for no header [default: the first line with multiple names]
     #[arg(long, value_name = "LINE")]
     header: Option<u64>,
@@ -105,17 +105,17 @@ enum Format {
     Parquet,
 }
 
-fn decimal(sign: &str) -> Result<Decimal, String> {
+fn decimal(sign: &str) -> Result<DecimalSeparator, String> {
     match sign {
-        "." => Ok(Decimal::Point),
-        "," => Ok(Decimal::Comma),
+        "." => Ok(DecimalSeparator::Point),
+        "," => Ok(DecimalSeparator::Comma),
         _ => Err("it must be . or ,".to_owned()),
     }
 }
 
 /// The rows of a file, with the use of their columns.
 type Rows<'a> = (Box<dyn RecordBatchReader + 'a>, ArrowProduceOptions);
-type Declaration = Option<Arc<Declared>>;
+type Declaration = Option<Arc<DeclaredSchema>>;
 
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
@@ -123,7 +123,7 @@ impl Load {
         let fail = |error: String| Failure::Sentence(format!("{name}: {error}"));
         let mut file = open(&self.file)
             .map_err(|error| fail(error.to_string()))
-            .and_then(|file| Source::new(file).map_err(fail))?;
+            .and_then(|file| InputFile::new(file).map_err(fail))?;
         let format = self.format(file.inner_name()).or_else(|error| {
             // The content may say more than the name.
             file.check_text().map_err(fail).and(Err(error))
@@ -154,17 +154,22 @@ impl Load {
             }
             Format::Jsonl => {
                 let mut all =
-                    lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
                 drop(all);
                 if declared.is_some() {
-                    let all =
-                        lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                    let all = lines::records(
+                        Utf8Reader::new(file.read()?, self.encoding),
+                        self.key.as_deref(),
+                        self.no_keep_key,
+                    );
                     self.check(self.pairs(Box::new(all), true), &declared)?;
                 }
-                let all = lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                let all =
+                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(all), false)))?;
-                let all = lines::records(Utf8::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
+                let all =
+                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
                 self.send(self.pairs(Box::new(all), declared.is_some()), declared, oldest)
             }
             Format::Csv => {
@@ -179,15 +184,15 @@ impl Load {
                     fields: declared.as_ref().and_then(|it| it.fields()).unwrap_or_default(),
                     declared: declared.as_ref().map(|it| it.text_and_number_fields()).unwrap_or_default(),
                 };
-                let csv = Csv::look(Utf8::new(file.read()?, self.encoding), &options).map_err(fail)?;
+                let csv = Csv::look(Utf8Reader::new(file.read()?, self.encoding), &options).map_err(fail)?;
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
                 if declared.is_some() {
-                    let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                    let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
                     self.check(self.pairs(Box::new(records), true), &declared)?;
                 }
-                let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
                 let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(records), false)))?;
-                let records = csv.records(Utf8::new(file.read()?, self.encoding)).map_err(fail)?;
+                let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
                 self.send(self.pairs(Box::new(records), declared.is_some()), declared, oldest)
             }
         }

@@ -16,7 +16,7 @@ use strandline_common::ids::Offset;
 use strandline_config::ConfigScope;
 use strandline_metrics::table::MetricType;
 use strandline_metrics::text::write_metric;
-use strandline_mirror::{MirrorError, Options, Run, Start, Status, Summary, failover};
+use strandline_mirror::{MirrorError, MirrorSummary, Options, Run, Start, Status, failover};
 use strandline_network::NetworkClient;
 use strandline_scan::scan::ScanBound;
 
@@ -243,7 +243,7 @@ fn states(status: &Status) -> String {
 }
 
 /// Prints what the target has and what it lacks. This goes to stderr, because programs read the rows on stdout.
-fn summarize(topics: &str, summary: &Summary) {
+fn summarize(topics: &str, summary: &MirrorSummary) {
     let here = summary.groups.values().filter(|is_here| **is_here).count();
     let groups = counted(summary.groups.len() as u64, "group", "groups");
     eprintln!("strandline: {topics}; the target has {here} of {groups}");

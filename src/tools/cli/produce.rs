@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::Args;
 use strandline_client::ConnectionFactory;
 use strandline_client::producer::{Producer, ProducerRecord, ProducerTrySendError, RecordDeliveryFuture};
-use strandline_codecs::declared::{Datum, Declared, Fit, Warnings};
+use strandline_codecs::declared::{Datum, DeclaredSchema, FieldWarnings, TypeCoercion};
 use strandline_config::ConfigScope;
 use strandline_load::text::without_mark;
 use strandline_record::Header;
@@ -193,7 +193,7 @@ struct Sending<'a> {
     key_delimiter: Option<&'a [u8]>,
     null: bool,
     /// The schema of the values, which are then read as JSON.
-    declared: Option<&'a Declared>,
+    declared: Option<&'a DeclaredSchema>,
     /// The fields that a warning has named.
     doubted: BTreeSet<String>,
     /// Records whose result is not known yet, in the order of the input.
@@ -290,9 +290,9 @@ impl Sending<'_> {
         if let Some((declared, value)) = self.declared.zip(record.value) {
             encoded.extend_from_slice(declared.prefix());
             let json = str::from_utf8(value).map_err(|_| "it is not UTF-8".to_owned());
-            let mut warnings = Warnings::new();
-            let written =
-                json.and_then(|json| declared.write(Datum::Json(json), Fit::Exact, &mut encoded, &mut warnings));
+            let mut warnings = FieldWarnings::new();
+            let written = json
+                .and_then(|json| declared.write(Datum::Json(json), TypeCoercion::Exact, &mut encoded, &mut warnings));
             if let Err(problem) = written {
                 return self.refuse(problem).await;
             }

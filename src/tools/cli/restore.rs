@@ -10,7 +10,7 @@ use strandline_common::ids::{NodeId, Timestamp};
 use strandline_log::fs::RealFs;
 use strandline_scan::scan::ScanBound;
 use strandline_security::Secret;
-use strandline_snapshot::{Manifest, RestoreOptions, Restored, Workspace, check_references, is_archive, unpack};
+use strandline_snapshot::{Manifest, RestoreOptions, RestoreResult, Workspace, check_references, is_archive, unpack};
 use strandline_store::Store;
 use strandline_tiered::RemoteSegmentStore;
 
@@ -84,7 +84,7 @@ impl Restore {
     }
 
     /// Returns what the operator must do for the new cluster to be like its origin.
-    fn next_steps(&self, Restored { manifest, nodes, tables, .. }: &Restored) -> Vec<String> {
+    fn next_steps(&self, RestoreResult { manifest, nodes, tables, .. }: &RestoreResult) -> Vec<String> {
         let (dir, ids) = (self.data_dir.display(), joined(nodes));
         let mut steps = vec![match nodes.len() {
             1 => format!(

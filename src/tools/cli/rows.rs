@@ -19,7 +19,7 @@ use super::output::Output;
 use super::parquet;
 use super::scan::Format;
 use super::table::Table;
-use strandline_columns::encoder::Objects;
+use strandline_columns::encoder::ObjectEncoder;
 use strandline_common::datetime;
 use strandline_json::raw;
 use strandline_json::write::Style;
@@ -126,7 +126,7 @@ impl RowWriter {
 fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let columns: Vec<ArrayRef> = batch.columns().iter().map(readable).collect::<Result<_, _>>()?;
     let fields = batch.schema().fields().iter().zip(&columns).map(retyped).collect::<Fields>();
-    let objects = Objects::new(&fields, &columns, Style::Arrow.into());
+    let objects = ObjectEncoder::new(&fields, &columns, Style::Arrow.into());
     let (objects, mut lines) =
         (objects.ok_or_else(|| ArrowError::JsonError("a column type is missing".into()))?, Vec::new());
     for row in 0..batch.num_rows() {

@@ -24,12 +24,12 @@ use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
 use strandline_scan::formats::{SchemaLookup, for_reading};
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
-use strandline_scan::schema::{DecodeErrorPolicy, Inferred};
+use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
-    Binary, Form, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
+    Binary, ColumnForm, KafkaFetchSource, LocalLogSource, PrimitiveSerdeFormat, ScanColumn, ScanError, ScanOptions,
     ScanSchema, TopicScan, ValueSchemas,
 };
 
@@ -173,7 +173,7 @@ impl ScanTopic {
         if let Some(url) = url {
             return connect::run_outside(|connector| {
                 let schemas = self.schemas(|form| match form {
-                    Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+                    ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
                     _ => Err(Failure::Sentence(
                         "an object store has no schemas: scan the topic of a running cluster".into(),
                     )),
@@ -217,24 +217,24 @@ impl ScanTopic {
     }
 
     /// Returns the schemas of keys and values, if they have any.
-    fn schemas(&self, of: impl Fn(Form) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
+    fn schemas(&self, of: impl Fn(ColumnForm) -> Result<Arc<ValueSchemas>, Failure>) -> Result<Schemas, Failure> {
         let [key, value] = self.formats();
         let value = match value {
-            "schema" => Some(of(Form::Value)?),
-            "debezium" => Some(of(Form::Debezium)?),
+            "schema" => Some(of(ColumnForm::Value)?),
+            "debezium" => Some(of(ColumnForm::Debezium)?),
             _ => None,
         };
-        Ok(Schemas { key: (key == "schema").then(|| of(Form::Key)).transpose()?, value })
+        Ok(Schemas { key: (key == "schema").then(|| of(ColumnForm::Key)).transpose()?, value })
     }
 
     /// Returns the schemas in a registry.
-    fn in_registry(&self, connector: &ConnectionFactory, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+    fn in_registry(&self, connector: &ConnectionFactory, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
         match self.connect.registry(self.schema_registry.as_deref())? {
             Some(settings) => {
                 let client = RegistryClient::new(settings, connector.transport.clone(), connector.clock.clone());
                 Ok(ValueSchemas::new(Arc::new(client), connector.runtime.clone(), form))
             }
-            None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+            None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
             None => {
                 let sentence = "the schema format requires a registry: pass --schema-registry http://HOST:8081, or set \
                      schema.registry.url in the --command-config file";
@@ -256,7 +256,7 @@ impl ScanTopic {
 
     fn options(&self, now: Timestamp) -> Result<ScanOptions, Failure> {
         let [key, value] = self.formats();
-        let shape = ScanSchema {
+        let scan_schema = ScanSchema {
             key: match key {
                 "auto" | "json" | "schema" => PrimitiveSerdeFormat::Binary,
                 key => PrimitiveSerdeFormat::parse("--key-format", key)?,
@@ -275,7 +275,7 @@ impl ScanTopic {
             start: position("--start", &self.start, now)?,
             end: position("--end", &self.end, now)?,
             partitions: self.partitions.clone(),
-            shape,
+            scan_schema,
             batch_rows: BATCH_ROWS,
             limit: self.limit,
             read_committed: self.isolation_level == Isolation::ReadCommitted,
@@ -289,7 +289,7 @@ impl ScanTopic {
         schemas: Schemas,
         catalog: &SchemaLookup,
     ) -> Result<(), Failure> {
-        let shape = options.shape.clone();
+        let scan_schema = options.scan_schema.clone();
         let pinned = (options.start.clone(), options.end.clone());
         let scan = TopicScan::searching(source, options, self.read_to_end)?;
         if let (start, ScanBound::Offset(end)) = pinned {
@@ -323,18 +323,18 @@ impl ScanTopic {
         };
         let columns: Option<Vec<(String, String)>> =
             self.columns.as_ref().map(|columns| columns.iter().map(|column| named(column)).collect());
-        let inferred = if json.is_some() { Inferred::Fields } else { Inferred::No };
+        let inferred = if json.is_some() { SchemaOrigin::Fields } else { SchemaOrigin::No };
         let key_json = (key == "json").then(|| scan.infer_json_key(None)).transpose()?;
-        let shape = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..shape };
-        let mut shape = scan.auto_shape(shape, [key == "auto", value == "auto"], catalog, None)?;
+        let scan_schema = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..scan_schema };
+        let mut scan_schema = scan.auto_shape(scan_schema, [key == "auto", value == "auto"], catalog, None)?;
         if self.format == Format::Table {
             match scan.auto_shape(
-                shape.clone(),
+                scan_schema.clone(),
                 [self.key_format.is_none(), self.value_format.is_none() && value == "binary"],
                 catalog,
                 None,
             ) {
-                Ok(for_people) => shape = for_people,
+                Ok(for_people) => scan_schema = for_people,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: showing raw bytes because decoding failed: {error}");
                 }
@@ -342,7 +342,7 @@ impl ScanTopic {
                 Err(_) => {}
             }
         }
-        let scan = scan.with_shape(shape.choose(columns.as_deref())?)?;
+        let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
         print(self.format, &scan.schema(), most, std::iter::from_fn(|| reader.next_batch().transpose()))
     }
@@ -390,10 +390,10 @@ struct Schemas {
 }
 
 /// Returns the schemas in a data dir.
-fn in_dir(dir: &ReadOnlyDataDir, form: Form) -> Result<Arc<ValueSchemas>, Failure> {
+fn in_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
     match LocalLogSource::in_dir(dir, SCHEMAS_TOPIC)? {
         Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
-        None if form == Form::Debezium => Ok(ValueSchemas::of_plain_changes()),
+        None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let sentence = format!("{} has no schemas: its broker had no schema registry", dir.root().display());
             Err(Failure::Sentence(sentence))

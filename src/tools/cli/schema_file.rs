@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use strandline_client::ConnectionFactory;
-use strandline_codecs::declared::{Declaration, Declared};
+use strandline_codecs::declared::{Declaration, DeclaredSchema};
 use strandline_registry::client::RegistryClient;
 
 use super::Failure;
@@ -27,11 +27,11 @@ pub(super) struct SchemaFile {
 
 impl SchemaFile {
     /// Reads and compiles the schema, if there is one.
-    pub(super) fn read(&self) -> Result<Option<Arc<Declared>>, Failure> {
+    pub(super) fn read(&self) -> Result<Option<Arc<DeclaredSchema>>, Failure> {
         let Some(path) = &self.schema else { return Ok(None) };
         let declared = std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| {
             let text = text.trim_start_matches('\u{feff}').to_owned();
-            Declared::new(Declaration { text, format: self.value_format.clone(), ..Declaration::default() })
+            DeclaredSchema::new(Declaration { text, format: self.value_format.clone(), ..Declaration::default() })
         });
         Ok(Some(Arc::new(declared.map_err(|problem| format!("{}: {problem}", path.display()))?)))
     }
@@ -39,7 +39,7 @@ impl SchemaFile {
     /// Registers the schema for the values of a topic, unless they are plain JSON.
     pub(super) async fn register(
         &self,
-        declared: Option<&Declared>,
+        declared: Option<&DeclaredSchema>,
         topic: &str,
         (connect, connector): (&Connect, &ConnectionFactory),
     ) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! `strandline sql`: prints the result of a query on topics, in the formats of `strandline scan`.
 //!
-//! DuckDB runs the query, so the command needs the Python package, which passes its [`Engine`].
+//! DuckDB runs the query, so the command needs the Python package, which passes its [`QueryEngine`].
 
 use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ use super::scan::{self, Format, TABLE_ROWS};
 /// The result of a query.
 pub type Rows = Box<dyn RecordBatchReader + Send>;
 /// The one result of a query, or each new result of a query that is watched. An error is a sentence.
-pub type Results = Box<dyn Iterator<Item = Result<Rows, String>>>;
+pub type QueryResults = Box<dyn Iterator<Item = Result<Rows, String>>>;
 /// Runs a query.
-pub type Engine = fn(Query) -> Result<Results, String>;
+pub type QueryEngine = fn(Query) -> Result<QueryResults, String>;
 
 /// Moves the cursor of a terminal to its first line, and clears the screen.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
@@ -101,7 +101,7 @@ pub(super) struct Sql {
 }
 
 impl Sql {
-    pub(super) fn run(self, engine: Option<Engine>) -> Result<(), Failure> {
+    pub(super) fn run(self, engine: Option<QueryEngine>) -> Result<(), Failure> {
         let missing = "SQL requires the strandline Python package: in its environment, \
                        run pip install duckdb pyarrow, then python -m strandline sql";
         let engine = engine.ok_or(missing)?;

@@ -11,7 +11,7 @@ use strandline_common::numbers::bytes;
 use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
-use strandline_scan::{Form, KafkaFetchSource, ScanError, ScanOptions, TopicScan};
+use strandline_scan::{ColumnForm, KafkaFetchSource, ScanError, ScanOptions, TopicScan};
 
 use super::Failure;
 use super::table::Table;
@@ -77,7 +77,7 @@ async fn formats(admin: &Admin, topic: &str, catalog: &SchemaLookup) -> [Option<
     let reading = tokio::task::spawn_blocking(move || {
         let scan = TopicScan::new(Arc::new(source), ScanOptions::default())?;
         let name = |form| scan.format(form, &catalog, Some(INFERRED_FROM)).map(|format| Some(format.name()));
-        Ok::<_, ScanError>([name(Form::Key)?, name(Form::Value)?])
+        Ok::<_, ScanError>([name(ColumnForm::Key)?, name(ColumnForm::Value)?])
     });
     let found = reading.await.map_err(|error| error.to_string()).and_then(|it| it.map_err(|error| error.to_string()));
     found

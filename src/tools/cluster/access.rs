@@ -17,7 +17,7 @@ const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 
 /// What a client needs to connect to a cluster.
 #[derive(Debug, Clone)]
-pub struct Access {
+pub struct ClusterAccess {
     /// How connections are protected.
     pub protocol: SecurityProtocol,
     /// The certificate of the CA, in PEM.
@@ -32,7 +32,7 @@ pub struct Access {
 
 /// What protects a new cluster.
 #[derive(Debug, Default)]
-pub struct Protection {
+pub struct ClusterSecurity {
     /// Whether its main listener has TLS.
     pub has_tls: bool,
     /// The users with their passwords. If there are any, clients of the main listener must log in.
@@ -43,10 +43,10 @@ pub struct Protection {
     pub has_client_certificates: bool,
 }
 
-impl Access {
+impl ClusterAccess {
     /// Returns access to a cluster without TLS and users.
-    pub fn open() -> Access {
-        Access {
+    pub fn open() -> ClusterAccess {
+        ClusterAccess {
             protocol: SecurityProtocol::Plaintext,
             authority: None,
             users: Vec::new(),
@@ -59,8 +59,12 @@ impl Access {
     ///
     /// # Errors
     /// A sentence about a user, a protocol or the host.
-    pub fn protect(settings: &mut BrokerSettings, host: &str, protection: Protection) -> Result<Access, String> {
-        let Protection { has_tls, users, protocols, has_client_certificates } = protection;
+    pub fn protect(
+        settings: &mut BrokerSettings,
+        host: &str,
+        protection: ClusterSecurity,
+    ) -> Result<ClusterAccess, String> {
+        let ClusterSecurity { has_tls, users, protocols, has_client_certificates } = protection;
         let protocol = match (has_tls, users.is_empty()) {
             (false, true) => SecurityProtocol::Plaintext,
             (true, true) => SecurityProtocol::Ssl,
@@ -68,7 +72,7 @@ impl Access {
             (true, false) => SecurityProtocol::SaslSsl,
         };
         let further = SecurityProtocol::ALL.into_iter().filter(|it| *it != protocol && protocols.contains(it));
-        let mut access = Access { protocol, further: further.collect(), ..Access::open() };
+        let mut access = ClusterAccess { protocol, further: further.collect(), ..ClusterAccess::open() };
         let all: Vec<SecurityProtocol> = access.protocols().collect();
         if all != [SecurityProtocol::Plaintext] {
             settings.set("inter.broker.listener.name", protocol.name());
@@ -241,11 +245,15 @@ fn certify(settings: &mut BrokerSettings, host: &str) -> Result<CertificateAutho
 mod tests {
     use super::*;
 
-    fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(Access, BrokerSettings), String> {
+    fn protect(has_tls: bool, users: &[(&str, &str)]) -> Result<(ClusterAccess, BrokerSettings), String> {
         let mut settings = BrokerSettings::new();
         let users = users.iter().map(|(user, password)| ((*user).to_owned(), Secret::new(*password))).collect();
-        Access::protect(&mut settings, "127.0.0.1", Protection { has_tls, users, ..Protection::default() })
-            .map(|access| (access, settings))
+        ClusterAccess::protect(
+            &mut settings,
+            "127.0.0.1",
+            ClusterSecurity { has_tls, users, ..ClusterSecurity::default() },
+        )
+        .map(|access| (access, settings))
     }
 
     #[test]
@@ -263,7 +271,7 @@ mod tests {
         settings.set("super.users", "User:boss");
         access.authorize(&mut settings).unwrap();
         assert_eq!(settings.get("super.users"), Some("User:boss;User:strandline"));
-        assert!(Access::open().authorize(&mut settings).unwrap_err().contains("acls requires users"));
+        assert!(ClusterAccess::open().authorize(&mut settings).unwrap_err().contains("acls requires users"));
     }
 
     #[test]
@@ -281,7 +289,7 @@ mod tests {
         assert_eq!(module.option("user_strandline"), access.password("strandline"));
         assert_eq!(module.option("user_a"), None);
         let mut open = BrokerSettings::new();
-        Access::open().protect_controllers(&mut open);
+        ClusterAccess::open().protect_controllers(&mut open);
         assert!(open.properties.is_empty());
     }
 

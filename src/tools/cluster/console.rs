@@ -8,7 +8,7 @@ use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::NodeId;
 use strandline_common::units;
 use strandline_console::clients::PushedMetrics;
-use strandline_console::control::{self, Change, ClusterState, Control, Pending};
+use strandline_console::control::{self, ClusterChange, ClusterControl, ClusterState, ControlFuture};
 use strandline_metrics::samples::MetricSample;
 use strandline_network::NetworkClient;
 
@@ -31,25 +31,25 @@ impl LocalControl {
         LocalControl { cluster, clock }
     }
 
-    async fn apply(&self, change: Change) -> Result<(), String> {
+    async fn apply(&self, change: ClusterChange) -> Result<(), String> {
         let cluster = &self.cluster;
         let done = match change {
-            Change::Kill(id) => cluster.kill_broker(id).await,
-            Change::Stop(id) => cluster.stop_broker(id).await,
-            Change::Start(id) => cluster.start_broker(id).await,
-            Change::Pause(id) => cluster.pause_broker(id),
-            Change::Resume(id) => cluster.resume_broker(id),
-            Change::CutOff(id) => {
+            ClusterChange::Kill(id) => cluster.kill_broker(id).await,
+            ClusterChange::Stop(id) => cluster.stop_broker(id).await,
+            ClusterChange::Start(id) => cluster.start_broker(id).await,
+            ClusterChange::Pause(id) => cluster.pause_broker(id),
+            ClusterChange::Resume(id) => cluster.resume_broker(id),
+            ClusterChange::CutOff(id) => {
                 cluster.state(id).map_err(|error| error.to_string())?;
                 let others: BTreeSet<NodeId> = cluster.ids().into_iter().filter(|other| *other != id).collect();
                 cluster.change_links(|links| links.partition(&[BTreeSet::from([id]), others])).await;
                 Ok(())
             }
-            Change::Heal => {
-                cluster.change_links(super::Links::heal).await;
+            ClusterChange::Heal => {
+                cluster.change_links(super::LinkFaults::heal).await;
                 Ok(())
             }
-            Change::Advance(duration) => return self.advance(&duration).await,
+            ClusterChange::Advance(duration) => return self.advance(&duration).await,
         };
         done.map_err(|error| error.to_string())
     }
@@ -67,8 +67,8 @@ impl LocalControl {
     }
 }
 
-impl Control for LocalControl {
-    fn state(&self) -> Pending<'_, ClusterState> {
+impl ClusterControl for LocalControl {
+    fn state(&self) -> ControlFuture<'_, ClusterState> {
         Box::pin(async {
             let links = self.cluster.links.lock().await.clone();
             let ids = self.cluster.ids();
@@ -85,7 +85,7 @@ impl Control for LocalControl {
         })
     }
 
-    fn change(&self, change: Change) -> Pending<'_, Result<(), String>> {
+    fn change(&self, change: ClusterChange) -> ControlFuture<'_, Result<(), String>> {
         Box::pin(self.apply(change))
     }
 
@@ -95,7 +95,7 @@ impl Control for LocalControl {
 }
 
 impl PushedMetrics for LocalControl {
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>> {
+    fn samples(&self) -> ControlFuture<'_, Vec<(NodeId, Vec<MetricSample>)>> {
         Box::pin(self.cluster.metrics())
     }
 }

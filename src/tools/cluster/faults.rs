@@ -14,7 +14,7 @@ use strandline_common::ids::NodeId;
 use strandline_log::fs::faulty::DiskFault;
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::links::Links;
+use super::links::LinkFaults;
 use super::local::{LocalCluster, LocalError, up};
 use super::orders::{Answer, Order};
 
@@ -53,7 +53,7 @@ pub struct InterruptedRequests {
 impl LocalCluster {
     /// Changes the faults of the links between the brokers with `change`. For a paused broker the change takes effect
     /// when it is resumed.
-    pub async fn change_links(&self, change: impl FnOnce(&mut Links)) {
+    pub async fn change_links(&self, change: impl FnOnce(&mut LinkFaults)) {
         let mut links = self.links.lock().await;
         change(&mut links);
         let telling = self.members.iter().map(|member| member.runner.send(Order::Links(links.clone())));

@@ -24,8 +24,8 @@ use strandline_controller::{QuorumNode, read_metadata};
 use strandline_log::fs::{FsyncMode, SharedFs};
 use strandline_metadata::MetadataImage;
 use strandline_snapshot::{
-    Assembled, CopyError, CopySpec, Destination, Lineage, Parts, Target, WAREHOUSE, assemble, clear, distribute,
-    identity,
+    AssembledLogDir, BrokerCopyParts, CopyError, CopySpec, Destination, Lineage, TargetLogDir, WAREHOUSE, assemble,
+    clear, distribute, identity,
 };
 use strandline_store::{self as store, Store};
 use strandline_tiered::RemoteSegmentStore;
@@ -73,7 +73,7 @@ pub(super) struct Selection<'a> {
 impl LocalCluster {
     /// Returns the store with the remote segments of a copy of this cluster, before the copy begins its life; `None` if
     /// there is none.
-    pub(super) async fn store_for(&self, copy: &Assembled) -> Result<Option<RemoteSegmentStore>, CopyError> {
+    pub(super) async fn store_for(&self, copy: &AssembledLogDir) -> Result<Option<RemoteSegmentStore>, CopyError> {
         let Some((url, options)) = self.store_of_remote_segments() else {
             let remote = copy.remote_ranges(self.file_system().as_ref())?;
             return remote.into_keys().next().map_or(Ok(None), |partition| Err(CopyError::NoStore(partition)));
@@ -168,7 +168,7 @@ impl LocalCluster {
             }
             settings.durable = options.durable;
             members.push((member.id, settings));
-            targets.push(Target { root, meta: identity(&cluster_id, member.id) });
+            targets.push(TargetLogDir { root, meta: identity(&cluster_id, member.id) });
         }
         let first = &self.members.first().settings;
         let network = Network::new(first.transport.clone(), first.socket_clock.clone());
@@ -201,7 +201,7 @@ impl LocalCluster {
     }
 
     /// Writes a copy of the running brokers into the new log dir `root`, which lacks only its metadata.
-    pub(super) async fn copy_to(&self, root: &Path, selection: &Selection<'_>) -> Result<Assembled, LocalError> {
+    pub(super) async fn copy_to(&self, root: &Path, selection: &Selection<'_>) -> Result<AssembledLogDir, LocalError> {
         let deadline = self.clock.monotonic() + PATIENCE;
         loop {
             let parts = if self.is_apart() {
@@ -233,7 +233,7 @@ impl LocalCluster {
         &self,
         root: &Path,
         selection: &Selection<'_>,
-    ) -> Result<Option<(Vec<Parts>, MetadataImage)>, LocalError> {
+    ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let brokers = self.running();
         join_all(brokers.iter().map(|broker| broker.prepare_cut())).await;
         let (fs, is_alone) = (self.file_system(), self.members.len() == 1);
@@ -244,14 +244,14 @@ impl LocalCluster {
             let Some(image) = newest.map(|broker| broker.controller().read(MetadataImage::clone)) else {
                 return Ok(None);
             };
-            let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<Parts, CopyError> {
+            let write = |(broker, cut): (&Arc<Broker>, BrokerSnapshot)| -> Result<BrokerCopyParts, CopyError> {
                 let (id, dir) = (broker.node().id, part_dir(root, is_alone, broker.node().id));
                 let led =
                     cut.write(files_of(broker, fs.clone()).as_ref(), &dir, selection.topics, selection.earlier)?;
                 if selection.verify {
                     cut.verify(selection.topics)?;
                 }
-                Ok(Parts { broker: id, dir, led, followed: cut.followed().to_vec() })
+                Ok(BrokerCopyParts { broker: id, dir, led, followed: cut.followed().to_vec() })
             };
             let parts = brokers.iter().zip(cuts).map(write).collect::<Result<_, _>>()?;
             Ok(Some((parts, image)))
@@ -264,7 +264,7 @@ impl LocalCluster {
         &self,
         root: &Path,
         selection: &Selection<'_>,
-    ) -> Result<Option<(Vec<Parts>, MetadataImage)>, LocalError> {
+    ) -> Result<Option<(Vec<BrokerCopyParts>, MetadataImage)>, LocalError> {
         let running: &Vec<&Member> =
             &self.up().into_iter().filter(|member| member.state() == BrokerState::Running).collect();
         let is_alone = self.members.len() == 1;
@@ -296,7 +296,7 @@ impl LocalCluster {
                     }
                     let followed =
                         followed.into_iter().map(|(topic, index)| TopicPartition::new(topic, index)).collect();
-                    parts.push(Parts { broker: member.id, dir, led, followed });
+                    parts.push(BrokerCopyParts { broker: member.id, dir, led, followed });
                 }
                 Some(Answer::NotWritten(problem)) => {
                     return Err(CopyError::File { path: dir, source: std::io::Error::other(problem) }.into());
@@ -331,8 +331,8 @@ fn part_dir(root: &Path, is_alone: bool, id: NodeId) -> PathBuf {
 }
 
 /// Returns the voters of a copy, with their new addresses.
-fn founders(bound: &[Bound], targets: &[Target]) -> Vec<QuorumNode> {
-    let voter = |(bound, target): (&Bound, &Target)| {
+fn founders(bound: &[Bound], targets: &[TargetLogDir]) -> Vec<QuorumNode> {
+    let voter = |(bound, target): (&Bound, &TargetLogDir)| {
         let (host, port) = bound.controller.clone().unwrap_or_default();
         QuorumNode { id: target.meta.node_id, directory_id: target.meta.directory_id, host, port }
     };

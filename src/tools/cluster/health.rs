@@ -12,13 +12,13 @@ use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
 use strandline_metadata::MetadataImage;
 
-use super::links::Links;
+use super::links::LinkFaults;
 
 /// What the cluster knows of its brokers before their metadata does.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Conditions {
     pub(super) running: Vec<NodeId>,
-    pub(super) links: Links,
+    pub(super) links: LinkFaults,
 }
 
 impl Conditions {

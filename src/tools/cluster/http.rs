@@ -34,7 +34,7 @@ use strandline_config::listener::{self, ListenerEndpoint, SecurityProtocol};
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_console as console;
 use strandline_console::clients::PushedMetrics;
-use strandline_console::control::Pending;
+use strandline_console::control::ControlFuture;
 use strandline_console::http;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::samples::{MetricSample, MetricSamples};
@@ -257,7 +257,7 @@ type Served = Weak<Broker>;
 struct Pushed(NodeId, Served);
 
 impl PushedMetrics for Pushed {
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>> {
+    fn samples(&self) -> ControlFuture<'_, Vec<(NodeId, Vec<MetricSample>)>> {
         let samples = self.1.upgrade().map(|broker| (self.0, broker.client_metrics().all().collect()));
         Box::pin(async { Vec::from_iter(samples) })
     }

@@ -7,7 +7,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use strandline_broker::Broker;
 use strandline_common::principal::Principal;
-use strandline_iceberg_sink::{CatalogResponse, Tables};
+use strandline_iceberg_sink::{CatalogResponse, IcebergTables};
 
 use super::services::HttpRequest;
 
@@ -24,7 +24,7 @@ pub(super) fn refuse(status: u16, sentence: &str) -> Response {
 /// Answers a request.
 pub(super) async fn answer(broker: &Broker, request: HttpRequest<'_>, client: (&Principal, IpAddr)) -> Response {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
-    match broker.tables().and_then(Tables::of) {
+    match broker.tables().and_then(IcebergTables::of) {
         Some(tables) => respond(&tables.answer(request.method.as_str(), path, client).await),
         None => refuse(503, "this broker was started without Iceberg tables"),
     }

@@ -59,12 +59,12 @@ mod tables;
 mod waits;
 mod written_cluster;
 
-pub use access::{Access, Protection};
+pub use access::{ClusterAccess, ClusterSecurity};
 pub use console::LocalControl;
 pub use controlled::{ControlError, serve_for_parent};
 pub use faults::{InterruptedRequests, RefusedRequests};
 pub use fork::ForkOptions;
-pub use links::Links;
+pub use links::LinkFaults;
 pub use local::{LocalCluster, LocalError};
 pub use members::check_single;
 pub use metrics::metrics_table;

@@ -13,22 +13,22 @@ use strandline_common::ids::NodeId;
 ///
 /// ```
 /// use std::collections::BTreeSet;
-/// use strandline_cluster::Links;
-/// let mut links = Links::default();
+/// use strandline_cluster::LinkFaults;
+/// let mut links = LinkFaults::default();
 /// links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])]);
 /// assert!(links.is_cut(0, 2) && links.is_cut(2, 0) && !links.is_cut(1, 2));
 /// links.heal();
 /// assert_eq!(links, Links::default());
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Links {
+pub struct LinkFaults {
     cut: BTreeSet<(NodeId, NodeId)>,
     delay_ms: u64,
     /// In millionths.
     break_rate: u32,
 }
 
-impl Links {
+impl LinkFaults {
     /// Cuts all links between brokers of different groups, in both directions. Links within a group, and links of
     /// brokers that are in no group, stay as they are.
     pub fn partition(&mut self, groups: &[BTreeSet<NodeId>]) {
@@ -49,7 +49,7 @@ impl Links {
 
     /// Removes all cuts, delays and breaks; data that was held back arrives.
     pub fn heal(&mut self) {
-        *self = Links::default();
+        *self = LinkFaults::default();
     }
 
     /// Delays all data between brokers.

@@ -5,7 +5,7 @@
 //! first three brokers are voters (one of two; five of ten or more), until brokers are added or removed
 //! ([`resize`](super::resize)). A single broker is configured only by its
 //! settings: its data dir is the cluster's, and it is its own controller. All brokers use one [`Network`]; brokers in
-//! processes of their own have one each, and all get the same [`Links`].
+//! processes of their own have one each, and all get the same [`LinkFaults`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use strandline_protocol::ApiKey;
 use strandline_snapshot::CopyError;
 
 use super::access::CONTROLLERS;
-use super::links::Links;
+use super::links::LinkFaults;
 use super::members::{Members, Roster, check_single};
 use super::network::Network;
 use super::orders::{Birth, Bound};
@@ -207,7 +207,7 @@ pub struct LocalCluster {
     /// The id of the next new broker; locked while a broker is added or removed.
     pub(super) next_id: tokio::sync::Mutex<NodeId>,
     /// The faults of the links between the brokers; locked while they are sent.
-    pub(super) links: tokio::sync::Mutex<Links>,
+    pub(super) links: tokio::sync::Mutex<LinkFaults>,
     pub(super) clock: SharedClock,
     pub(super) changes: Changes,
     /// The number of request faults so far, from which each gets its id.

@@ -13,7 +13,7 @@
 //!
 //! The other end of a connection is identified by the port that it listens on, so this works only for brokers on one
 //! machine. Both gates of a link are passed at the end that opened the connection. So the effect is the same for
-//! brokers in processes of their own: each has its own network, and gets the same [`Links`] and the ports of all
+//! brokers in processes of their own: each has its own network, and gets the same [`LinkFaults`] and the ports of all
 //! brokers.
 
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ use strandline_common::ids::NodeId;
 use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::links::Links;
+use super::links::LinkFaults;
 
 /// How many bytes of a delayed stream are read at once.
 const DELAYED: usize = 64 << 10;
@@ -89,7 +89,7 @@ pub struct Network {
     brokers: Mutex<HashMap<NodeId, Arc<Gate>>>,
     /// The gates that connections use; locked before `state`, from which they are set.
     links: Mutex<HashMap<(NodeId, NodeId), Arc<Gate>>>,
-    state: Mutex<Links>,
+    state: Mutex<LinkFaults>,
     faults: Arc<Faults>,
 }
 
@@ -121,7 +121,7 @@ impl Network {
     }
 
     /// Applies the faults in `links`; data that an open link has held back arrives.
-    pub fn set(&self, links: &Links) {
+    pub fn set(&self, links: &LinkFaults) {
         let gates = self.links.lock();
         *self.state.lock() = links.clone();
         self.faults.delay_ms.store(links.delay_ms(), Ordering::Relaxed);
@@ -335,8 +335,8 @@ mod tests {
 
     use super::*;
 
-    fn links(broken: impl FnOnce(&mut Links)) -> Links {
-        let mut links = Links::default();
+    fn links(broken: impl FnOnce(&mut LinkFaults)) -> LinkFaults {
+        let mut links = LinkFaults::default();
         broken(&mut links);
         links
     }
@@ -364,7 +364,7 @@ mod tests {
         let reading = one.read_exact(&mut late);
         tokio::pin!(reading);
         assert!(reading.as_mut().now_or_never().is_none());
-        network.set(&Links::default());
+        network.set(&LinkFaults::default());
         reading.await.unwrap();
         assert_eq!(&late, b"late");
     }
@@ -380,7 +380,7 @@ mod tests {
         tokio::pin!(connecting);
         assert!(connecting.as_mut().now_or_never().is_none());
         other.connect("127.0.0.1", port).await.unwrap();
-        network.set(&Links::default());
+        network.set(&LinkFaults::default());
         connecting.await.unwrap();
     }
 
@@ -391,7 +391,7 @@ mod tests {
         network.pause(0);
         assert!(one.write_all(b"x").now_or_never().is_none());
         assert!(zero.write_all(b"x").now_or_never().is_none());
-        network.set(&Links::default());
+        network.set(&LinkFaults::default());
         assert!(zero.write_all(b"x").now_or_never().is_none(), "only resuming ends it");
         network.resume(0);
         zero.write_all(b"x").await.unwrap();

@@ -27,7 +27,7 @@ use strandline_snapshot::CopyError;
 
 use super::fork::files_of;
 use super::health::{self, Conditions};
-use super::links::Links;
+use super::links::LinkFaults;
 use super::network::Network;
 use super::properties::Properties;
 use super::running::StartError;
@@ -36,7 +36,7 @@ use super::running::StartError;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Order {
     /// Set the faults of the links to the other brokers.
-    Links(Links),
+    Links(LinkFaults),
     /// Add a fault to the disk.
     BreakDisk(DiskFault),
     /// Remove all faults from the disk.
@@ -223,7 +223,7 @@ pub(super) struct Birth {
     /// The ports of all brokers.
     pub(super) ports: Vec<(u16, NodeId)>,
     /// The faults of the links.
-    pub(super) links: Links,
+    pub(super) links: LinkFaults,
 }
 
 impl Birth {

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use strandline_broker::Broker;
 use strandline_broker::schemas::{SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
 use strandline_common::principal::Principal;
-use strandline_registry::Problem;
+use strandline_registry::RegistryApiError;
 
 use super::services::HttpRequest;
 
@@ -18,7 +18,7 @@ const TYPES: [&str; 3] =
 
 /// Returns an error for a client.
 pub(super) fn refuse(status: u16, sentence: &str, headers: &HeaderMap) -> Response {
-    respond(Err(Problem::new(u32::from(status), sentence)).into(), headers)
+    respond(Err(RegistryApiError::new(u32::from(status), sentence)).into(), headers)
 }
 
 /// Answers a request.

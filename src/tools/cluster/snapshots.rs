@@ -10,7 +10,7 @@ use strandline_log::fs::{FsyncMode, SharedFs};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::shared_offsets;
 use strandline_snapshot::{
-    self as snapshot, CopyError, Destination, Manifest, RestoreOptions, Restored, is_archive, unpack,
+    self as snapshot, CopyError, Destination, Manifest, RestoreOptions, RestoreResult, is_archive, unpack,
 };
 
 use super::fork::{Selection, in_place};
@@ -97,7 +97,7 @@ impl BrokerSettings {
         to: &Path,
         brokers: NodeId,
         mut options: RestoreOptions,
-    ) -> Result<Restored, CopyError> {
+    ) -> Result<RestoreResult, CopyError> {
         let values = self.values().map_err(|error| failed(to, error))?;
         if options.nodes.is_empty() {
             options.nodes = if brokers == 1 { vec![rules::node_id(&values)] } else { (0..brokers).collect() };
@@ -115,7 +115,7 @@ impl BrokerSettings {
         url: &str,
         options: &RestoreOptions,
         values: &ConfigValues,
-    ) -> Result<Restored, CopyError> {
+    ) -> Result<RestoreResult, CopyError> {
         let to = Path::new(url);
         let opening = BucketOptions::of(url, values, self.file_system.clone(), self.socket_clock.clone());
         let opening = opening.map_err(|error| failed(to, error))?;

@@ -15,12 +15,12 @@ use strandline_metrics::table::{Metric, MetricType};
 
 use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
-use super::control::Pending;
+use super::control::ControlFuture;
 
 /// The metrics that clients have pushed to the brokers of this process.
 pub trait PushedMetrics: Debug + Send + Sync {
     /// Returns the metrics of each broker. There may be others among them.
-    fn samples(&self) -> Pending<'_, Vec<(NodeId, Vec<MetricSample>)>>;
+    fn samples(&self) -> ControlFuture<'_, Vec<(NodeId, Vec<MetricSample>)>>;
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -1,6 +1,6 @@
 //! `/api/control`: the brokers, the network and the clock of an embedded cluster. POST changes them.
 //!
-//! The console does not depend on brokers: the code that runs them implements [`Control`].
+//! The console does not depend on brokers: the code that runs them implements [`ClusterControl`].
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -18,14 +18,14 @@ use super::Console;
 use super::answer::{Problem, check_change};
 
 /// A pending result.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type ControlFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The brokers of an embedded cluster.
-pub trait Control: Debug + Send + Sync {
+pub trait ClusterControl: Debug + Send + Sync {
     /// Returns the state of the brokers, the network and the clock.
-    fn state(&self) -> Pending<'_, ClusterState>;
+    fn state(&self) -> ControlFuture<'_, ClusterState>;
     /// Changes the cluster. An error is a sentence for the user.
-    fn change(&self, change: Change) -> Pending<'_, Result<(), String>>;
+    fn change(&self, change: ClusterChange) -> ControlFuture<'_, Result<(), String>>;
     /// Marks brokers that are paused or do not run as doubtful, so that requests go to the others first.
     fn doubt_unreachable(&self, network: &NetworkClient);
 }
@@ -55,7 +55,7 @@ pub struct BrokerState {
 /// A change of an embedded cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Change {
+pub enum ClusterChange {
     /// Ends a broker at once.
     Kill(NodeId),
     /// Stops a broker cleanly.
@@ -91,7 +91,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Json<Option<Cont
 pub(super) async fn post(
     State(console): State<Arc<Console>>,
     headers: HeaderMap,
-    Json(change): Json<Change>,
+    Json(change): Json<ClusterChange>,
 ) -> Result<Json<Option<Controlled>>, Problem> {
     check_change(&console.options, &headers)?;
     let missing = || Problem::missing("the brokers of this cluster do not run in this process");

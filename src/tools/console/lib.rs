@@ -61,8 +61,8 @@ use strandline_scan::formats::SchemaLookup;
 
 use answer::Problem;
 use clients::PushedMetrics;
-use control::Control;
-pub use server::{Served, serve};
+use control::ClusterControl;
+pub use server::{ConsoleServer, serve};
 
 /// How long a request to the cluster may take.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub struct Options {
     /// Whether it may change the cluster.
     pub can_change: bool,
     /// The brokers, if they run in this process.
-    pub control: Option<Arc<dyn Control>>,
+    pub control: Option<Arc<dyn ClusterControl>>,
     /// The metrics that clients push to these brokers.
     pub pushed: Option<Arc<dyn PushedMetrics>>,
     /// The registry with the schemas of values, which are then shown as JSON.

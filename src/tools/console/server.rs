@@ -18,7 +18,7 @@ const ENDING: Duration = Duration::from_millis(500);
 
 /// A console that is served. It ends when it is closed or dropped.
 #[derive(Debug)]
-pub struct Served {
+pub struct ConsoleServer {
     url: String,
     clock: SharedClock,
     end: Option<oneshot::Sender<()>>,
@@ -30,7 +30,7 @@ pub struct Served {
 ///
 /// # Errors
 /// The address cannot be bound.
-pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) -> io::Result<Served> {
+pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) -> io::Result<ConsoleServer> {
     let connector = admin.network().connector().clone();
     let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));
@@ -43,10 +43,10 @@ pub async fn serve(admin: Admin, options: Options, (host, port): (&str, u16)) ->
         let _ = ending.await;
     });
     let task = connector.runtime.spawn(serving);
-    Ok(Served { url, clock: connector.clock, end: Some(end), task })
+    Ok(ConsoleServer { url, clock: connector.clock, end: Some(end), task })
 }
 
-impl Served {
+impl ConsoleServer {
     /// Returns the address of the page.
     pub fn url(&self) -> &str {
         &self.url

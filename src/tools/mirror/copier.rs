@@ -17,7 +17,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
-use super::lane::{Append, Lane, Leader};
+use super::partition_copy::{Append, Leader, PartitionCopy};
 use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
 use super::run::{Progress, Run};
 use super::{CALL, SCHEMAS};
@@ -107,7 +107,7 @@ impl Run {
         let mut due = Due::default();
         due.doubted.extend(std::mem::take(&mut progress.doubts_source).then_some(Side::Source));
         due.doubted.extend(std::mem::take(&mut progress.doubts_target).then_some(Side::Target));
-        let is_full = progress.lanes.values().map(Lane::buffered).sum::<usize>() >= BUFFER;
+        let is_full = progress.lanes.values().map(PartitionCopy::buffered).sum::<usize>() >= BUFFER;
         // No record is copied before the schemas that existed when the run began.
         let schemas = progress.lanes.get(&TopicPartition::new(SCHEMAS, 0)).filter(|lane| lane.failure.is_none());
         progress.has_schemas |=
@@ -116,7 +116,7 @@ impl Run {
         for (id, lane) in
             progress.lanes.iter_mut().filter(|(id, lane)| lane.is_ready(now) && !failed.contains(&id.topic))
         {
-            let ticket = |lane: &Lane, topic_id, (_, leader_epoch): Leader| Ticket {
+            let ticket = |lane: &PartitionCopy, topic_id, (_, leader_epoch): Leader| Ticket {
                 id: id.clone(),
                 topic_id,
                 generation: lane.generation,
@@ -179,7 +179,7 @@ impl Run {
         &self,
         (side, tickets): (Side, &[Ticket]),
         answers: Answers<T>,
-        mut take: impl FnMut(&mut Lane, &Ticket, T) -> Result<(), ErrorCode>,
+        mut take: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
     ) {
         let now = self.mirror.clock().monotonic();
         let progress = &mut *self.progress.lock();
@@ -309,7 +309,7 @@ impl Run {
 
 impl Progress {
     /// Returns the lane of a request, unless it has begun again.
-    fn lane(&mut self, ticket: &Ticket) -> Option<&mut Lane> {
+    fn lane(&mut self, ticket: &Ticket) -> Option<&mut PartitionCopy> {
         self.lanes.get_mut(&ticket.id).filter(|lane| lane.generation == ticket.generation)
     }
 }

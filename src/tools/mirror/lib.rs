@@ -10,7 +10,7 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `plain` | converts fetched batches to the batches of the copy |
-//! | `lane` | the state of one partition, without I/O |
+//! | `partition_copy` | the state of one partition, without I/O |
 //! | `copier` | sends the requests of all partitions, one for each leader at a time |
 //! | `requests` | those requests |
 //! | `topics` | finds and creates the topics, and makes their partitions follow |
@@ -29,7 +29,7 @@ mod configs;
 mod copier;
 mod failover;
 mod groups;
-mod lane;
+mod partition_copy;
 mod plain;
 mod promote;
 mod requests;
@@ -49,9 +49,9 @@ use strandline_connection::ClientError;
 use strandline_network::NetworkClient;
 
 pub use failover::failover;
-pub use promote::Promoted;
+pub use promote::PromotionResult;
 pub use run::Run;
-pub use summary::Summary;
+pub use summary::MirrorSummary;
 
 /// The topic of the schema registry.
 const SCHEMAS: &str = "_schemas";
@@ -147,7 +147,7 @@ pub struct Status {
     /// The end of each partition at the failover, for the topics that had one. Only [`Mirror::status`] has them.
     pub failovers: BTreeMap<String, Vec<Offset>>,
     /// What the target has besides records. Only [`Mirror::status`] has it.
-    pub summary: Summary,
+    pub summary: MirrorSummary,
 }
 
 impl Status {

@@ -13,7 +13,7 @@ use super::groups::Groups;
 use super::run::Run;
 use super::topics::{Cause, Changes, Copies};
 use super::writable::{self, fail_with};
-use super::{Mirror, MirrorError, SCHEMAS, State, Summary};
+use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
 
 /// How long the source's ends must not have moved before a promotion.
 const QUIET: Duration = Duration::from_secs(2);
@@ -24,11 +24,11 @@ type Ends = HashMap<TopicPartition, Offset>;
 
 /// The result of a promotion.
 #[derive(Debug, Clone)]
-pub struct Promoted {
+pub struct PromotionResult {
     /// The topics that it has made writable.
     pub topics: Vec<String>,
     /// What the target has besides records.
-    pub summary: Summary,
+    pub summary: MirrorSummary,
 }
 
 impl Mirror {
@@ -38,7 +38,7 @@ impl Mirror {
     /// # Errors
     /// A topic has failed, or the source's ends have not been the copy's for two seconds within `timeout`: then no topic is
     /// stopped. Or the source got records during the promotion: then all are stopped.
-    pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<Promoted, MirrorError>> {
+    pub fn promote(self: &Arc<Self>, timeout: Duration) -> BoxFuture<'_, Result<PromotionResult, MirrorError>> {
         Box::pin(async move {
             let deadline = self.clock().monotonic() + timeout;
             let run = self.begin_with(Changes::KeepingOverrides).await?;
@@ -88,7 +88,7 @@ impl Mirror {
                      fail it over"
                 ));
             }
-            Ok(Promoted { topics: promoted, summary })
+            Ok(PromotionResult { topics: promoted, summary })
         })
     }
 

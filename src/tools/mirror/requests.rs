@@ -19,7 +19,7 @@ use strandline_protocol::messages::produce::{
 use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::CALL;
-use super::lane::Append;
+use super::partition_copy::Append;
 
 /// The first version of Fetch that identifies topics by id.
 const TOPIC_IDS: i16 = 13;

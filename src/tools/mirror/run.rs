@@ -16,7 +16,7 @@ use strandline_network::offsets::{EARLIEST, LATEST};
 use super::access::Access;
 use super::configs::is_history;
 use super::groups::Groups;
-use super::lane::Lane;
+use super::partition_copy::PartitionCopy;
 use super::topics::{Cause, Changes, Surveyed, partitions_of};
 use super::{Mirror, MirrorError, SCHEMAS, State, Status};
 
@@ -32,7 +32,7 @@ const STATUS: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) topics: BTreeMap<String, Surveyed>,
-    pub(super) lanes: BTreeMap<Arc<TopicPartition>, Lane>,
+    pub(super) lanes: BTreeMap<Arc<TopicPartition>, PartitionCopy>,
     /// The starts that the user chose for partitions without a lane yet.
     starts: HashMap<TopicPartition, Offset>,
     /// The number of surveys so far.
@@ -71,7 +71,7 @@ impl Progress {
             for id in partitions_of(name, topic.partitions) {
                 let start = self.starts.remove(&id).unwrap_or(0);
                 // A response for an earlier lane of this partition must not have the generation of this one.
-                self.lanes.entry(Arc::new(id)).or_insert_with(|| Lane::new(spec, start, self.surveys << 32));
+                self.lanes.entry(Arc::new(id)).or_insert_with(|| PartitionCopy::new(spec, start, self.surveys << 32));
             }
         }
         self.topics = topics;

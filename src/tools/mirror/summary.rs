@@ -17,7 +17,7 @@ const NAMES: usize = 5;
 
 /// What the target has of the source, besides records.
 #[derive(Debug, Clone, Default)]
-pub struct Summary {
+pub struct MirrorSummary {
     /// The groups that the source lists, each with whether the target has it.
     pub groups: BTreeMap<String, bool>,
     /// Each thing that is not copied, with the reason.
@@ -104,8 +104,8 @@ impl Mirror {
 
 impl Run {
     /// Asks both clusters what the target lacks, and adds what this run has left out.
-    pub(super) async fn summary(&self) -> Summary {
-        let mut summary = Summary::default();
+    pub(super) async fn summary(&self) -> MirrorSummary {
+        let mut summary = MirrorSummary::default();
         if self.mirror.options.has_groups {
             match self.mirror.groups_here().await {
                 Ok(groups) => summary.groups = groups,

@@ -17,7 +17,7 @@ use strandline_network::offsets::{self, LATEST};
 use strandline_protocol::ErrorCode;
 
 use super::configs::{self, Configs, Edits, LeftOut, Plan};
-use super::lane::{COPY_AGAIN, LaneSpec};
+use super::partition_copy::{COPY_AGAIN, LaneSpec};
 use super::{CALL, Mirror, MirrorError, SCHEMAS, Start, State};
 
 /// A kind of failure that changes what a run or a promotion does with the other topics.

@@ -15,7 +15,7 @@ use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
 use super::configs;
-use super::lane::Append;
+use super::partition_copy::Append;
 use super::requests::{self, Ticket};
 use super::topics::{Copies, partitions_of};
 use super::{CALL, MirrorError, SCHEMAS};

@@ -10,7 +10,7 @@ use strandline_log::TruncateToTimeError;
 use strandline_log::fs::SharedFs;
 use strandline_record::{Batch, EndTxnMarker, RecordView, batches};
 
-use super::assemble::{Assembled, CopyError, open_log};
+use super::assemble::{AssembledLogDir, CopyError, open_log};
 use super::later_schemas;
 
 /// How long before the moment the markers of a transaction may have been written that reaches over it.
@@ -103,7 +103,7 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
     Ok(0)
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Cuts all logs at a moment. Returns what the groups and transactions of the copy need to know of it.
     pub(super) fn cut_at(
         &mut self,

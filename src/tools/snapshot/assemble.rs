@@ -1,7 +1,7 @@
 //! Makes a log dir of the partitions that the brokers of a cluster have written.
 //!
 //! The result is like the log dir of a broker that was stopped cleanly, except that the metadata and `meta.properties` are
-//! written last ([`Assembled::finish`]), because the addresses of the controllers are not known before.
+//! written last ([`AssembledLogDir::finish`]), because the addresses of the controllers are not known before.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -87,7 +87,7 @@ impl CopyError {
 
 /// What a broker has written for a copy.
 #[derive(Debug, Clone)]
-pub struct Parts {
+pub struct BrokerCopyParts {
     /// The broker.
     pub broker: NodeId,
     /// The folder with its partitions.
@@ -100,7 +100,7 @@ pub struct Parts {
 
 /// A log dir that lacks only its metadata.
 #[derive(Debug)]
-pub struct Assembled {
+pub struct AssembledLogDir {
     /// The metadata of the copy.
     pub image: MetadataImage,
     /// The replicas of each partition in the original cluster, by topic.
@@ -130,7 +130,7 @@ pub(super) fn open_log(
         partition: partition.clone(),
         dir: root.join(partition.to_string()),
         config: LogConfig { max_message_bytes: i32::MAX as usize, ..LogConfig::default() },
-        handles: FileCache::new(fs.clone(), MAX_OPEN_FILES),
+        file_cache: FileCache::new(fs.clone(), MAX_OPEN_FILES),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,
@@ -141,13 +141,17 @@ pub(super) fn open_log(
 }
 
 /// For each partition, the broker that led it, and what that broker has written.
-type Chosen<'a> = BTreeMap<TopicPartition, (&'a Parts, &'a BrokerSnapshotPartition)>;
+type Chosen<'a> = BTreeMap<TopicPartition, (&'a BrokerCopyParts, &'a BrokerSnapshotPartition)>;
 
 /// Chooses the leader's copy of each partition. `image` was read after the cut.
 ///
 /// # Errors
 /// [`CopyError::Leaderless`] if the leader of a partition did not run, or had just been elected: a later cut may succeed.
-fn choose<'a>(image: &MetadataImage, parts: &'a [Parts], topics: Option<&[String]>) -> Result<Chosen<'a>, CopyError> {
+fn choose<'a>(
+    image: &MetadataImage,
+    parts: &'a [BrokerCopyParts],
+    topics: Option<&[String]>,
+) -> Result<Chosen<'a>, CopyError> {
     let mut chosen = Chosen::new();
     for part in parts {
         for copied in &part.led {
@@ -193,9 +197,9 @@ pub fn assemble(
     fs: &SharedFs,
     root: &Path,
     image: &MetadataImage,
-    parts: &[Parts],
+    parts: &[BrokerCopyParts],
     spec: &CopySpec<'_>,
-) -> Result<Assembled, CopyError> {
+) -> Result<AssembledLogDir, CopyError> {
     let unknown = spec.topics.into_iter().flatten().find(|topic| image.topic(topic).is_none());
     if let Some(topic) = unknown {
         return Err(CopyError::UnknownTopic(topic.clone()));
@@ -233,15 +237,15 @@ pub fn assemble(
         (topic.name.clone(), topic.partitions.iter().map(|partition| partition.replicas.clone()).collect())
     });
     let replicas = replicas.collect();
-    Ok(Assembled { replicas, ends, starts, cleaned, unchecked, ..Assembled::new(copy, root) })
+    Ok(AssembledLogDir { replicas, ends, starts, cleaned, unchecked, ..AssembledLogDir::new(copy, root) })
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Returns the copy in the folder `root`, which has no logs yet.
-    pub(super) fn new(image: MetadataImage, root: &Path) -> Assembled {
+    pub(super) fn new(image: MetadataImage, root: &Path) -> AssembledLogDir {
         let (ends, starts, cleaned) = Default::default();
         let (replicas, unchecked, notes, defaults) = Default::default();
-        Assembled { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes, defaults }
+        AssembledLogDir { image, replicas, root: root.to_owned(), ends, starts, cleaned, unchecked, notes, defaults }
     }
 
     /// Returns whether a broker has a replica of the partition.
@@ -257,7 +261,7 @@ impl Assembled {
     pub fn finish(
         &self,
         fs: &dyn FileSystem,
-        target: &Target,
+        target: &TargetLogDir,
         voters: &[QuorumNode],
         durability: FsyncMode,
         now: Timestamp,
@@ -287,28 +291,28 @@ impl Assembled {
 
 /// The log dir of a broker in a copy.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct TargetLogDir {
     /// The log dir.
     pub root: PathBuf,
     /// What identifies it.
     pub meta: MetaProperties,
 }
 
-impl Target {
+impl TargetLogDir {
     /// Returns its broker as the only voter of its quorum.
     pub fn voters(&self) -> Vec<QuorumNode> {
-        Target::first_voters(std::slice::from_ref(self))
+        TargetLogDir::first_voters(std::slice::from_ref(self))
     }
 
     /// Returns the voters of a cluster with these brokers. When they start, they get their addresses from
     /// `controller.quorum.voters`, or from each other through `controller.quorum.bootstrap.servers`.
-    pub fn first_voters(targets: &[Target]) -> Vec<QuorumNode> {
+    pub fn first_voters(targets: &[TargetLogDir]) -> Vec<QuorumNode> {
         let count = match targets.len() {
             0..=2 => 1,
             3..=9 => 3,
             _ => 5,
         };
-        let voter = |target: &Target| QuorumNode {
+        let voter = |target: &TargetLogDir| QuorumNode {
             id: target.meta.node_id,
             directory_id: target.meta.directory_id,
             ..QuorumNode::default()
@@ -323,8 +327,8 @@ impl Target {
 /// File system errors.
 pub fn distribute(
     fs: &dyn FileSystem,
-    copy: &Assembled,
-    targets: &[Target],
+    copy: &AssembledLogDir,
+    targets: &[TargetLogDir],
     voters: &[QuorumNode],
     durability: FsyncMode,
     now: Timestamp,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use strandline_config::{ConfigScope, ConfigSource, ConfigValues, find};
 use strandline_metadata::ResourceType;
 
-use super::assemble::{Assembled, CopyError};
+use super::assemble::{AssembledLogDir, CopyError};
 
 /// The keys of topics, each with the key of its default.
 const KEYS: [(&str, &str); 4] = [
@@ -49,7 +49,7 @@ fn keeps_more(value: &str, default: &str) -> bool {
     }
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Notes the value that a topic of the origin has from its brokers.
     pub(super) fn note_default(&mut self, key: &str, value: &str) {
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };

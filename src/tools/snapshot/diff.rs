@@ -86,7 +86,7 @@ pub struct Difference {
 }
 
 /// What a cluster has besides records.
-struct Contents {
+struct ClusterContents {
     topics: BTreeMap<String, Topic>,
     /// The committed offsets, by group.
     offsets: BTreeMap<(String, TopicPartition), Offset>,
@@ -191,7 +191,7 @@ fn pairs<'a, K: Ord, V>(
     keys.into_iter().map(|key| (key, (ours.get(key), theirs.get(key))))
 }
 
-fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffError> {
+fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents, DiffError> {
     admin.network().connector().runtime.clone().block_on(async {
         let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted.iter().any(|other| other == name));
         let found = admin.list_topics(false).await?;
@@ -229,7 +229,7 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<Contents, DiffEr
             let own = positions.into_iter().filter(|(id, _)| is_wanted(&id.topic));
             offsets.extend(own.map(|(id, offset)| ((group.id.clone(), id), offset)));
         }
-        Ok(Contents { topics, offsets })
+        Ok(ClusterContents { topics, offsets })
     })
 }
 

@@ -10,7 +10,7 @@ use strandline_log::fs::SharedFs;
 use strandline_metadata::plan;
 
 use super::access::listed;
-use super::assemble::{Assembled, CopyError, open_log};
+use super::assemble::{AssembledLogDir, CopyError, open_log};
 
 /// Returns the sentence about a topic whose oldest segment is older than its retention.
 pub fn expired_records(topic: &str, retention_ms: i64) -> String {
@@ -20,7 +20,7 @@ pub fn expired_records(topic: &str, retention_ms: i64) -> String {
     )
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Adds a note for each topic whose retention deletes records now, and for groups whose offsets have expired. `broker` has
     /// the properties of the new brokers.
     pub(super) fn note_expired(

@@ -44,7 +44,7 @@ use strandline_scan::source::{PartitionOffsetRange, ScanSource};
 use strandline_scan::{KafkaFetchSource, ScanError};
 
 use super::access::{Access, listed};
-use super::assemble::{Assembled, CopyError, open_log};
+use super::assemble::{AssembledLogDir, CopyError, open_log};
 use super::deletions::Watch;
 use super::folder::{self, Manifest};
 use super::groups::Groups;
@@ -116,7 +116,8 @@ pub fn fetch_snapshot(
     plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
     let root = workspace.folder();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
-    let mut fetched = Fetched { fs, admin, node, now, copy: Assembled::new(image, &root), topics: BTreeMap::new() };
+    let mut fetched =
+        Fetched { fs, admin, node, now, copy: AssembledLogDir::new(image, &root), topics: BTreeMap::new() };
     fetched.write(topics, &mut mask, values)?;
     let origin = admin.network().view().cluster_id.clone().unwrap_or_else(|| Uuid::random().to_string());
     Ok(fetched.copy.publish((fs, workspace), (&origin, mask.is_some()), node, values, now)?)
@@ -129,7 +130,7 @@ struct Fetched<'a> {
     /// Its only broker.
     node: NodeId,
     now: Timestamp,
-    copy: Assembled,
+    copy: AssembledLogDir,
     topics: BTreeMap<String, FetchedTopic>,
 }
 

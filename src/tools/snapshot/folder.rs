@@ -22,9 +22,9 @@ use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, SharedFs, read_file, r
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::archive;
-use super::assemble::{Assembled, CopyError, Target, identity};
+use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, identity};
 use super::destination::LOST_AND_FOUND;
-use super::life::Lineage;
+use super::lineage::Lineage;
 use super::verify::Headers;
 use super::workspace::Workspace;
 
@@ -249,7 +249,7 @@ pub fn begin(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
     Ok(workspace)
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Makes a snapshot with the only broker `node` of the copy in a workspace, and gives it its name. `origin` is the id of
     /// the cluster that it was taken of.
     ///
@@ -266,9 +266,9 @@ impl Assembled {
         // A broker can open the folder itself.
         let lineage = Lineage { origin: Some(origin).filter(|_| !is_masked), ..Lineage::default() };
         let cluster_id = self.begin_life(fs, &lineage, values, now)?;
-        let target = Target { root: self.root.clone(), meta: identity(&cluster_id, node) };
+        let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
-        let Assembled { replicas, notes, defaults, root, .. } = self;
+        let AssembledLogDir { replicas, notes, defaults, root, .. } = self;
         let manifest = Manifest {
             cluster_id: origin.to_owned(),
             taken: now,

@@ -9,7 +9,7 @@
 //! ```
 //! | file | what is in it |
 //! |---|---|
-//! | `life` | the rules for every copy: a new life of its origin |
+//! | `lineage` | the rules for every copy: a new life of its origin |
 //! | `assemble` | makes a log dir of the partitions that the brokers have written, and gives brokers their replicas |
 //! | `remote` | the remote segments of a copy |
 //! | `folder`, `archive`, `workspace` | a snapshot as a folder, and in one file; where it is written |
@@ -36,7 +36,7 @@ mod folder;
 mod groups;
 mod json;
 mod later_schemas;
-mod life;
+mod lineage;
 mod mask;
 mod remote;
 mod restore;
@@ -44,14 +44,16 @@ mod verify;
 mod workspace;
 
 pub use archive::{is_archive, unpack};
-pub use assemble::{Assembled, CopyError, CopySpec, Parts, Target, assemble, distribute, identity};
+pub use assemble::{
+    AssembledLogDir, BrokerCopyParts, CopyError, CopySpec, TargetLogDir, assemble, distribute, identity,
+};
 pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
 pub use expiry::expired_records;
 pub use fetched::{FetchedError, fetch_snapshot};
 pub use folder::{MANIFEST, Manifest, Reference, begin};
-pub use life::{Lineage, origin_in_store};
+pub use lineage::{Lineage, origin_in_store};
 pub use mask::{Mask, MaskFunction};
 pub use remote::check_references;
-pub use restore::{RestoreOptions, Restored, restore};
+pub use restore::{RestoreOptions, RestoreResult, restore};
 pub use workspace::Workspace;

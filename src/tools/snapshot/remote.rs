@@ -14,7 +14,7 @@ use strandline_tiered::{
     RemoteLog, RemoteLogState, RemotePartitionDir, RemoteSegment, RemoteSegmentStore, RemoteStorageError,
 };
 
-use super::assemble::{Assembled, CopyError};
+use super::assemble::{AssembledLogDir, CopyError};
 use super::folder::Reference;
 
 /// How many partitions of a fork get their first state at a time.
@@ -44,7 +44,7 @@ pub(super) fn deleted_meanwhile(partition: &TopicPartition, offsets: Range<Offse
     )
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Checks that the store has the records that the logs of the cluster `origin` lack.
     ///
     /// # Errors

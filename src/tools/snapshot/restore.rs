@@ -1,4 +1,4 @@
-//! Makes data dirs of a snapshot, which a cluster then opens like its own. That cluster is a new life: see `life`.
+//! Makes data dirs of a snapshot, which a cluster then opens like its own. That cluster is a new life: see `lineage`.
 //!
 //! ```text
 //! one broker        the log dir itself
@@ -20,11 +20,11 @@ use strandline_log::{checkpoint, copy_log};
 use strandline_metadata::{MetadataRecord, ResourceType};
 
 use super::archive;
-use super::assemble::{Assembled, CopyError, Target, distribute, identity};
+use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, distribute, identity};
 use super::defaults::shorter_retention;
 use super::destination::Destination;
 use super::folder::{Manifest, partition_of};
-use super::life::Lineage;
+use super::lineage::Lineage;
 use super::workspace::Workspace;
 
 /// The options of [`restore`].
@@ -50,7 +50,7 @@ impl RestoreOptions {
 
 /// The result of [`restore`].
 #[derive(Debug, Clone)]
-pub struct Restored {
+pub struct RestoreResult {
     /// What the snapshot has.
     pub manifest: Manifest,
     /// The id of the new cluster.
@@ -74,7 +74,7 @@ pub fn restore(
     options: &RestoreOptions,
     values: &ConfigValues,
     now: Timestamp,
-) -> Result<Restored, CopyError> {
+) -> Result<RestoreResult, CopyError> {
     let destination = Destination::claim(fs, to, options.durability())?;
     // An archive is unpacked in the data dir, which may be a volume of its own. Its folders are then links.
     let unpacked = archive::is_archive(from).then(|| Workspace::beside(fs, &to.join("unpacked"))).transpose()?;
@@ -101,7 +101,7 @@ struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    fn write(&self, manifest: Manifest, to: &Path) -> Result<Restored, CopyError> {
+    fn write(&self, manifest: Manifest, to: &Path) -> Result<RestoreResult, CopyError> {
         let fs = self.fs.as_ref();
         let is_alone = self.options.nodes.len() == 1;
         let staged = if is_alone { to.to_owned() } else { to.join("copy") };
@@ -126,13 +126,13 @@ impl Restoring<'_> {
         let durability = self.options.durability();
         let target = |id: &NodeId| {
             let root: PathBuf = if is_alone { to.to_owned() } else { to.join(format!("broker-{id}")) };
-            Target { root, meta: identity(&cluster_id, *id) }
+            TargetLogDir { root, meta: identity(&cluster_id, *id) }
         };
-        let targets: Vec<Target> = self.options.nodes.iter().map(target).collect();
+        let targets: Vec<TargetLogDir> = self.options.nodes.iter().map(target).collect();
         if let ([target], true) = (targets.as_slice(), is_alone) {
             copy.finish(fs, target, &target.voters(), durability, self.now)?;
         } else {
-            let voters = Target::first_voters(&targets);
+            let voters = TargetLogDir::first_voters(&targets);
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
         }
@@ -140,17 +140,17 @@ impl Restoring<'_> {
             copy.image.topic_config(topic, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled")
         };
         let tables = copy.image.topics().map(|topic| topic.name.clone()).filter(is_table).collect();
-        Ok(Restored { manifest, cluster_id, notes: copy.notes, nodes: self.options.nodes.clone(), tables })
+        Ok(RestoreResult { manifest, cluster_id, notes: copy.notes, nodes: self.options.nodes.clone(), tables })
     }
 
     /// Copies the logs of the snapshot to `staged`.
-    fn copy(&self, manifest: &Manifest, staged: &Path) -> Result<Assembled, CopyError> {
+    fn copy(&self, manifest: &Manifest, staged: &Path) -> Result<AssembledLogDir, CopyError> {
         let fs = self.fs.as_ref();
         fs.create_dir_all(staged).map_err(CopyError::file(staged))?;
         let image = read_metadata(fs, self.root)?.unwrap_or_default();
         check_topics(fs, staged, image.topics().map(|topic| topic.name.as_str())).map_err(CopyError::file(staged))?;
         let place = |topic: &str, index: i32| self.replicas(manifest, topic, index);
-        let mut copy = Assembled::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
+        let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&place), |_, _| None)?, staged);
         for folder in manifest.folders() {
             let Some(partition) = partition_of(folder) else { continue };
             copy_log(fs, &self.root.join(folder), &staged.join(folder))?;
@@ -180,7 +180,7 @@ impl Restoring<'_> {
 }
 
 /// Deletes `remote.storage.enable` of the topics whose records are all in the copy.
-fn end_tiering(fs: &dyn FileSystem, copy: &mut Assembled) -> Result<(), CopyError> {
+fn end_tiering(fs: &dyn FileSystem, copy: &mut AssembledLogDir) -> Result<(), CopyError> {
     let remote = copy.remote_ranges(fs)?;
     let tiered = copy.image.topics().map(|topic| topic.name.clone()).filter(|topic| is_tiered(&copy.image, topic));
     for topic in tiered.filter(|topic| remote.keys().all(|id| id.topic != *topic)).collect::<Vec<_>>() {

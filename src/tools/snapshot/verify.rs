@@ -17,7 +17,7 @@ use strandline_record::batches;
 
 use super::CopyError;
 use super::folder::{Manifest, Reference, damaged, partition_of};
-use super::life::{folder_in_store, remote_ranges};
+use super::lineage::{folder_in_store, remote_ranges};
 
 /// Returns the content of a file, without a copy.
 #[allow(unsafe_code)]

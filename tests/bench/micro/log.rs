@@ -23,7 +23,7 @@ pub(crate) fn open(dir: &Path) -> Log {
         partition: TopicPartition::new("flights", 0),
         dir: dir.join("flights-0"),
         config: LogConfig { max_message_bytes: 2 * LARGE, ..LogConfig::default() },
-        handles: FileCache::new(Arc::new(RealFs), 64),
+        file_cache: FileCache::new(Arc::new(RealFs), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

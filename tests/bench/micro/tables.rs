@@ -8,7 +8,7 @@ use divan::Bencher;
 use divan::counter::ItemsCount;
 use strandline_iceberg::data::DataWriter;
 use strandline_iceberg::metadata::Partitioning;
-use strandline_iceberg::schema::{Field, Ids, Schema, Type};
+use strandline_iceberg::schema::{Field, FieldIdAllocator, Schema, Type};
 use strandline_record::{BatchBuilder, BatchOptions};
 use strandline_scan::plan::KeyOrValueColumnMapping;
 use strandline_scan::source::LocalPartition;
@@ -77,7 +77,7 @@ fn scan_json_to_columns(bencher: Bencher) {
 fn columns_to_a_data_file(bencher: Bencher) {
     let (_dir, source) = flights();
     let batches: Vec<RecordBatch> = scan_of_fields(source).reader().map(Result::unwrap).collect();
-    let mut ids = Ids { last: 0 };
+    let mut ids = FieldIdAllocator { last: 0 };
     let columns = batches[0].schema();
     let fields = columns.fields().iter().map(|field| {
         let kind = Type::of_arrow(field.data_type(), &mut ids);

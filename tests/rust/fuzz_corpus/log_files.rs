@@ -58,7 +58,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
         partition: TopicPartition::new("t", 0),
         dir: DIR.into(),
         config: LogConfig { segment_bytes: 4096, index_interval_bytes: 64, ..LogConfig::default() },
-        handles: FileCache::new(Arc::new(fs.clone()), 16),
+        file_cache: FileCache::new(Arc::new(fs.clone()), 16),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

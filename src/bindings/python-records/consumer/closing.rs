@@ -1,7 +1,7 @@
 //! How a consumer ends, by `close` or `unsubscribe`: `on_revoke`, the commit, and leaving the group.
 //!
 //! The commit covers only finished messages. The last messages that the program took are finished if it has committed
-//! them, or if [`Taker::has_finished`](runtime::closing::Taker::has_finished) says so. Nothing is committed while
+//! them, or if [`MessageRecipient::has_finished`](runtime::closing::Taker::has_finished) says so. Nothing is committed while
 //! `on_revoke` has not run to its end, because that is where programs store what they have collected.
 
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use pyo3::prelude::*;
 use strandline_client::consumer::Consumer as Reader;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
-use strandline_python_runtime::closing::{Ending, LastCallback};
+use strandline_python_runtime::closing::{CloseCause, LastCallback};
 use strandline_python_runtime::log::Level;
-use strandline_python_runtime::{Close, Closing, log, types};
+use strandline_python_runtime::{Close, CloseFuture, log, types};
 
 use crate::consumer::inner::Inner;
 use crate::slow_close::SlowClose;
@@ -29,7 +29,7 @@ pub(crate) enum Revoking {
 
 impl Inner {
     /// Returns the call that closes the consumer.
-    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, ending: Ending, within: Duration) -> PyResult<Call> {
+    pub(crate) fn closing(self: &Arc<Self>, py: Python<'_>, ending: CloseCause, within: Duration) -> PyResult<Call> {
         // A handler of `process` cannot wait for its own end. The processor closes the consumer then.
         let is_outside =
             self.processor(py).map_or(Ok(true), |processor| processor.call_method0("close_requested")?.is_truthy())?;
@@ -46,7 +46,8 @@ impl Inner {
     /// Returns the call that ends the subscription.
     pub(crate) fn unsubscribing(self: &Arc<Self>, py: Python<'_>) -> PyResult<Call> {
         self.check_open()?;
-        let callback = if self.processing.borrow().is_some() { None } else { self.last_callback(py, Ending::Call)? };
+        let callback =
+            if self.processing.borrow().is_some() { None } else { self.last_callback(py, CloseCause::Call)? };
         let inner = self.clone();
         let leaving = async move {
             let mut reader = inner.acquire().await?;
@@ -61,7 +62,7 @@ impl Inner {
     }
 
     /// Decides whether the messages in work are finished, and returns the call of `on_revoke` if it is due.
-    fn last_callback(self: &Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+    fn last_callback(self: &Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
         let is_working = self.buffer.lock().has_work();
         let is_finished = !is_working || self.taker.has_finished(py, ending)?;
         self.buffer.lock().settle(is_finished);
@@ -120,19 +121,19 @@ impl Inner {
 }
 
 impl Close for Inner {
-    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: Ending) -> PyResult<Option<LastCallback>> {
+    fn begin_close(self: Arc<Self>, py: Python<'_>, ending: CloseCause) -> PyResult<Option<LastCallback>> {
         if self.processing.borrow().is_some() || self.is_ending.load(Ordering::Acquire) {
             return Ok(None);
         }
         runtime::handlers::end_interrupted_waits(py);
         // At the exit, other threads get no error to print unless a callback needs the consumer.
-        if ending != Ending::Exit || self.is_revoke_due() {
+        if ending != CloseCause::Exit || self.is_revoke_due() {
             self.stop_reading();
         }
         self.last_callback(py, ending)
     }
 
-    fn close(self: Arc<Self>, within: Duration) -> Closing {
+    fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             let mut close = SlowClose::new("consumer", within);
             // Messages that take longer are not committed.

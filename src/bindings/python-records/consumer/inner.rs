@@ -24,9 +24,9 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::closing::Taker;
+use strandline_python_runtime::closing::MessageRecipient;
 use strandline_python_runtime::{errors, log, types};
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 use tokio::sync::{MutexGuard, Notify};
 
 use crate::consumer::buffer::Buffer;
@@ -57,7 +57,7 @@ pub(super) struct Inner {
     pub(crate) stop_at_end: bool,
     pub(crate) ends: Mutex<Ends>,
     /// The thread or task that has the messages in work.
-    pub(crate) taker: Taker,
+    pub(crate) taker: MessageRecipient,
     /// The seeks that wait for an assignment.
     pub(crate) early_seeks: Mutex<Vec<EarlySeek>>,
     /// Set when an end begins. No more messages are returned then, but `on_revoke` can still commit.
@@ -67,7 +67,7 @@ pub(super) struct Inner {
     /// Notified when `is_ending` is set.
     pub(crate) closing: Notify,
     pub(crate) api_timeout: Duration,
-    pub(crate) source: Arc<Source>,
+    pub(crate) source: Arc<ClusterSource>,
     /// Whether several tasks may use the consumer.
     pub(crate) shared: bool,
     /// Notified when a task needs the reader that a task waiting for messages holds.

@@ -34,12 +34,12 @@ use strandline_common::ids::TopicPartition;
 use strandline_config::ConfigScope;
 use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::closing::{Ending, Taker};
+use strandline_python_runtime::closing::{CloseCause, MessageRecipient};
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::loops::{AsyncLoop, Loop};
-use strandline_python_runtime::types::{Named, Partitions};
-use strandline_python_runtime::{Home, arg, convert, errors, kinds, types};
-use strandline_python_source::Source;
+use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds, types};
+use strandline_python_source::ClusterSource;
 use strandline_python_source::settings::Config;
 use tokio::sync::Notify;
 
@@ -163,7 +163,7 @@ pub struct ConsumerSpec<'a, 'py> {
 }
 
 impl ConsumerSpec<'_, '_> {
-    fn make(self, py: Python<'_>, source: &Arc<Source>, shared: bool) -> PyResult<Shared> {
+    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, shared: bool) -> PyResult<Shared> {
         let own: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &own)?;
         let reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
@@ -174,7 +174,7 @@ impl ConsumerSpec<'_, '_> {
             callbacks: Mutex::default(),
             stop_at_end: self.stop_at_end,
             ends: Mutex::default(),
-            taker: Taker::default(),
+            taker: MessageRecipient::default(),
             early_seeks: Mutex::default(),
             is_ending: AtomicBool::new(false),
             revoking: tokio::sync::watch::Sender::new(Revoking::Idle),
@@ -188,7 +188,7 @@ impl ConsumerSpec<'_, '_> {
             processing: tokio::sync::watch::Sender::new(None),
         });
         source.register(&inner)?;
-        let made = Shared { inner: Home::new("consumer", inner) };
+        let made = Shared { inner: ProcessLocal::new("consumer", inner) };
         if !self.topics.is_empty() {
             made.subscribe_to(py, Some(self.topics), None, Callbacks::default())?;
         }
@@ -198,14 +198,14 @@ impl ConsumerSpec<'_, '_> {
 
 impl Consumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<Source>, wanted: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
         wanted.make(py, source, false).map(Consumer)
     }
 }
 
 impl AsyncConsumer {
     /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<Source>, wanted: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
+    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, wanted: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
         wanted.make(py, source, true).map(AsyncConsumer)
     }
 }
@@ -263,7 +263,7 @@ faces! {
         /// -------
         /// int
         ///     The offset of the next message that the consumer will return.
-        fn position(&self, py, partition: Named) -> Call {
+        fn position(&self, py, partition: PartitionArgument) -> Call {
             let inner = self.inner()?.clone();
             Ok(Call::new(async move { inner.position(&partition.0).await }, |py, offset| {
                 Ok(offset.into_pyobject(py)?.into_any().unbind())
@@ -333,7 +333,7 @@ faces! {
         /// dict of TopicPartition to CommittedOffset
         ///     The committed offsets. Partitions without one are omitted.
         #[pyo3(signature = (partitions=None))]
-        fn committed_offsets(&self, py, partitions: Option<Partitions>) -> Call {
+        fn committed_offsets(&self, py, partitions: Option<PartitionsArgument>) -> Call {
             let (inner, names) = (self.inner()?.clone(), partitions.map(types::names));
             let asking = async move {
                 let asking = {
@@ -359,7 +359,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The start offset of each partition.
-        fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
+        fn earliest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
@@ -374,7 +374,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The offset that follows the last record in each partition.
-        fn latest_offsets(&self, py, partitions: Partitions) -> Call {
+        fn latest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
@@ -390,7 +390,7 @@ faces! {
         /// dict of TopicPartition to CommittedOffset
         ///     The committed offsets. Partitions without one are omitted.
         #[pyo3(signature = (partitions=None))]
-        fn committed(&self, py, partitions: Option<Partitions>) -> Call {
+        fn committed(&self, py, partitions: Option<PartitionsArgument>) -> Call {
             self.committed_offsets(py, partitions)
         }
 
@@ -400,7 +400,7 @@ faces! {
         /// ----------
         /// partitions : list of TopicPartition
         ///     Partitions to look up.
-        fn beginning_offsets(&self, py, partitions: Partitions) -> Call {
+        fn beginning_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.earliest_offsets(py, partitions)
         }
 
@@ -410,7 +410,7 @@ faces! {
         /// ----------
         /// partitions : list of TopicPartition
         ///     Partitions to look up.
-        fn end_offsets(&self, py, partitions: Partitions) -> Call {
+        fn end_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.latest_offsets(py, partitions)
         }
 
@@ -426,7 +426,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to OffsetAndTimestamp
         ///     The record's offset and timestamp, or `None` if the partition has no such record.
-        fn offsets_for_times(&self, py, timestamps: HashMap<Named, Bound<'_, PyAny>>) -> Call {
+        fn offsets_for_times(&self, py, timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>) -> Call {
             self.listed(wanted_times(timestamps)?, found_time)
         }
 
@@ -447,7 +447,7 @@ faces! {
         ///     process supervisors commonly allow.
         #[pyo3(signature = (timeout=25.0))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> Call {
-            self.inner()?.closing(py, Ending::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
+            self.inner()?.closing(py, CloseCause::Call, convert::timeout(Some(timeout))?.unwrap_or(CLOSE))
         }
     }
     plain {
@@ -513,7 +513,7 @@ faces! {
         /// ------
         /// InvalidRequestError
         ///     If the consumer has a group subscription. Call `unsubscribe` first.
-        fn assign(&self, py, partitions: Partitions) -> () {
+        fn assign(&self, py, partitions: PartitionsArgument) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
             inner.give_back(&mut reader, None);
@@ -541,7 +541,7 @@ faces! {
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
-            topics: kinds::Topics,
+            topics: kinds::TopicsArgument,
             group_id: Option<&str>,
             #[pyo3(from_py_with = arg::start)] start: Option<String>,
             stop_at_end: bool,
@@ -549,7 +549,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Consumer> {
             let configs = with_start(py, start, configs)?;
-            let source = Source::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
+            let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             Consumer::make(py, &source, wanted)
         }
@@ -609,7 +609,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-            self.0.inner()?.closing(py, Ending::of_block(_exception), CLOSE)?.wait(py).map(drop)
+            self.0.inner()?.closing(py, CloseCause::of_block(_exception), CLOSE)?.wait(py).map(drop)
         }
 
         fn __repr__(&self) -> PyResult<String> {
@@ -623,7 +623,7 @@ faces! {
         fn new(
             py: Python<'_>,
             bootstrap_servers: Option<&Bound<'_, PyAny>>,
-            topics: kinds::Topics,
+            topics: kinds::TopicsArgument,
             group_id: Option<&str>,
             #[pyo3(from_py_with = arg::start)] start: Option<String>,
             stop_at_end: bool,
@@ -631,7 +631,7 @@ faces! {
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncConsumer> {
             let configs = with_start(py, start, configs)?;
-            let source = Source::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
+            let source = ClusterSource::with_configs(py, ConfigScope::Consumer, bootstrap_servers, config.as_deref(), Some(&configs))?;
             let wanted = ConsumerSpec { topics: topics.0, group_id, stop_at_end, config: None, keywords: None };
             AsyncConsumer::make(py, &source, wanted)
         }
@@ -683,7 +683,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-            let closing = slf.get().0.inner()?.closing(slf.py(), Ending::of_block(_exception), CLOSE)?;
+            let closing = slf.get().0.inner()?.closing(slf.py(), CloseCause::of_block(_exception), CLOSE)?;
             Ok(closing.later("AsyncConsumer.close", slf))
         }
 

@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use strandline_common::ids::Offset;
 use strandline_python_runtime::call::faces;
-use strandline_python_runtime::types::{Named, Partitions};
+use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
 use strandline_python_runtime::{convert, errors, types};
 
 use crate::consumer::seeks::Target;
@@ -35,7 +35,7 @@ faces! {
         /// ...         consumer.seek(("orders", 0), 1)
         /// ...         next(consumer).value
         /// b'jam'
-        fn seek(&self, py, partition: Named, offset: Offset) -> () {
+        fn seek(&self, py, partition: PartitionArgument, offset: Offset) -> () {
             self.inner()?.seek(py, vec![partition.0], Target::Offset(offset))
         }
 
@@ -46,7 +46,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     Partitions to rewind. Defaults to all assigned partitions.
         #[pyo3(signature = (partitions=None))]
-        fn seek_to_beginning(&self, py, partitions: Option<Partitions>) -> () {
+        fn seek_to_beginning(&self, py, partitions: Option<PartitionsArgument>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Beginning)
         }
 
@@ -57,7 +57,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (partitions=None))]
-        fn seek_to_end(&self, py, partitions: Option<Partitions>) -> () {
+        fn seek_to_end(&self, py, partitions: Option<PartitionsArgument>) -> () {
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
         }
 
@@ -71,7 +71,7 @@ faces! {
         /// partitions : list of TopicPartition, optional
         ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (timestamp, partitions=None))]
-        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<Partitions>) -> () {
+        fn seek_to_timestamp(&self, py, timestamp: &Bound<'_, PyAny>, partitions: Option<PartitionsArgument>) -> () {
             let timestamp = convert::timestamp(timestamp)?;
             self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::Time(timestamp))
         }
@@ -82,7 +82,7 @@ faces! {
         /// ----------
         /// partitions : list of TopicPartition
         ///     Partitions to pause.
-        fn pause(&self, py, partitions: Partitions) -> () {
+        fn pause(&self, py, partitions: PartitionsArgument) -> () {
             let inner = self.inner()?;
             let mut reader = inner.reader(py)?;
             let names = types::names(partitions);
@@ -97,7 +97,7 @@ faces! {
         /// ----------
         /// partitions : list of TopicPartition
         ///     Partitions to resume.
-        fn resume(&self, py, partitions: Partitions) -> () {
+        fn resume(&self, py, partitions: PartitionsArgument) -> () {
             self.inner()?.reader(py)?.resume(&types::names(partitions)).map_err(errors::client)
         }
 
@@ -117,7 +117,7 @@ faces! {
         /// -------
         /// int or None
         ///     The end offset minus the consumer's position, or `None` before the first fetch.
-        fn lag(&self, py, partition: Named) -> Option<Offset> {
+        fn lag(&self, py, partition: PartitionArgument) -> Option<Offset> {
             let inner = self.inner()?;
             let reader = inner.reader(py)?;
             let places = inner.buffer.lock().places();

@@ -14,11 +14,11 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::awaitable::Running;
+use strandline_python_runtime::awaitable::RunningFuture;
 use strandline_python_runtime::call::faces;
-use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::loops::LoopWatch;
-use strandline_python_runtime::types::Named;
+use strandline_python_runtime::types::PartitionArgument;
 use strandline_python_runtime::{arg, convert, errors, types};
 
 use crate::consumer::inner::{Advanced, Inner, Processing};
@@ -138,8 +138,8 @@ impl Inner {
     }
 
     /// Sets the positions, and drops the fetched messages of these partitions.
-    fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<Named, Offset>) {
-        for (Named(name), offset) in positions {
+    fn rewind(&self, reader: &mut client::consumer::Consumer, positions: HashMap<PartitionArgument, Offset>) {
+        for (PartitionArgument(name), offset) in positions {
             reader.rewind(&name, offset);
             self.buffer.lock().forget(std::slice::from_ref(&name));
         }
@@ -165,14 +165,14 @@ faces! {
         }
 
         /// Continue at these offsets, in the partitions that are still assigned.
-        fn _rewind(&self, py, positions: HashMap<Named, Offset>) -> () {
+        fn _rewind(&self, py, positions: HashMap<PartitionArgument, Offset>) -> () {
             let inner = self.inner()?;
             inner.rewind(&mut *inner.reader(py)?, positions);
             Ok(())
         }
 
         /// Rewind, and take the commits back from this processor, in one step. A second call does nothing.
-        fn _end_processing(&self, py, processor: Py<PyAny>, positions: HashMap<Named, Offset>) -> () {
+        fn _end_processing(&self, py, processor: Py<PyAny>, positions: HashMap<PartitionArgument, Offset>) -> () {
             let inner = self.inner()?;
             let processing = inner.processing.borrow().clone();
             let Some(processing) = processing.filter(|processing| processing.processor.is(&processor)) else {
@@ -345,19 +345,19 @@ impl AsyncConsumer {
     fn _poll(slf: &Bound<'_, Self>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Coroutine> {
         let inner = slf.get().0.inner()?.clone();
         let mut polling = Polling::new(&inner, inbox, seconds)?;
-        let mut running: Option<Running<client::Result<Advanced>>> = None;
+        let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
         Ok(Coroutine::of("AsyncConsumer._poll", slf, move |py| {
             if let Some(ended) = running.take()
                 && let Advanced::AtEnd = ended.output()?.map_err(errors::client)?
             {
-                return true.into_py_any(py).map(Step::Done);
+                return true.into_py_any(py).map(CoroutineStep::Done);
             }
             inner.check_reading()?;
             if let Some(awaitable) = inner.run_callbacks(py)? {
-                return Ok(Step::Await(awaitable.unbind()));
+                return Ok(CoroutineStep::Await(awaitable.unbind()));
             }
-            let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(Step::Done) };
-            Ok(Step::Await(running.insert(Running::start(py, waiting, false)?).awaited(py)))
+            let Some(waiting) = polling.step(py)? else { return false.into_py_any(py).map(CoroutineStep::Done) };
+            Ok(CoroutineStep::Await(running.insert(RunningFuture::start(py, waiting, false)?).awaited(py)))
         }))
     }
 

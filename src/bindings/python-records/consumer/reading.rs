@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyStopAsyncIteration;
 use pyo3::prelude::*;
-use strandline_python_runtime::awaitable::Running;
-use strandline_python_runtime::coroutine::{Coroutine, Step};
+use strandline_python_runtime::awaitable::RunningFuture;
+use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::errors;
 
 use crate::consumer::AsyncConsumer;
@@ -83,7 +83,7 @@ pub(super) fn later(
     let inner = consumer.get().0.inner()?.clone();
     inner.taker.note_task(consumer.py())?;
     let mut is_new = true;
-    let mut running: Option<Running<strandline_client::Result<Advanced>>> = None;
+    let mut running: Option<RunningFuture<strandline_client::Result<Advanced>>> = None;
     let mut deadline: Option<Option<Instant>> = None;
     let mut waited = false;
     Ok(Coroutine::of(name, consumer, move |py| {
@@ -98,25 +98,25 @@ pub(super) fn later(
         }
         inner.check_reading()?;
         if let Some(awaitable) = inner.run_callbacks(py)? {
-            return Ok(Step::Await(awaitable.unbind()));
+            return Ok(CoroutineStep::Await(awaitable.unbind()));
         }
         let Some(timeout) = poll else {
             let message = inner.buffer.lock().pop();
             if let Some(message) = message {
-                return Ok(Step::Done(Py::new(py, message)?.into_any()));
+                return Ok(CoroutineStep::Done(Py::new(py, message)?.into_any()));
             }
             let started =
-                running.insert(Running::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
-            return Ok(Step::Await(started.awaited(py)));
+                running.insert(RunningFuture::start(py, inner.clone().advance(None, WAIT, inner.stop_at_end), false)?);
+            return Ok(CoroutineStep::Await(started.awaited(py)));
         };
         let messages = inner.take(most.unwrap_or(usize::MAX));
         let deadline = *deadline.get_or_insert_with(|| timeout.map(|timeout| Instant::now() + timeout));
         let left = deadline.map_or(WAIT, |deadline| deadline.saturating_duration_since(Instant::now()));
         if !messages.is_empty() || (left.is_zero() && std::mem::replace(&mut waited, true)) {
-            return Ok(Step::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
+            return Ok(CoroutineStep::Done(inner.taker.polled(messages.into_pyobject(py)?)?));
         }
         waited = true;
-        let started = running.insert(Running::start(py, inner.clone().advance(most, left, false), false)?);
-        Ok(Step::Await(started.awaited(py)))
+        let started = running.insert(RunningFuture::start(py, inner.clone().advance(most, left, false), false)?);
+        Ok(CoroutineStep::Await(started.awaited(py)))
     }))
 }

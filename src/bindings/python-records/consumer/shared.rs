@@ -13,15 +13,15 @@ use strandline_network::offsets::{CommittedOffset, ListedOffset};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::types::{Commit, Named};
-use strandline_python_runtime::{Home, convert, errors, spelling, types};
+use strandline_python_runtime::types::{OffsetArgument, PartitionArgument};
+use strandline_python_runtime::{ProcessLocal, convert, errors, spelling, types};
 
 use crate::consumer::inner::{Callbacks, Ends, Inner};
 use crate::message::Message;
 
 /// The state of both classes.
 pub(crate) struct Shared {
-    pub(crate) inner: Home<Arc<Inner>>,
+    pub(crate) inner: ProcessLocal<Arc<Inner>>,
 }
 
 impl Shared {
@@ -166,12 +166,14 @@ pub(super) fn offsets(
         let (partition, committed) = message.get().committed();
         return Ok(Some(HashMap::from([(partition, committed)])));
     }
-    let offsets: HashMap<Named, Commit> = offsets.extract()?;
+    let offsets: HashMap<PartitionArgument, OffsetArgument> = offsets.extract()?;
     Ok(Some(offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect()))
 }
 
 /// Returns the timestamps to look up, by partition.
-pub fn wanted_times(timestamps: HashMap<Named, Bound<'_, PyAny>>) -> PyResult<HashMap<TopicPartition, Timestamp>> {
+pub fn wanted_times(
+    timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>,
+) -> PyResult<HashMap<TopicPartition, Timestamp>> {
     timestamps.into_iter().map(|(named, time)| Ok((named.0, convert::timestamp(&time)?))).collect()
 }
 

@@ -16,7 +16,7 @@ use strandline_python_runtime::{errors, foreign};
 use super::Shared;
 use crate::async_delivery::AsyncDelivery;
 use crate::declared::{Encoding, Schemas};
-use crate::producer_state::Inner;
+use crate::producer_state::ProducerState;
 
 /// A record's key or value.
 pub(super) enum RecordPart<'a> {
@@ -41,7 +41,13 @@ impl RecordPart<'_> {
     }
 
     /// Returns the encoded bytes. Blocks during registry requests.
-    fn finish(self, py: Python<'_>, schemas: &Schemas, inner: &Inner, topic: &str) -> PyResult<Option<Vec<u8>>> {
+    fn finish(
+        self,
+        py: Python<'_>,
+        schemas: &Schemas,
+        inner: &ProducerState,
+        topic: &str,
+    ) -> PyResult<Option<Vec<u8>>> {
         match self {
             RecordPart::Encoded(bytes) => Ok(bytes.map(Cow::into_owned)),
             RecordPart::Deferred(DeferredObject { object, is_key, format, schema }) => {
@@ -59,7 +65,7 @@ impl Shared {
     #[inline]
     pub(super) fn encode_or_defer<'a>(
         &self,
-        inner: &Inner,
+        inner: &ProducerState,
         topic: &str,
         object: Option<&'a Bound<'_, PyAny>>,
         encoding: Encoding<'_, '_>,
@@ -122,7 +128,7 @@ impl Shared {
 }
 
 struct BackgroundEncoder {
-    inner: Arc<Inner>,
+    inner: Arc<ProducerState>,
     schemas: Arc<Schemas>,
     topic: String,
     key: RecordPart<'static>,

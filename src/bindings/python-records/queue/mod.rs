@@ -28,11 +28,11 @@ pub use self::loops::{NativeAsyncJobs, NativeJobs};
 use crate::producer::{AsyncProducer, Producer};
 use crate::slow_close::SlowClose;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::awaitable::Running;
+use strandline_python_runtime::awaitable::RunningFuture;
 use strandline_python_runtime::call::{Call, nothing};
-use strandline_python_runtime::coroutine::{Coroutine, Step};
-use strandline_python_runtime::{Close, Closing, Home, arg, convert, errors};
-use strandline_python_source::Source;
+use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
+use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, arg, convert, errors};
+use strandline_python_source::ClusterSource;
 
 /// How long a queue that was dropped or closed may take to report its jobs and to leave its group.
 const CLOSE: Duration = Duration::from_secs(30);
@@ -52,8 +52,8 @@ pub struct QueueSpec<'a, 'py> {
 /// Creates a queue; `class` is the name of its public class.
 pub fn make<'py>(
     py: Python<'py>,
-    source: &Arc<Source>,
-    class: &names::Name,
+    source: &Arc<ClusterSource>,
+    class: &names::LazyAttribute,
     wanted: QueueSpec<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
     if wanted.topics.is_empty() || wanted.group_id.is_empty() {
@@ -77,7 +77,7 @@ pub fn make<'py>(
     source.register(&opened)?;
     let idle = convert::timeout(wanted.idle_timeout)?;
     let native = NativeQueue {
-        opened: Home::new("queue", opened),
+        opened: ProcessLocal::new("queue", opened),
         idle,
         source: source.clone(),
         run: OnceLock::new(),
@@ -124,7 +124,7 @@ impl Opened {
 
 impl Close for Opened {
     /// Closes the queue with its client, after the jobs that `run` has in work.
-    fn close(self: Arc<Self>, within: Duration) -> Closing {
+    fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             let (began, mut running) = (Instant::now(), self.is_running.subscribe());
             let is_running = *running.borrow();
@@ -142,9 +142,9 @@ impl Close for Opened {
 /// The native part of `strandline.Queue` and `strandline.AsyncQueue`.
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeQueue {
-    opened: Home<Arc<Opened>>,
+    opened: ProcessLocal<Arc<Opened>>,
     idle: Option<Duration>,
-    source: Arc<Source>,
+    source: Arc<ClusterSource>,
     /// Set when `run` has begun.
     run: OnceLock<Run>,
     /// Whether its loops never accept a job.
@@ -192,14 +192,14 @@ impl NativeQueue {
     ) -> PyResult<Coroutine> {
         let (queue, idle) = (slf.get().queue()?.clone(), slf.get().idle);
         let native = slf.clone().unbind();
-        let mut running: Option<Running<client::Result<ShareConsumerPollStatus>>> = None;
+        let mut running: Option<RunningFuture<client::Result<ShareConsumerPollStatus>>> = None;
         let mut deadline = None;
         Ok(Coroutine::of(name, slf, move |py| {
             if let Some(waited) = running.take() {
                 if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),
-                        None => Ok(Step::Done(py.None())),
+                        None => Ok(CoroutineStep::Done(py.None())),
                     };
                 }
             } else {
@@ -209,10 +209,10 @@ impl NativeQueue {
             // A task that is cancelled while it waits has taken no job.
             if let Some(job) = NativeQueue::taken(native.bind(py))? {
                 current.iter().for_each(|current| current.set(py, &job));
-                return Ok(Step::Done(job.into_any()));
+                return Ok(CoroutineStep::Done(job.into_any()));
             }
-            let started = running.insert(Running::start(py, arrival(queue.clone(), idle, deadline), false)?);
-            Ok(Step::Await(started.awaited(py)))
+            let started = running.insert(RunningFuture::start(py, arrival(queue.clone(), idle, deadline), false)?);
+            Ok(CoroutineStep::Await(started.awaited(py)))
         }))
     }
 }

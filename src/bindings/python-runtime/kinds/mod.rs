@@ -310,13 +310,13 @@ impl<'py> FromPyObject<'_, 'py> for Config<'py> {
 }
 
 /// The arguments `*topics`, each of which is a topic or a list of topics.
-pub struct Topics(pub Vec<String>);
+pub struct TopicsArgument(pub Vec<String>);
 
-impl<'py> FromPyObject<'_, 'py> for Topics {
+impl<'py> FromPyObject<'_, 'py> for TopicsArgument {
     type Error = PyErr;
 
-    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Topics> {
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<TopicsArgument> {
         let lists = object.try_iter()?.map(|argument| topics("topics", &argument?));
-        Ok(Topics(lists.collect::<PyResult<Vec<_>>>()?.concat()))
+        Ok(TopicsArgument(lists.collect::<PyResult<Vec<_>>>()?.concat()))
     }
 }

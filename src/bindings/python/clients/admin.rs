@@ -11,11 +11,11 @@ use strandline_common::ids::NodeId;
 use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::coroutine::{Coroutine, Step};
-use strandline_python_runtime::types::{Commit, Named, Partitions};
-use strandline_python_runtime::{Home, arg, convert, either, spelling, types};
+use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
+use strandline_python_runtime::types::{OffsetArgument, PartitionArgument, PartitionsArgument};
+use strandline_python_runtime::{ProcessLocal, arg, convert, either, spelling, types};
 use strandline_python_source::settings::Config;
-use strandline_python_source::{Reduced, Source, reduced};
+use strandline_python_source::{ClusterSource, PickleReduction, reduced};
 
 use crate::clients::described::{all, cluster, configs, description, done, group, list, log_dirs};
 use crate::clients::new_topics::create_topics;
@@ -85,27 +85,27 @@ pub(crate) struct AsyncAdmin(pub(crate) AdminState);
 
 /// The state of both classes.
 pub(crate) struct AdminState {
-    source: Home<Arc<Source>>,
+    source: ProcessLocal<Arc<ClusterSource>>,
 }
 
 impl AdminState {
-    fn new(source: &Arc<Source>) -> AdminState {
-        AdminState { source: Home::new("admin client", source.clone()) }
+    fn new(source: &Arc<ClusterSource>) -> AdminState {
+        AdminState { source: ProcessLocal::new("admin client", source.clone()) }
     }
 
-    pub(crate) fn source(&self) -> PyResult<&Arc<Source>> {
+    pub(crate) fn source(&self) -> PyResult<&Arc<ClusterSource>> {
         self.source.get()
     }
 }
 
 impl Admin {
-    pub(crate) fn new(source: &Arc<Source>) -> Admin {
+    pub(crate) fn new(source: &Arc<ClusterSource>) -> Admin {
         Admin(AdminState::new(source))
     }
 }
 
 impl AsyncAdmin {
-    pub(crate) fn new(source: &Arc<Source>) -> AsyncAdmin {
+    pub(crate) fn new(source: &Arc<ClusterSource>) -> AsyncAdmin {
         AsyncAdmin(AdminState::new(source))
     }
 }
@@ -482,7 +482,7 @@ faces! {
         /// dict of TopicPartition to CommittedOffset
         ///     The next offset that the group will read in each partition.
         #[pyo3(signature = (group_id, partitions=None))]
-        fn committed_offsets(&self, py, group_id: String, partitions: Option<Partitions>) -> Call {
+        fn committed_offsets(&self, py, group_id: String, partitions: Option<PartitionsArgument>) -> Call {
             let partitions = partitions.map(types::names);
             let admin = self.source()?.asker()?;
             let asking = async move { admin.group_offsets(&group_id, partitions.as_deref()).await };
@@ -502,7 +502,7 @@ faces! {
         /// group : str, optional
         ///     Alias for `group_id`.
         #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
-        fn list_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
+        fn list_offsets(&self, py, group_id: Option<String>, partitions: Option<PartitionsArgument>, group: Option<String>) -> Call {
             self.committed_offsets(py, either!(required group_id, group)?, partitions)
         }
 
@@ -526,7 +526,7 @@ faces! {
             &self,
             py,
             group_id: Option<String>,
-            offsets: Option<HashMap<Named, Commit>>,
+            offsets: Option<HashMap<PartitionArgument, OffsetArgument>>,
             group: Option<String>,
         ) -> Call {
             let (group, offsets) = (either!(required group_id, group)?, spelling::required("offsets", offsets)?);
@@ -551,7 +551,7 @@ faces! {
         /// GroupSubscribedToTopicError
         ///     If a group member is subscribed to one of the topics.
         #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
-        fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<Partitions>, group: Option<String>) -> Call {
+        fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<PartitionsArgument>, group: Option<String>) -> Call {
             let group = either!(required group_id, group)?;
             let partitions = types::names(spelling::required("partitions", partitions)?);
             let admin = self.source()?.asker()?;
@@ -597,10 +597,10 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<Admin> {
-            Ok(Admin::new(&Source::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
+            Ok(Admin::new(&ClusterSource::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
         }
 
-        fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
+        fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
             reduced(py, self.0.source()?, "admin", None)
         }
 
@@ -617,10 +617,10 @@ faces! {
             config: Option<Config<'_>>,
             configs: Option<&Bound<'_, PyDict>>,
         ) -> PyResult<AsyncAdmin> {
-            Ok(AsyncAdmin::new(&Source::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
+            Ok(AsyncAdmin::new(&ClusterSource::with_configs(py, ConfigScope::Client, bootstrap_servers, config.as_deref(), configs)?))
         }
 
-        fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
+        fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
             reduced(py, self.0.source()?, "async_admin", None)
         }
 
@@ -630,7 +630,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> Coroutine {
-            Coroutine::of("AsyncAdmin.__aexit__", slf, |py| Ok(Step::Done(py.None())))
+            Coroutine::of("AsyncAdmin.__aexit__", slf, |py| Ok(CoroutineStep::Done(py.None())))
         }
 
         fn __repr__(&self) -> PyResult<String> {

@@ -11,7 +11,7 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::types::Named;
+use strandline_python_runtime::types::PartitionArgument;
 use strandline_python_runtime::{arg, convert, either, errors, kinds, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
@@ -254,7 +254,7 @@ faces! {
         fn reassign(
             &self,
             py,
-            targets: HashMap<Named, Vec<NodeId>>,
+            targets: HashMap<PartitionArgument, Vec<NodeId>>,
             dry_run: bool,
             #[pyo3(from_py_with = arg::throttle)] throttle: Option<i64>,
             #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>,
@@ -279,7 +279,7 @@ faces! {
         ///     If a broker is unknown, cordoned or listed twice.
         /// NoReassignmentInProgressError
         ///     If there is no reassignment to cancel.
-        fn alter_partition_reassignments(&self, py, targets: HashMap<Named, Option<Vec<NodeId>>>) -> Call {
+        fn alter_partition_reassignments(&self, py, targets: HashMap<PartitionArgument, Option<Vec<NodeId>>>) -> Call {
             let targets: Vec<_> = targets.into_iter().map(|(named, replicas)| (named.0, replicas)).collect();
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { done(admin.alter_reassignments(&targets).await) }, nothing))

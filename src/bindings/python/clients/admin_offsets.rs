@@ -8,7 +8,7 @@ use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::types;
-use strandline_python_runtime::types::{Named, Partitions};
+use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::all;
@@ -42,7 +42,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The start offset of each partition.
-        fn earliest_offsets(&self, py, partitions: Partitions) -> Call {
+        fn earliest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, EARLIEST)).collect(), found_offset)
         }
 
@@ -57,7 +57,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The offset that follows the last record in each partition.
-        fn latest_offsets(&self, py, partitions: Partitions) -> Call {
+        fn latest_offsets(&self, py, partitions: PartitionsArgument) -> Call {
             self.listed(types::names(partitions).into_iter().map(|name| (name, LATEST)).collect(), found_offset)
         }
 
@@ -76,7 +76,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The number of records in each range.
-        fn count_records(&self, py, ranges: HashMap<Named, (Offset, Offset)>) -> Call {
+        fn count_records(&self, py, ranges: HashMap<PartitionArgument, (Offset, Offset)>) -> Call {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
             let admin = self.source()?.asker()?;
             let counting = async move {
@@ -101,7 +101,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to OffsetAndTimestamp
         ///     The record's offset and timestamp, or `None` if the partition has no such record.
-        fn offsets_for_times(&self, py, timestamps: HashMap<Named, Bound<'_, PyAny>>) -> Call {
+        fn offsets_for_times(&self, py, timestamps: HashMap<PartitionArgument, Bound<'_, PyAny>>) -> Call {
             self.listed(wanted_times(timestamps)?, found_time)
         }
 
@@ -116,7 +116,7 @@ faces! {
         /// -------
         /// dict of TopicPartition to int
         ///     The new start offset of each partition.
-        fn delete_records(&self, py, before: HashMap<Named, Offset>) -> Call {
+        fn delete_records(&self, py, before: HashMap<PartitionArgument, Offset>) -> Call {
             let before: Vec<_> = before.into_iter().map(|(named, offset)| (named.0, offset)).collect();
             let admin = self.source()?.asker()?;
             Ok(Call::new(async move { all(admin.delete_records(&before).await) }, |py, done| {

@@ -16,13 +16,13 @@ use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec}
 use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::closing::Ending;
+use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::kinds::Topics;
-use strandline_python_runtime::tokens::Provider;
-use strandline_python_runtime::{Home, arg, convert, errors, kinds};
+use strandline_python_runtime::kinds::TopicsArgument;
+use strandline_python_runtime::tokens::PyTokenProvider;
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
 use strandline_python_source::settings::Config;
-use strandline_python_source::{CLOSE_CLIENTS, Reduced, Source, SourceHandle, store_keys};
+use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, PickleReduction, SourceHandle, store_keys};
 
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::console::Console;
@@ -43,7 +43,7 @@ use crate::clients::{diff, doctor, new_topics};
 /// ['orders']
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Client {
-    source: Home<Arc<Source>>,
+    source: ProcessLocal<Arc<ClusterSource>>,
 }
 
 /// Connect to a running Strandline or Apache Kafka cluster.
@@ -106,7 +106,7 @@ pub(crate) fn connect(
     let mut services = schema_registry.map(registry_keys).transpose()?.unwrap_or_default();
     services.extend(store.map(store_keys).transpose()?.unwrap_or_default());
     let source =
-        Source::with_services(py, ConfigScope::Client, bootstrap_servers, services, config.as_deref(), configs)?;
+        ClusterSource::with_services(py, ConfigScope::Client, bootstrap_servers, services, config.as_deref(), configs)?;
     Ok(Client::new(source))
 }
 
@@ -140,15 +140,15 @@ fn store_keys(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)>> {
 }
 
 impl Client {
-    pub(crate) fn new(source: Arc<Source>) -> Client {
-        Client { source: Home::new("client", source) }
+    pub(crate) fn new(source: Arc<ClusterSource>) -> Client {
+        Client { source: ProcessLocal::new("client", source) }
     }
 
-    pub(crate) fn source(&self) -> PyResult<&Arc<Source>> {
+    pub(crate) fn source(&self) -> PyResult<&Arc<ClusterSource>> {
         self.source.get()
     }
 
-    fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Call> {
         let source = self.source.get()?.clone();
         let callbacks = source.begin_close(py, ending)?;
         let closing = async move {
@@ -169,7 +169,7 @@ creates_clients!(Client);
 impl Client {
     #[staticmethod]
     fn _of(source: &SourceHandle) -> Client {
-        Client { source: Home::new("client", source.0.clone()) }
+        Client { source: ProcessLocal::new("client", source.0.clone()) }
     }
 
     #[classmethod]
@@ -181,11 +181,11 @@ impl Client {
         config: Vec<(String, String)>,
         tokens: Option<Bound<'_, PyAny>>,
     ) -> PyResult<Client> {
-        let tokens = tokens.map(|tokens| Provider::new("oauth_cb", &tokens)).transpose()?;
-        Ok(Client { source: Home::new("client", Source::new(py, bootstrap, config, None, tokens)?) })
+        let tokens = tokens.map(|tokens| PyTokenProvider::new("oauth_cb", &tokens)).transpose()?;
+        Ok(Client { source: ProcessLocal::new("client", ClusterSource::new(py, bootstrap, config, None, tokens)?) })
     }
 
-    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Reduced<'py>> {
+    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<PickleReduction<'py>> {
         let source = slf.get().source.get()?;
         let place = (source.bootstrap(), source.config().to_vec(), source.token_provider(slf.py()));
         Ok((slf.get_type().getattr("_at")?, place.into_pyobject(slf.py())?))
@@ -201,7 +201,7 @@ impl Client {
     ///
     /// Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.closing(py, Ending::Call)?.wait(py).map(drop)
+        self.closing(py, CloseCause::Call)?.wait(py).map(drop)
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -210,7 +210,7 @@ impl Client {
 
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-        self.closing(py, Ending::of_block(_exception))?.wait(py).map(drop)
+        self.closing(py, CloseCause::of_block(_exception))?.wait(py).map(drop)
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
@@ -220,7 +220,7 @@ impl Client {
     /// Closes the client as `close` does, without blocking the event loop.
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-        Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Client.__aexit__", slf))
+        Ok(slf.get().closing(slf.py(), CloseCause::of_block(_exception))?.later("Client.__aexit__", slf))
     }
 
     fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {

@@ -10,14 +10,14 @@ use strandline_admin::Admin;
 use strandline_cluster::LocalControl;
 use strandline_config::ConfigScope;
 use strandline_console::clients::PushedMetrics;
-use strandline_console::control::Control;
+use strandline_console::control::ClusterControl;
 use strandline_console::{Options, serve};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
-use strandline_python_runtime::{Close, Home, errors};
-use strandline_python_source::time::Time;
-use strandline_python_source::{Open, Source};
+use strandline_python_runtime::{Close, ProcessLocal, errors};
+use strandline_python_source::time::ClusterTime;
+use strandline_python_source::{ClusterSource, OpenConsole};
 
 /// How long the page waits for a request to the cluster, so that it can say what is wrong.
 const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
@@ -35,12 +35,17 @@ const TIMEOUT: (&str, &str) = ("default.api.timeout.ms", "10000");
 /// http://127.0.0.1:...
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Console {
-    inner: Home<(Arc<Open>, Arc<Source>)>,
+    inner: ProcessLocal<(Arc<OpenConsole>, Arc<ClusterSource>)>,
 }
 
 impl Console {
     /// Serves the page at `listen` (`host:port`).
-    pub(crate) fn open(py: Python<'_>, source: &Arc<Source>, listen: &str, allow_changes: bool) -> PyResult<Console> {
+    pub(crate) fn open(
+        py: Python<'_>,
+        source: &Arc<ClusterSource>,
+        listen: &str,
+        allow_changes: bool,
+    ) -> PyResult<Console> {
         let wrong = || errors::invalid(format!("listen is {listen:?}: it must be 'host:port', such as '127.0.0.1:0'"));
         let (host, port) = listen.rsplit_once(':').ok_or_else(wrong)?;
         let port: u16 = port.parse().map_err(|_| wrong())?;
@@ -49,21 +54,21 @@ impl Console {
         let admin = Admin::new(source.connector()?, &values).map_err(errors::client)?;
         let control = source.brokers().map(|brokers| {
             let clock = match brokers.time() {
-                Time::System => None,
-                Time::Manual(clock) => Some(clock.clone()),
+                ClusterTime::System => None,
+                ClusterTime::Manual(clock) => Some(clock.clone()),
             };
             Arc::new(LocalControl::new(brokers.local().clone(), clock))
         });
         let options = Options {
             can_change: allow_changes,
-            control: control.clone().map(|control| control as Arc<dyn Control>),
+            control: control.clone().map(|control| control as Arc<dyn ClusterControl>),
             registry: source.registry().cloned(),
             pushed: control.map(|control| control as Arc<dyn PushedMetrics>),
         };
         let served = runtime::wait(py, async move { serve(admin, options, (&host, port)).await })??;
-        let open = Arc::new(Open { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
+        let open = Arc::new(OpenConsole { url: served.url().to_owned(), served: Mutex::new(Some(served)) });
         source.keep(&open)?;
-        Ok(Console { inner: Home::new("console", (open, source.clone())) })
+        Ok(Console { inner: ProcessLocal::new("console", (open, source.clone())) })
     }
 }
 

@@ -8,7 +8,7 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_scan::batches::NativeBatch;
-use strandline_python_source::{Source, SourceHandle};
+use strandline_python_source::{ClusterSource, SourceHandle};
 use strandline_snapshot::{DiffError, DiffOptions, Difference, diff_table};
 
 /// How many differences are printed.
@@ -39,7 +39,7 @@ pub(crate) fn diff_options(
 /// Returns the differences between the cluster of `source` and another one.
 pub(crate) fn diff<'py>(
     py: Python<'py>,
-    source: &Arc<Source>,
+    source: &Arc<ClusterSource>,
     other: &Bound<'py, PyAny>,
     options: DiffOptions,
 ) -> PyResult<Bound<'py, PyAny>> {

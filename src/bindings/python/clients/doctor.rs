@@ -8,13 +8,13 @@ use strandline_python_names as names;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::{arg, either};
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 
 use crate::clients::admin::{Admin, AsyncAdmin};
 use crate::clients::described::list;
 
 /// Returns the examination of a cluster, and of this topic and group.
-pub(crate) fn examination(source: &Arc<Source>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
+pub(crate) fn examination(source: &Arc<ClusterSource>, topic: Option<String>, group: Option<String>) -> PyResult<Call> {
     let (connector, admin) = (source.connector()?, source.asker()?);
     let question = DiagnosisScope { topics: topic.into_iter().collect(), group, reader: None };
     let examining = async move { examine(&connector, admin.network().config(), &question).await };

@@ -11,7 +11,7 @@ macro_rules! creates_clients {
         impl $class {
             /// Add a topic to a search.
             fn _search(&self, py: Python<'_>, search: &strandline_python_scan::find::NativeSearch, topic: &str) -> PyResult<()> {
-                search.add(py, &strandline_python_scan::origin::Origin::Cluster(self.source()?), topic)
+                search.add(py, &strandline_python_scan::origin::TopicOrigin::Cluster(self.source()?), topic)
             }
 
             /// Return the result of a search.
@@ -19,7 +19,7 @@ macro_rules! creates_clients {
                 &self,
                 py: Python<'_>,
                 search: &strandline_python_scan::find::NativeSearch,
-            ) -> PyResult<strandline_python_scan::find::Finished> {
+            ) -> PyResult<strandline_python_scan::find::SearchOutcome> {
                 search.finish_in(py, self.source()?)
             }
 
@@ -300,7 +300,7 @@ macro_rules! creates_clients {
             fn consumer(
                 &self,
                 py: Python<'_>,
-                topics: Topics,
+                topics: TopicsArgument,
                 group_id: Option<&str>,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 stop_at_end: bool,
@@ -370,7 +370,7 @@ macro_rules! creates_clients {
             fn queue<'py>(
                 &self,
                 py: Python<'py>,
-                topics: Topics,
+                topics: TopicsArgument,
                 group_id: &str,
                 acknowledgement: &str,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
@@ -437,7 +437,7 @@ macro_rules! creates_clients {
             fn async_queue<'py>(
                 &self,
                 py: Python<'py>,
-                topics: Topics,
+                topics: TopicsArgument,
                 group_id: &str,
                 acknowledgement: &str,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
@@ -579,7 +579,7 @@ macro_rules! creates_clients {
             fn async_consumer(
                 &self,
                 py: Python<'_>,
-                topics: Topics,
+                topics: TopicsArgument,
                 group_id: Option<&str>,
                 #[pyo3(from_py_with = arg::start)] start: Option<String>,
                 stop_at_end: bool,

@@ -9,7 +9,7 @@ use strandline_admin::topics::NewTopic;
 use strandline_client::ClientError;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::Call;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 
 use crate::clients::topic::Topic;
 
@@ -24,7 +24,7 @@ pub(crate) fn counted(topics: &Bound<'_, PyAny>) -> PyResult<BTreeMap<String, i3
 /// Creates topics with the same replication factor and configs. Gives Python the list of topics, or the only topic if
 /// `alone` is set.
 pub(crate) fn create_topics(
-    source: &Arc<Source>,
+    source: &Arc<ClusterSource>,
     topics: impl IntoIterator<Item = (String, i32)>,
     replication_factor: Option<i16>,
     configs: Vec<(String, String)>,

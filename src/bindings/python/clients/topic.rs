@@ -18,13 +18,13 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, convert, either, errors, types};
-use strandline_python_scan::origin::Origin;
+use strandline_python_runtime::{ProcessLocal, arg, convert, either, errors, types};
+use strandline_python_scan::origin::TopicOrigin;
 use strandline_python_scan::scan::ScanArguments;
 use strandline_python_scan::scannable;
-use strandline_python_scan::stream::Following;
+use strandline_python_scan::stream::StreamArguments;
 use strandline_python_scan::{scan, stream};
-use strandline_python_source::{Reduced, Source, reduced};
+use strandline_python_source::{ClusterSource, PickleReduction, reduced};
 
 use crate::clients::described;
 
@@ -44,7 +44,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 /// Topic 'flights': 4 partitions, 0 records, 0 bytes, replication 1, in sync
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Topic {
-    inner: Home<(Arc<Source>, String)>,
+    inner: ProcessLocal<(Arc<ClusterSource>, String)>,
 }
 
 /// Returns the result of a call with a single item.
@@ -54,16 +54,16 @@ fn only<K, T>(each: Result<Vec<(K, Result<T>)>>) -> Result<T> {
 }
 
 impl Topic {
-    pub(crate) fn new(source: &Arc<Source>, name: &str) -> Topic {
-        Topic { inner: Home::new("topic", (source.clone(), name.to_owned())) }
+    pub(crate) fn new(source: &Arc<ClusterSource>, name: &str) -> Topic {
+        Topic { inner: ProcessLocal::new("topic", (source.clone(), name.to_owned())) }
     }
 
-    pub(crate) fn parts(&self) -> PyResult<(&Arc<Source>, &str)> {
+    pub(crate) fn parts(&self) -> PyResult<(&Arc<ClusterSource>, &str)> {
         self.inner.get().map(|(source, name)| (source, name.as_str()))
     }
 
-    fn origin(&self) -> PyResult<(Origin<'_>, &str)> {
-        self.parts().map(|(source, name)| (Origin::Cluster(source), name))
+    fn origin(&self) -> PyResult<(TopicOrigin<'_>, &str)> {
+        self.parts().map(|(source, name)| (TopicOrigin::Cluster(source), name))
     }
 
     fn view(&self, py: Python<'_>) -> PyResult<Arc<CachedTopicMetadata>> {
@@ -459,7 +459,7 @@ impl Topic {
             follows,
         };
         let callbacks = [on_assign, on_revoke, on_lost];
-        stream::make(py, source, name, given, Following { max_wait, group_id, commit, callbacks })
+        stream::make(py, source, name, given, StreamArguments { max_wait, group_id, commit, callbacks })
     }
 
     /// Describe the topic's partitions and replication status.
@@ -523,7 +523,7 @@ impl Topic {
         runtime::wait(py, async { only(admin.delete_topics(&[name.to_owned()]).await) })?.map_err(errors::client)
     }
 
-    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<Reduced<'py>> {
+    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<PickleReduction<'py>> {
         let (source, name) = self.parts()?;
         reduced(py, source, "topic", Some(name))
     }

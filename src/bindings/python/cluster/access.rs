@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_cluster::Access;
+use strandline_cluster::ClusterAccess;
 use strandline_config::listener::SecurityProtocol;
 use strandline_python_runtime::errors;
 use strandline_python_source::temporary::TemporaryDir;
 use strandline_security::Secret;
 
 /// Returns the user with the password; without a name, the first one.
-fn login<'a>(access: &'a Access, user: Option<&'a str>) -> PyResult<Option<(&'a str, &'a Secret)>> {
+fn login<'a>(access: &'a ClusterAccess, user: Option<&'a str>) -> PyResult<Option<(&'a str, &'a Secret)>> {
     match user {
         // The first user is the cluster's own.
         None => Ok(access.users.get(1).map(|(user, password)| (user.as_str(), password))),
@@ -50,7 +50,7 @@ fn write_certificate(folder: &Path, (certificate, key): (&str, &Secret)) -> std:
 pub(crate) fn registry_config<'py>(
     py: Python<'py>,
     url: &str,
-    access: &Access,
+    access: &ClusterAccess,
     user: Option<&str>,
     data_dir: &Path,
 ) -> PyResult<Bound<'py, PyDict>> {
@@ -74,7 +74,7 @@ pub(crate) fn registry_config<'py>(
 pub(crate) fn client_config<'py>(
     py: Python<'py>,
     (listener, bootstrap): (SecurityProtocol, &str),
-    access: &Access,
+    access: &ClusterAccess,
     user: Option<&str>,
     style: &str,
 ) -> PyResult<Bound<'py, PyDict>> {

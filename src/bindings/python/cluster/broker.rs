@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use strandline_cluster::{BrokerState, Links, LocalError};
+use strandline_cluster::{BrokerState, LinkFaults, LocalError};
 use strandline_common::ids::NodeId;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::{Home, arg, call, convert, errors};
-use strandline_python_source::brokers::Brokers;
+use strandline_python_runtime::{ProcessLocal, arg, call, convert, errors};
+use strandline_python_source::brokers::LocalBrokers;
 
 use crate::cluster::request_fault::RequestFault;
 
@@ -33,15 +33,15 @@ use crate::cluster::request_fault::RequestFault;
 /// 0 True
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Broker {
-    inner: Home<(Arc<Brokers>, NodeId)>,
+    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId)>,
 }
 
 impl Broker {
-    pub(crate) fn new(brokers: Arc<Brokers>, id: NodeId) -> Broker {
-        Broker { inner: Home::new("broker", (brokers, id)) }
+    pub(crate) fn new(brokers: Arc<LocalBrokers>, id: NodeId) -> Broker {
+        Broker { inner: ProcessLocal::new("broker", (brokers, id)) }
     }
 
-    pub(super) fn open(&self) -> PyResult<(&Arc<Brokers>, NodeId)> {
+    pub(super) fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId)> {
         let (brokers, id) = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
@@ -58,7 +58,7 @@ impl Broker {
     fn wait<F: Future<Output = Result<(), LocalError>> + Send + 'static>(
         &self,
         py: Python<'_>,
-        act: impl FnOnce(Arc<Brokers>, NodeId) -> F,
+        act: impl FnOnce(Arc<LocalBrokers>, NodeId) -> F,
     ) -> PyResult<()> {
         let (brokers, id) = self.open()?;
         let acting = Call::raw(act(brokers.clone(), id), |py, done: Result<(), LocalError>| {
@@ -281,15 +281,15 @@ impl Broker {
 /// ...     cluster.wait_healthy()
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Network {
-    inner: Home<Arc<Brokers>>,
+    inner: ProcessLocal<Arc<LocalBrokers>>,
 }
 
 impl Network {
-    pub(crate) fn new(brokers: Arc<Brokers>) -> Network {
-        Network { inner: Home::new("network", brokers) }
+    pub(crate) fn new(brokers: Arc<LocalBrokers>) -> Network {
+        Network { inner: ProcessLocal::new("network", brokers) }
     }
 
-    fn open(&self) -> PyResult<&Arc<Brokers>> {
+    fn open(&self) -> PyResult<&Arc<LocalBrokers>> {
         let brokers = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
@@ -298,7 +298,7 @@ impl Network {
     }
 
     /// Changes the link faults, and waits until all brokers apply them.
-    fn change(&self, py: Python<'_>, change: impl FnOnce(&mut Links) + Send + 'static) -> PyResult<()> {
+    fn change(&self, py: Python<'_>, change: impl FnOnce(&mut LinkFaults) + Send + 'static) -> PyResult<()> {
         let local = self.open()?.local().clone();
         let changing = async move { local.change_links(change).await };
         Call::raw(changing, call::nothing).whole().wait(py).map(drop)
@@ -390,6 +390,6 @@ impl Network {
 
     /// Restore all links, and stop adding latency and dropping connections.
     fn heal(&self, py: Python<'_>) -> PyResult<()> {
-        self.change(py, Links::heal)
+        self.change(py, LinkFaults::heal)
     }
 }

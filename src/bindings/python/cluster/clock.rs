@@ -8,9 +8,9 @@ use pyo3::prelude::*;
 use strandline_common::clock::Clock as _;
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, convert, errors, kinds};
-use strandline_python_source::brokers::Brokers;
-use strandline_python_source::time::{LAST, Time};
+use strandline_python_runtime::{ProcessLocal, convert, errors, kinds};
+use strandline_python_source::brokers::LocalBrokers;
+use strandline_python_source::time::{ClusterTime, LAST};
 
 /// A cluster's clock, available as `Cluster.clock`.
 ///
@@ -34,12 +34,12 @@ use strandline_python_source::time::{LAST, Time};
 /// 8 days, 0:00:00 0
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Clock {
-    inner: Home<(Time, Arc<Brokers>)>,
+    inner: ProcessLocal<(ClusterTime, Arc<LocalBrokers>)>,
 }
 
 impl Clock {
-    pub(crate) fn new(time: Time, brokers: Arc<Brokers>) -> Clock {
-        Clock { inner: Home::new("clock", (time, brokers)) }
+    pub(crate) fn new(time: ClusterTime, brokers: Arc<LocalBrokers>) -> Clock {
+        Clock { inner: ProcessLocal::new("clock", (time, brokers)) }
     }
 }
 
@@ -74,7 +74,7 @@ impl Clock {
     ///     If the cluster uses the system clock.
     fn advance(&self, py: Python<'_>, duration: &Bound<'_, PyAny>) -> PyResult<()> {
         let (time, brokers) = self.inner.get()?;
-        let Time::Manual(clock) = time else {
+        let ClusterTime::Manual(clock) = time else {
             let sentence =
                 "this cluster uses the system clock: create it with Cluster(clock=\"manual\") to change its time";
             return Err(PyRuntimeError::new_err(sentence));
@@ -92,8 +92,8 @@ impl Clock {
     fn __repr__(&self) -> PyResult<String> {
         let (time, _) = self.inner.get()?;
         let what = match time {
-            Time::System => "the machine's",
-            Time::Manual(_) => "moved by hand",
+            ClusterTime::System => "the machine's",
+            ClusterTime::Manual(_) => "moved by hand",
         };
         Ok(format!("<Clock, {what}: {} ms since 1970>", time.now()))
     }

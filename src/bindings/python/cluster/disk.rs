@@ -8,8 +8,8 @@ use strandline_cluster::LocalError;
 use strandline_common::ids::NodeId;
 use strandline_log::fs::faulty::{DiskFault, DiskFaultKind};
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::{Home, errors};
-use strandline_python_source::brokers::Brokers;
+use strandline_python_runtime::{ProcessLocal, errors};
+use strandline_python_source::brokers::LocalBrokers;
 
 /// Fault injection for a broker's disk, returned by `Cluster.disk`.
 ///
@@ -39,19 +39,19 @@ use strandline_python_source::brokers::Brokers;
 /// 0 died running
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Disk {
-    inner: Home<(Arc<Brokers>, NodeId)>,
+    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId)>,
 }
 
 impl Disk {
-    pub(crate) fn new(brokers: Arc<Brokers>, id: NodeId) -> PyResult<Disk> {
+    pub(crate) fn new(brokers: Arc<LocalBrokers>, id: NodeId) -> PyResult<Disk> {
         brokers.local().state(id).map_err(errors::local)?;
-        Ok(Disk { inner: Home::new("disk", (brokers, id)) })
+        Ok(Disk { inner: ProcessLocal::new("disk", (brokers, id)) })
     }
 
     fn wait<F: Future<Output = Result<(), LocalError>> + Send + 'static>(
         &self,
         py: Python<'_>,
-        act: impl FnOnce(Arc<Brokers>, NodeId) -> F,
+        act: impl FnOnce(Arc<LocalBrokers>, NodeId) -> F,
     ) -> PyResult<()> {
         let (brokers, id) = self.inner.get()?;
         if brokers.is_closed() {

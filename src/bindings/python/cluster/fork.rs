@@ -10,10 +10,10 @@ use strandline_log::fs::RealFs;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::{arg, errors};
-use strandline_python_source::Source;
-use strandline_python_source::brokers::Brokers;
+use strandline_python_source::ClusterSource;
+use strandline_python_source::brokers::LocalBrokers;
 use strandline_python_source::temporary::TemporaryDir;
-use strandline_python_source::time::Time;
+use strandline_python_source::time::ClusterTime;
 use strandline_snapshot::CopyError;
 
 use crate::cluster::Cluster;
@@ -84,8 +84,8 @@ impl Cluster {
     ) -> PyResult<Cluster> {
         let brokers = self.running()?;
         let time = match brokers.time() {
-            Time::System => Time::System,
-            Time::Manual(clock) => Time::Manual(ManualClock::new(clock.now())),
+            ClusterTime::System => ClusterTime::System,
+            ClusterTime::Manual(clock) => ClusterTime::Manual(ManualClock::new(clock.now())),
         };
         let temporary = match &data_dir {
             None => Some(temporary_beside(brokers.data_dir())?),
@@ -96,7 +96,7 @@ impl Cluster {
             (None, given) => given.unwrap_or_default(),
         };
         let mut options = ForkOptions { topics, clock: None, durable: temporary.is_none() };
-        if let Time::Manual(clock) = &time {
+        if let ClusterTime::Manual(clock) = &time {
             options.clock = Some(clock.clone());
         }
         let forking = {
@@ -107,9 +107,9 @@ impl Cluster {
             LocalError::Copy(error @ CopyError::NotEmpty(_)) => errors::invalid(error.to_string()),
             other => local(other),
         })?);
-        let copy = Brokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
+        let copy = LocalBrokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;
         copy.mark_as_fork();
-        let source = Source::of_brokers(&copy, py)?;
+        let source = ClusterSource::of_brokers(&copy, py)?;
         Ok(Cluster::of(copy, source))
     }
 }

@@ -1,7 +1,7 @@
 //! Ends all faults of a cluster at once.
 
 use pyo3::prelude::*;
-use strandline_cluster::{Links, LocalError};
+use strandline_cluster::{LinkFaults, LocalError};
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::errors;
 
@@ -30,7 +30,7 @@ impl Cluster {
             for id in &ids {
                 local.resume_broker(*id)?;
             }
-            local.change_links(Links::heal).await;
+            local.change_links(LinkFaults::heal).await;
             let refusals = std::mem::take(&mut *brokers.refusals.lock());
             for (id, fault) in refusals {
                 // This fails if the fault has ended already, for example with its broker.

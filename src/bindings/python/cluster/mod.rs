@@ -24,7 +24,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use strandline_cluster::{Access, BrokerSettings, LocalCluster, LocalError, Protection, metrics_table};
+use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalCluster, LocalError, metrics_table};
 use strandline_common::ids::NodeId;
 use strandline_config::bucket;
 use strandline_config::listener::SecurityProtocol;
@@ -35,17 +35,17 @@ use strandline_python_records::producer::{AsyncProducer, Producer};
 use strandline_python_records::queue;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
-use strandline_python_runtime::closing::Ending;
+use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors::local;
-use strandline_python_runtime::kinds::Topics;
-use strandline_python_runtime::{Home, arg, convert, errors};
+use strandline_python_runtime::kinds::TopicsArgument;
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
 use strandline_python_scan::batches::NativeBatch;
-use strandline_python_source::brokers::Brokers;
+use strandline_python_source::brokers::LocalBrokers;
 use strandline_python_source::settings::Config;
 use strandline_python_source::temporary::TemporaryDir;
-use strandline_python_source::time::Time;
-use strandline_python_source::{CLOSE_CLIENTS, Source, SourceHandle};
+use strandline_python_source::time::ClusterTime;
+use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, SourceHandle};
 use strandline_security::Secret;
 
 use crate::clients::acls::AclArgument;
@@ -155,23 +155,23 @@ const OF_EACH: [&str; 8] = [
 /// b'UA' b'EWR-IAH'
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct Cluster {
-    inner: Home<(Arc<Brokers>, Arc<Source>)>,
+    inner: ProcessLocal<(Arc<LocalBrokers>, Arc<ClusterSource>)>,
 }
 
 impl Cluster {
-    pub(crate) fn of(brokers: Arc<Brokers>, source: Arc<Source>) -> Cluster {
-        Cluster { inner: Home::new("cluster", (brokers, source)) }
+    pub(crate) fn of(brokers: Arc<LocalBrokers>, source: Arc<ClusterSource>) -> Cluster {
+        Cluster { inner: ProcessLocal::new("cluster", (brokers, source)) }
     }
 
     /// Returns the brokers, unless they were closed.
-    pub(crate) fn running(&self) -> PyResult<Arc<Brokers>> {
+    pub(crate) fn running(&self) -> PyResult<Arc<LocalBrokers>> {
         self.source()?;
         Ok(self.inner.get()?.0.clone())
     }
 }
 
 impl Cluster {
-    pub(crate) fn source(&self) -> PyResult<&Arc<Source>> {
+    pub(crate) fn source(&self) -> PyResult<&Arc<ClusterSource>> {
         let (brokers, source) = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
@@ -184,14 +184,14 @@ impl Cluster {
 }
 
 impl Cluster {
-    fn closing(&self, py: Python<'_>, ending: Ending) -> PyResult<Call> {
+    fn closing(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Call> {
         let (brokers, source) = self.inner.get()?;
         let (brokers, source) = (brokers.clone(), source.clone());
         let callbacks = source.begin_close(py, ending)?;
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
             match brokers.take() {
-                Some((local, temporary)) => Brokers::stop(local, temporary).await,
+                Some((local, temporary)) => LocalBrokers::stop(local, temporary).await,
                 None => Ok(()),
             }
         };
@@ -236,12 +236,12 @@ impl Cluster {
             let sentence = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(sentence));
         }
-        let time = Time::named(clock)?;
+        let time = ClusterTime::named(clock)?;
         let mut settings = BrokerSettings::new().with_metrics();
         match (isolation, &time) {
             ("thread", _) => {}
-            ("process", Time::System) => settings = settings.in_processes(process::command(py)?),
-            ("process", Time::Manual(_)) => {
+            ("process", ClusterTime::System) => settings = settings.in_processes(process::command(py)?),
+            ("process", ClusterTime::Manual(_)) => {
                 let sentence = "clock='manual' does not work with isolation='process', where brokers use the system \
                                 clock: use isolation='thread'";
                 return Err(errors::invalid(sentence));
@@ -251,20 +251,20 @@ impl Cluster {
                 return Err(PyValueError::new_err(sentence));
             }
         }
-        if let Time::Manual(clock) = &time {
+        if let ClusterTime::Manual(clock) = &time {
             settings = settings.with_moved_clock(clock.clone());
         }
         settings.set("group.initial.rebalance.delay.ms", "0");
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
         let protocols = protocols.iter().flatten().map(|name| access::protocol_named(name, SecurityProtocol::ALL));
-        let protection = Protection {
+        let protection = ClusterSecurity {
             has_tls: tls,
             users: users.collect(),
             protocols: protocols.collect::<PyResult<_>>()?,
             has_client_certificates: client_certificates,
         };
-        let access = Access::protect(&mut settings, host, protection).map_err(errors::invalid)?;
+        let access = ClusterAccess::protect(&mut settings, host, protection).map_err(errors::invalid)?;
         let further: String = access.further.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
         settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
         if schema_registry {
@@ -334,8 +334,8 @@ impl Cluster {
             LocalError::Start { source, .. } if brokers == 1 => errors::started(source.to_string(), &source),
             other => local(other),
         })?);
-        let brokers = Brokers::new(started, temporary, data_dir, access, time)?;
-        let source = Source::of_brokers(&brokers, py)?;
+        let brokers = LocalBrokers::new(started, temporary, data_dir, access, time)?;
+        let source = ClusterSource::of_brokers(&brokers, py)?;
         startup::close_clients_if_lost(brokers.local(), &source)?;
 
         let acls: Vec<_> = acls.into_iter().flatten().map(|given| given.0).collect();
@@ -650,7 +650,7 @@ impl Cluster {
     ///
     /// A temporary data directory is deleted. Calling this method again has no effect.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.closing(py, Ending::Call)?.wait(py).map(drop)
+        self.closing(py, CloseCause::Call)?.wait(py).map(drop)
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -659,7 +659,7 @@ impl Cluster {
 
     #[pyo3(signature = (*_exception))]
     fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-        self.closing(py, Ending::of_block(_exception))?.wait(py).map(drop)
+        self.closing(py, CloseCause::of_block(_exception))?.wait(py).map(drop)
     }
 
     fn __aenter__(slf: &Bound<'_, Self>) -> Coroutine {
@@ -669,7 +669,7 @@ impl Cluster {
     /// Closes the cluster as `close` does, without blocking the event loop.
     #[pyo3(signature = (*_exception))]
     fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-        Ok(slf.get().closing(slf.py(), Ending::of_block(_exception))?.later("Cluster.__aexit__", slf))
+        Ok(slf.get().closing(slf.py(), CloseCause::of_block(_exception))?.later("Cluster.__aexit__", slf))
     }
 
     fn __getattr__(&self, py: Python<'_>, name: &str) -> PyResult<()> {

@@ -11,8 +11,8 @@ use strandline_cluster::{InterruptedRequests, RefusedRequests};
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Home, arg, convert, errors};
-use strandline_python_source::brokers::Brokers;
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
+use strandline_python_source::brokers::LocalBrokers;
 
 /// A handle to a fault injected into a broker's request handling.
 ///
@@ -30,7 +30,7 @@ use strandline_python_source::brokers::Brokers;
 /// 0
 #[pyclass(frozen, module = "strandline")]
 pub(crate) struct RequestFault {
-    inner: Home<(Arc<Brokers>, NodeId, u64)>,
+    inner: ProcessLocal<(Arc<LocalBrokers>, NodeId, u64)>,
     shown: String,
 }
 
@@ -77,7 +77,7 @@ fn limits(topic: Option<&str>, client_id: Option<&str>) -> String {
 impl RequestFault {
     pub(crate) fn new(
         py: Python<'_>,
-        (brokers, id): (&Arc<Brokers>, NodeId),
+        (brokers, id): (&Arc<LocalBrokers>, NodeId),
         name: &str,
         error: &Bound<'_, PyAny>,
         times: Option<u64>,
@@ -91,12 +91,12 @@ impl RequestFault {
         let fault = runtime::wait(py, async move { local.refuse(id, requests).await })?.map_err(errors::local)?;
         brokers.refusals.lock().push((id, fault));
         let shown = format!("broker {id} refuses {api}{limits} with {}", code.name());
-        Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })
+        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), shown })
     }
 
     pub(crate) fn interrupting(
         py: Python<'_>,
-        (brokers, id): (&Arc<Brokers>, NodeId),
+        (brokers, id): (&Arc<LocalBrokers>, NodeId),
         (name, interruption): (&str, TransportFault),
         (times, topic, client_id): (Option<u64>, Option<String>, Option<String>),
         selection: RequestFaultFilter,
@@ -115,10 +115,10 @@ impl RequestFault {
             TransportFault::LoseResponse => "loses the responses to",
         };
         let shown = format!("broker {id} {action} {api}{limits}");
-        Ok(RequestFault { inner: Home::new("fault", (brokers.clone(), id, fault)), shown })
+        Ok(RequestFault { inner: ProcessLocal::new("fault", (brokers.clone(), id, fault)), shown })
     }
 
-    fn open(&self) -> PyResult<(&Arc<Brokers>, NodeId, u64)> {
+    fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId, u64)> {
         let (brokers, id, fault) = self.inner.get()?;
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));

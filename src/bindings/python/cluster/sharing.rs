@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use pyo3::prelude::*;
 use strandline_cluster::owner::{DirectoryOwner, lock_holder};
 use strandline_python_runtime::errors;
-use strandline_python_source::Source;
+use strandline_python_source::ClusterSource;
 
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 impl Cluster {
     /// Return a client, or `None` if the cluster is closed. Closing the last such client stops the cluster.
     fn _share(&self, py: Python<'_>) -> PyResult<Option<Client>> {
-        Ok(Source::share(&self.inner.get()?.0, py)?.map(Client::new))
+        Ok(ClusterSource::share(&self.inner.get()?.0, py)?.map(Client::new))
     }
 
     /// Return the process that has locked a data directory.
@@ -36,7 +36,7 @@ impl Cluster {
         }
 
         let config = owner.schema_registry.iter().map(|url| ("schema.registry.url".to_owned(), url.clone()));
-        let source = Source::new(py, address, config.collect(), None, None)?;
+        let source = ClusterSource::new(py, address, config.collect(), None, None)?;
         source.watch_owner(directory, owner)?;
         Ok(Some(Client::new(source)))
     }

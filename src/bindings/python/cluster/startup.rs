@@ -6,10 +6,10 @@ use pyo3::prelude::*;
 use strandline_cluster::{BrokerSettings, LocalCluster};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_source::{Source, SourceHandle};
+use strandline_python_source::{ClusterSource, SourceHandle};
 
 /// Closes the clients of a cluster if it fails, because they would wait for its brokers forever.
-pub(super) fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<Source>) -> PyResult<()> {
+pub(super) fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<ClusterSource>) -> PyResult<()> {
     let (failed, source) = (local.failed(), Arc::downgrade(source));
     runtime::handle()?.spawn(async move {
         if let Some(cause) = failed.await
@@ -28,7 +28,7 @@ pub(super) fn dirs_with_default_retention(settings: &BrokerSettings) -> Vec<Stri
 }
 
 /// Warns if default retention is about to delete records in these data directories.
-pub(super) fn warn_of_expired(py: Python<'_>, source: &Arc<Source>, data_dirs: Vec<String>) -> PyResult<()> {
+pub(super) fn warn_of_expired(py: Python<'_>, source: &Arc<ClusterSource>, data_dirs: Vec<String>) -> PyResult<()> {
     let client = names::extension::Client.get(py)?.call_method1("_of", (SourceHandle(source.clone()),))?;
     names::retention::warn_of_expired.call(py, (client, data_dirs, source.now())).map(drop)
 }

@@ -73,7 +73,7 @@ pub enum SnapshotRecoveryError {
 /// The files of a copy, which no broker has opened.
 #[derive(Debug)]
 struct ClusterSnapshotRecovery<'a> {
-    handles: FileCache,
+    file_cache: FileCache,
     root: PathBuf,
     image: &'a MetadataImage,
     now: Timestamp,
@@ -228,7 +228,7 @@ type CoordinatorRpcHandler<C> = fn(
 impl<'a> ClusterSnapshotRecovery<'a> {
     fn new(fs: SharedFs, root: &Path, image: &'a MetadataImage, now: Timestamp) -> ClusterSnapshotRecovery<'a> {
         ClusterSnapshotRecovery {
-            handles: FileCache::new(fs, MAX_OPEN_FILES),
+            file_cache: FileCache::new(fs, MAX_OPEN_FILES),
             root: root.to_owned(),
             image,
             now,
@@ -268,7 +268,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
     fn log(&mut self, partition: &TopicPartition) -> Result<Option<&mut Log>, StorageError> {
         if !self.logs.contains_key(partition) {
             let dir = self.root.join(partition.to_string());
-            if self.handles.fs().stat(&dir).map_err(StorageError::io("reading", &dir))?.is_none() {
+            if self.file_cache.fs().stat(&dir).map_err(StorageError::io("reading", &dir))?.is_none() {
                 return Ok(None);
             }
             let is_internal = InternalTopic::named(&partition.topic).is_some();
@@ -281,7 +281,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                     producer_id_expiration_ms: i64::MAX,
                     ..LogConfig::default()
                 },
-                handles: self.handles.clone(),
+                file_cache: self.file_cache.clone(),
                 recovery_point: 0,
                 log_start_offset: 0,
                 cleaned_to: 0,
@@ -432,12 +432,12 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
         let now = newest.map_or(now, |newest| now.max(newest.timestamp));
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;
-        let admission = AppendOptions {
+        let append_options = AppendOptions {
             origin: AppendOrigin::Coordinator,
             guard: TxnVerificationGuard::Open,
             transaction_version: end.version,
         };
-        log.append(batch, epoch, admission, now).map_err(|error: AppendError| fail(error.to_string()))?;
+        log.append(batch, epoch, append_options, now).map_err(|error: AppendError| fail(error.to_string()))?;
         if !end.committed {
             self.aborted.entry(partition.clone()).and_modify(|known| *known = first.min(*known)).or_insert(first);
         }

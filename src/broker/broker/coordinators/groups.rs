@@ -37,13 +37,13 @@ impl GroupCoordinator {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
         states: &Arc<ShareStatePersister>,
     ) -> GroupCoordinator {
         let calls = Arc::new(ShareGroupRpcDispatcher {
             states: states.clone(),
             partitions: partitions.clone(),
-            others: others.clone(),
+            broker_channel: broker_channel.clone(),
         });
         GroupCoordinator {
             metadata: partitions.metadata.clone(),

@@ -41,7 +41,7 @@ pub(crate) struct TxnMarkerWriter {
     pub(super) node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
     groups: Arc<GroupCoordinator>,
-    others: Arc<InterBrokerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     /// The markers that are due for other brokers.
     by_leader: Mutex<HashMap<NodeId, Vec<PendingTxnMarker>>>,
 }
@@ -57,9 +57,15 @@ impl TxnMarkerWriter {
     pub(super) fn new(
         partitions: Arc<LocalPartitions>,
         groups: Arc<GroupCoordinator>,
-        others: Arc<InterBrokerChannel>,
+        broker_channel: Arc<InterBrokerChannel>,
     ) -> TxnMarkerWriter {
-        TxnMarkerWriter { node: partitions.node.clone(), partitions, groups, others, by_leader: Mutex::default() }
+        TxnMarkerWriter {
+            node: partitions.node.clone(),
+            partitions,
+            groups,
+            broker_channel,
+            by_leader: Mutex::default(),
+        }
     }
 
     /// Writes a marker to its partition, and repeats this until it is replicated or no longer needed.
@@ -111,12 +117,12 @@ impl TxnMarkerWriter {
         let found = self.partitions.find(&partition.topic, partition.partition).await?;
         let now = self.node.clock.now();
         let batch = marker_batch(&end, now).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
-        let admission = AppendOptions {
+        let append_options = AppendOptions {
             origin: AppendOrigin::Coordinator,
             guard: TxnVerificationGuard::Open,
             transaction_version: end.version,
         };
-        let appended = found.append_as_leader(batch, admission, now, true);
+        let appended = found.append_as_leader(batch, append_options, now, true);
         match appended.map_err(|error| error.code())? {
             (_, None) => Ok(()),
             (_, Some(replication)) => tokio::select! {
@@ -159,7 +165,7 @@ impl TxnMarkerWriter {
 
     async fn send_all(&self, leader: NodeId, due: Vec<PendingTxnMarker>) {
         let request = WriteTxnMarkersRequest { markers: due.iter().map(writable).collect() };
-        match self.others.ask(leader, &request).await {
+        match self.broker_channel.ask(leader, &request).await {
             Ok(response) => {
                 let mut codes = codes(response);
                 for PendingTxnMarker { end, partition, written } in due {

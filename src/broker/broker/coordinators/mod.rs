@@ -71,11 +71,11 @@ impl Coordinators {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
     ) -> Coordinators {
-        let share = Arc::new(ShareStatePersister::new(partitions, to_controller, others));
-        let groups = Arc::new(GroupCoordinator::new(partitions, to_controller, others, &share));
-        let transactions = Arc::new(TransactionCoordinator::new(partitions, to_controller, others, &groups));
+        let share = Arc::new(ShareStatePersister::new(partitions, to_controller, broker_channel));
+        let groups = Arc::new(GroupCoordinator::new(partitions, to_controller, broker_channel, &share));
+        let transactions = Arc::new(TransactionCoordinator::new(partitions, to_controller, broker_channel, &groups));
         Coordinators { groups, share, transactions }
     }
 

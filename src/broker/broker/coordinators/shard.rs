@@ -232,8 +232,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
             tracing::error!(partition = %self.partition.id(), %error, "could not encode coordinator records");
             ErrorCode::UNKNOWN_SERVER_ERROR
         })?;
-        let admission = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
-        let appended = self.partition.append_as_leader(batch, admission, now, true);
+        let append_options = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
+        let appended = self.partition.append_as_leader(batch, append_options, now, true);
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
         appended.map(|(_, replication)| replication).map_err(|error| {
             let code = error.code();

@@ -89,7 +89,7 @@ enum ShareCoordinatorLocation {
 pub(crate) struct ShareStatePersister {
     pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
-    others: Arc<InterBrokerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<ShareCoordinatorShard>>,
     /// Increases when configs of groups change.
     configs: AtomicU64,
@@ -99,12 +99,12 @@ impl ShareStatePersister {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
     ) -> ShareStatePersister {
         ShareStatePersister {
             metadata: partitions.metadata.clone(),
             to_controller: to_controller.clone(),
-            others: others.clone(),
+            broker_channel: broker_channel.clone(),
             runtime: CoordinatorRuntime::over(&SHARE_STATE, partitions.clone(), partitions.clone()),
             configs: AtomicU64::new(0),
         }
@@ -333,7 +333,7 @@ impl ShareStatePersister {
     }
 
     async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response, ErrorCode> {
-        self.others.ask(node, request).await.map_err(|reason| {
+        self.broker_channel.ask(node, request).await.map_err(|reason| {
             tracing::debug!(node, %reason, "a share coordinator did not respond");
             ErrorCode::COORDINATOR_NOT_AVAILABLE
         })

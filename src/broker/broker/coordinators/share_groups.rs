@@ -32,7 +32,7 @@ const ATTEMPTS: usize = 10;
 pub struct ShareGroupRpcDispatcher {
     pub(super) states: Arc<ShareStatePersister>,
     pub(super) partitions: Arc<LocalPartitions>,
-    pub(super) others: Arc<InterBrokerChannel>,
+    pub(super) broker_channel: Arc<InterBrokerChannel>,
 }
 
 impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
@@ -148,7 +148,8 @@ impl ShareGroupRpcDispatcher {
         let partition = ListOffsetsPartition { partition_index: index, timestamp, ..Default::default() };
         let topic = ListOffsetsTopic { name: Str::from(name), partitions: vec![partition] };
         let request = ListOffsetsRequest { topics: vec![topic], ..Default::default() };
-        let response = self.others.ask(leader, &request).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        let response =
+            self.broker_channel.ask(leader, &request).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         let answer = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         match answer {
             Some(answer) if answer.error_code.is_none() => Ok(answer.offset),

@@ -63,17 +63,17 @@ pub(crate) struct TransactionCoordinator {
     pub(super) runtime: Arc<CoordinatorRuntime<TxnCoordinatorShard>>,
     pub(crate) markers: Arc<TxnMarkerWriter>,
     pub(crate) producer_ids: Arc<ProducerIdManager>,
-    pub(crate) others: Arc<InterBrokerChannel>,
+    pub(crate) broker_channel: Arc<InterBrokerChannel>,
 }
 
 impl TransactionCoordinator {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
         groups: &Arc<GroupCoordinator>,
     ) -> TransactionCoordinator {
-        let markers = Arc::new(TxnMarkerWriter::new(partitions.clone(), groups.clone(), others.clone()));
+        let markers = Arc::new(TxnMarkerWriter::new(partitions.clone(), groups.clone(), broker_channel.clone()));
         let producer_ids = Arc::new(ProducerIdManager::new(partitions.node.clone(), to_controller.clone()));
         let calls = TxnRpcDispatcher { markers: markers.clone(), producer_ids: producer_ids.clone() };
         TransactionCoordinator {
@@ -81,7 +81,7 @@ impl TransactionCoordinator {
             runtime: CoordinatorRuntime::over(&TRANSACTIONS, partitions.clone(), Arc::new(calls)),
             markers,
             producer_ids,
-            others: others.clone(),
+            broker_channel: broker_channel.clone(),
         }
     }
 

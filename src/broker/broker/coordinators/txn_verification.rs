@@ -189,7 +189,7 @@ impl TransactionCoordinator {
             topics,
         };
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
-        let response = match self.others.ask(leader, &request).await {
+        let response = match self.broker_channel.ask(leader, &request).await {
             Ok(response) => response,
             Err(reason) => {
                 tracing::debug!(leader, %reason, "the transaction coordinator did not respond");

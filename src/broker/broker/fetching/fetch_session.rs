@@ -243,7 +243,7 @@ impl FetchSessions {
     /// Accepts a request: applies its changes to the session, and returns the partitions to read.
     ///
     /// Fails with FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH. The client then starts a new session.
-    pub(crate) fn step(
+    pub(crate) fn next_context(
         &self,
         (session_id, epoch): (i32, i32),
         targets: Vec<PartitionFetchTarget>,
@@ -282,31 +282,35 @@ impl FetchSessions {
 
     /// Returns whether the client has already sent its next request, and so no longer waits for the response to this
     /// one. Otherwise `waiter` is woken when the client sends it.
-    pub(crate) fn is_overtaken(&self, step: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
-        if step.session_id == 0 {
+    pub(crate) fn is_overtaken(&self, fetch_context: &FetchContext, waiter: &Arc<PartitionWaiter>) -> bool {
+        if fetch_context.session_id == 0 {
             return false;
         }
-        let session = self.cache.lock().sessions.get(&step.session_id).cloned();
+        let session = self.cache.lock().sessions.get(&fetch_context.session_id).cloned();
         let Some(session) = session else { return true };
         let mut session = session.lock();
         session.waiter = Arc::downgrade(waiter);
-        session.epoch != step.next_epoch
+        session.epoch != fetch_context.next_epoch
     }
 
     /// Records the offsets of a response. Returns for each partition, in the order of [`FetchContext::targets`], whether the
     /// response includes it. `sent` is `None` for an error; `data` is whether there are records.
-    pub(crate) fn reply(&self, step: &FetchContext, replies: &[(Option<LastFetchResponseOffsets>, bool)]) -> Vec<bool> {
-        let session = self.cache.lock().sessions.get(&step.session_id).cloned();
+    pub(crate) fn reply(
+        &self,
+        fetch_context: &FetchContext,
+        replies: &[(Option<LastFetchResponseOffsets>, bool)],
+    ) -> Vec<bool> {
+        let session = self.cache.lock().sessions.get(&fetch_context.session_id).cloned();
         let Some(session) = session else { return vec![true; replies.len()] };
         let mut session = session.lock();
-        if session.epoch != step.next_epoch || session.order.len() != replies.len() {
+        if session.epoch != fetch_context.next_epoch || session.order.len() != replies.len() {
             // The client has changed the session meanwhile. The offsets of this response are not recorded, so they are
             // sent again.
-            return replies.iter().map(|(sent, data)| !step.incremental || *data || sent.is_none()).collect();
+            return replies.iter().map(|(sent, data)| !fetch_context.incremental || *data || sent.is_none()).collect();
         }
         let mut included = Vec::with_capacity(replies.len());
         for (entry, (sent, data)) in session.order.iter_mut().zip(replies) {
-            included.push(!step.incremental || *data || sent.is_none() || entry.sent != *sent);
+            included.push(!fetch_context.incremental || *data || sent.is_none() || entry.sent != *sent);
             entry.sent = *sent;
         }
         // A stable partition of the order: entries with records move after those without.
@@ -321,11 +325,11 @@ impl FetchSessions {
     /// Returns the session id for a response without any partition, because the client is over its quota. A session
     /// stays as it was. One that this request has opened is closed: its client needs a response with all partitions
     /// first, and so sends the full request again.
-    pub(crate) fn withhold(&self, step: &FetchContext) -> i32 {
-        if step.incremental {
-            return step.session_id;
+    pub(crate) fn withhold(&self, fetch_context: &FetchContext) -> i32 {
+        if fetch_context.incremental {
+            return fetch_context.session_id;
         }
-        self.cache.lock().sessions.remove(&step.session_id);
+        self.cache.lock().sessions.remove(&fetch_context.session_id);
         0
     }
 
@@ -389,12 +393,12 @@ mod tests {
     #[test]
     fn a_first_fetch_returns_everything_and_later_ones_changes() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.step((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         assert!(full.session_id != 0 && !full.incremental);
         assert_eq!(sessions.reply(&full, &[(sent(5), true), (sent(0), false)]), [true, true]);
 
         // Partition 0 had records, so it is last now.
-        let next = sessions.step((full.session_id, 1), vec![target(0, 5)], &[], NOW).unwrap();
+        let next = sessions.next_context((full.session_id, 1), vec![target(0, 5)], &[], NOW).unwrap();
         let knowing = |target: PartitionFetchTarget, high_watermark| PartitionFetchTarget {
             sent: sent(high_watermark),
             ..target
@@ -403,46 +407,55 @@ mod tests {
         assert!(next.targets[1].is_behind(sent(6).unwrap()) && !next.targets[1].is_behind(sent(5).unwrap()));
         assert_eq!(sessions.reply(&next, &[(sent(0), false), (sent(5), false)]), [false, false]);
 
-        let next = sessions.step((full.session_id, 2), vec![], &[], NOW).unwrap();
+        let next = sessions.next_context((full.session_id, 2), vec![], &[], NOW).unwrap();
         assert_eq!(sessions.reply(&next, &[(sent(1), false), (None, false)]), [true, true]);
     }
 
     #[test]
     fn a_forgotten_partition_is_not_read() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.step((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context((0, 0), vec![target(0, 0), target(1, 0)], &[], NOW).unwrap();
         let forgotten = [(FetchTopicKey::Name(Str::from("t")), 0)];
-        let next = sessions.step((full.session_id, 1), vec![], &forgotten, NOW).unwrap();
+        let next = sessions.next_context((full.session_id, 1), vec![], &forgotten, NOW).unwrap();
         assert_eq!(next.targets.iter().map(|target| target.partition).collect::<Vec<_>>(), [1]);
     }
 
     #[test]
     fn a_wrong_epoch_or_id_is_refused() {
         let sessions = FetchSessions::new(10);
-        let id = sessions.step((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
-        assert_eq!(sessions.step((id, 2), vec![], &[], NOW).unwrap_err(), ErrorCode::INVALID_FETCH_SESSION_EPOCH);
-        assert_eq!(sessions.step((id ^ 1, 1), vec![], &[], NOW).unwrap_err(), ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
-        sessions.step((id, -1), vec![target(0, 0)], &[], NOW).unwrap();
-        assert_eq!(sessions.step((id, 1), vec![], &[], NOW).unwrap_err(), ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        let id = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
+        assert_eq!(
+            sessions.next_context((id, 2), vec![], &[], NOW).unwrap_err(),
+            ErrorCode::INVALID_FETCH_SESSION_EPOCH
+        );
+        assert_eq!(
+            sessions.next_context((id ^ 1, 1), vec![], &[], NOW).unwrap_err(),
+            ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+        );
+        sessions.next_context((id, -1), vec![target(0, 0)], &[], NOW).unwrap();
+        assert_eq!(
+            sessions.next_context((id, 1), vec![], &[], NOW).unwrap_err(),
+            ErrorCode::FETCH_SESSION_ID_NOT_FOUND
+        );
     }
 
     #[test]
     fn a_full_cache_evicts_only_idle_sessions() {
         let sessions = FetchSessions::new(1);
-        let first = sessions.step((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
-        assert_eq!(sessions.step((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id, 0);
+        let first = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id;
+        assert_eq!(sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap().session_id, 0);
         let later = NOW + EVICTABLE_AFTER + Duration::from_secs(1);
-        let second = sessions.step((0, 0), vec![target(0, 0)], &[], later).unwrap().session_id;
+        let second = sessions.next_context((0, 0), vec![target(0, 0)], &[], later).unwrap().session_id;
         assert!(second != 0 && second != first);
     }
 
     #[test]
     fn a_waiting_fetch_is_woken_by_the_next_one_of_its_session() {
         let sessions = FetchSessions::new(10);
-        let full = sessions.step((0, 0), vec![target(0, 0)], &[], NOW).unwrap();
+        let full = sessions.next_context((0, 0), vec![target(0, 0)], &[], NOW).unwrap();
         let waiter = PartitionWaiter::new();
         assert!(!sessions.is_overtaken(&full, &waiter));
-        let next = sessions.step((full.session_id, 1), vec![target(1, 0)], &[], NOW).unwrap();
+        let next = sessions.next_context((full.session_id, 1), vec![target(1, 0)], &[], NOW).unwrap();
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_overtaken(&full, &waiter));
         // The new request does not assume that the client received the old response.
         assert_eq!(sessions.reply(&full, &[(sent(5), false)]), [true]);
@@ -456,23 +469,25 @@ mod tests {
         let frame = bytes::Bytes::from(b"tide and a long frame after it".to_vec());
         let topic = FetchTopicKey::Name(Str::from_utf8_lossy(frame.slice(..4)));
         let named = PartitionFetchTarget { topic, ..target(0, 0) };
-        let id = sessions.step((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;
-        drop(sessions.step((id, 1), vec![PartitionFetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap());
+        let id = sessions.next_context((0, 0), vec![named.clone()], &[], NOW).unwrap().session_id;
+        drop(
+            sessions.next_context((id, 1), vec![PartitionFetchTarget { fetch_offset: 9, ..named }], &[], NOW).unwrap(),
+        );
         assert!(frame.is_unique());
-        assert_eq!(sessions.step((id, 2), vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
+        assert_eq!(sessions.next_context((id, 2), vec![], &[], NOW).unwrap().targets[0].fetch_offset, 9);
     }
 
     #[test]
     fn the_total_number_of_partitions_in_sessions_is_limited() {
         let sessions = FetchSessions { most_partitions: 5, ..FetchSessions::new(10) };
         let many = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
-        assert_eq!(sessions.step((0, 0), many(6), &[], NOW).unwrap().session_id, 0);
-        let first = sessions.step((0, 0), many(3), &[], NOW).unwrap().session_id;
-        assert_eq!(sessions.step((0, 0), many(3), &[], NOW).unwrap().session_id, 0);
-        assert_eq!(sessions.step((first, 1), vec![], &[], NOW).unwrap().targets.len(), 3);
-        let error = sessions.step((first, 2), many(4), &[], NOW).unwrap_err();
+        assert_eq!(sessions.next_context((0, 0), many(6), &[], NOW).unwrap().session_id, 0);
+        let first = sessions.next_context((0, 0), many(3), &[], NOW).unwrap().session_id;
+        assert_eq!(sessions.next_context((0, 0), many(3), &[], NOW).unwrap().session_id, 0);
+        assert_eq!(sessions.next_context((first, 1), vec![], &[], NOW).unwrap().targets.len(), 3);
+        let error = sessions.next_context((first, 2), many(4), &[], NOW).unwrap_err();
         assert_eq!(error, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
-        assert!(sessions.step((0, 0), many(5), &[], NOW).unwrap().session_id != 0);
+        assert!(sessions.next_context((0, 0), many(5), &[], NOW).unwrap().session_id != 0);
     }
 
     #[test]
@@ -481,20 +496,24 @@ mod tests {
         let targets = |count| (0..count).map(|n| target(n, 0)).collect::<Vec<_>>();
         let client = || {
             for _ in 0..500 {
-                let opened = sessions.step((0, 0), targets(2), &[], NOW).unwrap();
+                let opened = sessions.next_context((0, 0), targets(2), &[], NOW).unwrap();
                 assert_eq!(opened.targets.len(), 2);
-                match sessions.step((opened.session_id, 1), targets(3), &[], NOW) {
+                match sessions.next_context((opened.session_id, 1), targets(3), &[], NOW) {
                     Ok(grown) => assert_eq!(grown.targets.len(), 3),
                     Err(code) => assert_eq!(code, ErrorCode::FETCH_SESSION_ID_NOT_FOUND),
                 }
-                sessions.step((opened.session_id, -1), Vec::new(), &[], NOW).unwrap();
+                sessions.next_context((opened.session_id, -1), Vec::new(), &[], NOW).unwrap();
             }
         };
         std::thread::scope(|scope| (0..6).for_each(|_| drop(scope.spawn(client))));
         assert_eq!(sessions.cache.lock().partitions(), 0);
 
-        assert_ne!(sessions.step((0, 0), targets(5), &[], NOW).unwrap().session_id, 0);
+        assert_ne!(sessions.next_context((0, 0), targets(5), &[], NOW).unwrap().session_id, 0);
         let later = NOW + 2 * EVICTABLE_AFTER;
-        assert_ne!(sessions.step((0, 0), targets(5), &[], later).unwrap().session_id, 0, "the idle session is evicted");
+        assert_ne!(
+            sessions.next_context((0, 0), targets(5), &[], later).unwrap().session_id,
+            0,
+            "the idle session is evicted"
+        );
     }
 }

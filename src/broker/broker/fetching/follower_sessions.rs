@@ -177,8 +177,8 @@ impl FollowerFetchContext {
         self.session.lock().epoch != self.next_epoch
     }
 
-    /// Calls `look` for each due entry. Does nothing if the follower has already sent its next request.
-    pub(crate) fn look(&self, mut look: impl FnMut(&FollowerSessionPartition)) {
+    /// Calls `examine_partitions` for each due entry. Does nothing if the follower has already sent its next request.
+    pub(crate) fn examine_partitions(&self, mut examine_partitions: impl FnMut(&FollowerSessionPartition)) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             return;
@@ -186,7 +186,7 @@ impl FollowerFetchContext {
         session.take_marked();
         for place in &session.due {
             if let Some(entry) = session.entries[*place].as_ref() {
-                look(entry);
+                examine_partitions(entry);
             }
         }
     }
@@ -278,7 +278,7 @@ impl FollowerFetchSessions {
     /// Accepts the next request of a session: adds or changes the listed partitions and removes the forgotten ones.
     ///
     /// Fails with FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH. The follower then starts a new session.
-    pub(crate) fn step(
+    pub(crate) fn next_context(
         &self,
         (session_id, epoch): (i32, i32),
         named: FollowerFetchPartitions,
@@ -368,15 +368,15 @@ mod tests {
 
     /// Examines the due partitions, records the same response for all of them, and returns their indexes and fetch
     /// offsets.
-    fn look(step: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
+    fn examine_partitions(fetch_context: &FollowerFetchContext, next: PartitionFetchPriority) -> Vec<(i32, Offset)> {
         let (mut looked, mut replies) = (Vec::new(), HashMap::new());
-        step.look(|entry| {
+        fetch_context.examine_partitions(|entry| {
             entry.begin();
             looked.push((entry.key.1, entry.target.fetch_offset));
             replies
                 .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
         });
-        step.replied(&replies);
+        fetch_context.replied(&replies);
         looked
     }
 
@@ -384,23 +384,23 @@ mod tests {
     fn a_step_returns_listed_partitions_and_later_only_changed_ones() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
-        assert_eq!(look(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
 
-        let second = sessions.step((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), []);
+        let second = sessions.next_context((first.session_id, 1), Vec::new(), &[], NOW).unwrap();
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
         assert!(second.marks.woken().now_or_never().is_some(), "the step before was woken");
         assert!(second.marks.woken().now_or_never().is_none());
         grow(&partitions[1]);
         assert!(second.marks.woken().now_or_never().is_some());
-        assert_eq!(look(&second, PartitionFetchPriority::Due), [(1, 0)]);
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Due), [(1, 0)]);
 
         // A due partition is examined again, at the follower's new offset.
-        let third = sessions.step((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
-        assert_eq!(look(&third, PartitionFetchPriority::Due), [(1, 1)]);
-        let fourth = sessions.step((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
-        assert_eq!(look(&fourth, PartitionFetchPriority::Idle), []);
+        let third = sessions.next_context((first.session_id, 2), named(&partitions[1..], 1), &[], NOW).unwrap();
+        assert_eq!(examine_partitions(&third, PartitionFetchPriority::Due), [(1, 1)]);
+        let fourth = sessions.next_context((first.session_id, 3), Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
+        assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), []);
         grow(&partitions[1]);
-        assert_eq!(look(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
+        assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
     }
 
     #[test]
@@ -408,24 +408,24 @@ mod tests {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions, 0), NOW).unwrap();
         let mut replies = HashMap::new();
-        first.look(|entry| {
+        first.examine_partitions(|entry| {
             // There was space for one partition.
             let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, (None, next));
         });
         first.replied(&replies);
-        let second = sessions.step((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(1, 0), (0, 5)]);
+        let second = sessions.next_context((first.session_id, 1), named(&partitions[..1], 5), &[], NOW).unwrap();
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(1, 0), (0, 5)]);
     }
 
     #[test]
     fn an_overtaken_step_leaves_its_partitions_to_the_next() {
         let (sessions, partitions) = (FollowerFetchSessions::new(10), partitions());
         let first = sessions.open(named(&partitions[..1], 0), NOW).unwrap();
-        let second = sessions.step((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
+        let second = sessions.next_context((first.session_id, 1), named(&partitions[1..], 0), &[], NOW).unwrap();
         assert!(first.is_overtaken() && !second.is_overtaken());
-        assert_eq!(look(&first, PartitionFetchPriority::Idle), []);
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
+        assert_eq!(examine_partitions(&first, PartitionFetchPriority::Idle), []);
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0), (1, 0)]);
     }
 
     #[test]
@@ -433,22 +433,22 @@ mod tests {
         let sessions = FollowerFetchSessions::new(10);
         let (old, new) = (partitions(), partitions());
         let first = sessions.open(named(&old[..1], 7), NOW).unwrap();
-        look(&first, PartitionFetchPriority::Idle);
-        let second = sessions.step((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0)]);
+        examine_partitions(&first, PartitionFetchPriority::Idle);
+        let second = sessions.next_context((first.session_id, 1), named(&new[..1], 0), &[], NOW).unwrap();
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
         grow(&new[0]);
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), [(0, 0)]);
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), [(0, 0)]);
         grow(&old[0]);
-        assert_eq!(look(&second, PartitionFetchPriority::Idle), []);
+        assert_eq!(examine_partitions(&second, PartitionFetchPriority::Idle), []);
     }
 
     #[test]
     fn a_wrong_epoch_or_id_is_refused_and_only_idle_sessions_are_evicted() {
         let sessions = FollowerFetchSessions::new(1);
         let id = sessions.open(Vec::new(), NOW).unwrap().session_id;
-        let step = |id, epoch| sessions.step((id, epoch), Vec::new(), &[], NOW).map(|_| ());
-        assert_eq!(step(id, 2), Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH));
-        assert_eq!(step(id ^ 1, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
+        let next_context = |id, epoch| sessions.next_context((id, epoch), Vec::new(), &[], NOW).map(|_| ());
+        assert_eq!(next_context(id, 2), Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH));
+        assert_eq!(next_context(id ^ 1, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
         assert!(sessions.open(Vec::new(), NOW + EVICTABLE_AFTER).is_none());
         let later = NOW + EVICTABLE_AFTER + Duration::from_secs(1);
         assert!(sessions.open(Vec::new(), later).is_some() && !sessions.has(id));
@@ -466,7 +466,7 @@ mod tests {
                     for _ in 0..4 {
                         scope.spawn(move || {
                             if let Some(context) = sessions.open(requested.clone(), now) {
-                                sessions.step((context.session_id, 1), Vec::new(), &[], now).unwrap();
+                                sessions.next_context((context.session_id, 1), Vec::new(), &[], now).unwrap();
                             }
                         });
                     }

@@ -33,7 +33,7 @@ pub(crate) trait DelayedFetch {
     /// Begins to watch the partitions for changes, and examines them once more if they were not watched before.
     fn watch(&mut self);
     /// Examines the partitions that may have changed.
-    fn look_again(&mut self);
+    fn reread_partitions(&mut self);
     /// Waits until a partition changes, or until a later request of the same session arrives.
     async fn changed(&self);
     /// Returns whether a later request of the same session has arrived. The partitions then belong to that request.
@@ -64,6 +64,6 @@ pub(crate) async fn wait(partitions: &LocalPartitions, poll: &mut impl DelayedFe
         if poll.is_overtaken() {
             return;
         }
-        poll.look_again();
+        poll.reread_partitions();
     }
 }

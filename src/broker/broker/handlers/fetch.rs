@@ -128,21 +128,21 @@ pub(super) async fn handle(
         .flat_map(|topic| topic.partitions.iter().map(|partition| (key(&topic.topic, topic.topic_id), *partition)))
         .collect();
     let session = (request.session_id, request.session_epoch);
-    let step = match sessions.step(session, targets, &forgotten, clock.monotonic()) {
-        Ok(step) => step,
+    let fetch_context = match sessions.next_context(session, targets, &forgotten, clock.monotonic()) {
+        Ok(fetch_context) => fetch_context,
         Err(code) => return ApiHandlerOutcome::Reply(FetchResponse { error_code: code, ..Default::default() }),
     };
 
-    let mut found = find_all(partitions, &step.targets).await;
+    let mut found = find_all(partitions, &fetch_context.targets).await;
     if !context.allows_all() {
-        for (target, found) in step.targets.iter().zip(&mut found) {
+        for (target, found) in fetch_context.targets.iter().zip(&mut found) {
             if is_denied || (node < 0 && !may_read(metadata, context, &target.topic)) {
                 *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
         }
     }
     if node < 0 && !partitions.node.has_lease() {
-        for (target, found) in step.targets.iter().zip(&mut found) {
+        for (target, found) in fetch_context.targets.iter().zip(&mut found) {
             if let Ok(partition) = found
                 && stale_leader::rejects_fetch(context, partition, target.fetch_offset, request.isolation_level == 1)
             {
@@ -156,7 +156,7 @@ pub(super) async fn handle(
         0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
         _ => FetchRequester::Consumer { nearby: context.version >= 11 },
     };
-    let pass = FetchReadParams {
+    let read_params = FetchReadParams {
         partitions,
         sessions,
         reader,
@@ -170,10 +170,17 @@ pub(super) async fn handle(
     };
     // The versions are taken before the read, so that a concurrent change is noticed.
     let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
-    let read = pass.read_all(&step.targets, &found, std::iter::empty());
-    let mut fetch =
-        ConsumerFetch { pass, step: &step, found, versions, is_watching: false, waiter: PartitionWaiter::new(), read };
-    if !step.targets.is_empty() {
+    let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
+    let mut fetch = ConsumerFetch {
+        read_params,
+        fetch_context: &fetch_context,
+        found,
+        versions,
+        is_watching: false,
+        waiter: PartitionWaiter::new(),
+        read,
+    };
+    if !fetch_context.targets.is_empty() {
         long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
     }
     if !fetch.read.remote.is_empty() {
@@ -183,14 +190,14 @@ pub(super) async fn handle(
         && let Err(pause) = context.allow_bytes(&quota, fetch.read.bytes)
     {
         context.mute(pause);
-        let session_id = sessions.withhold(&step);
+        let session_id = sessions.withhold(&fetch_context);
         return ApiHandlerOutcome::Reply(FetchResponse { session_id, ..Default::default() });
     }
     fetch.read.throttling.sent(partitions);
     if context.meter.is_some() {
-        count(&fetch);
+        record_fetch_metrics(&fetch);
     }
-    ApiHandlerOutcome::Reply(respond(&fetch.pass, context, &step, fetch.read))
+    ApiHandlerOutcome::Reply(respond(&fetch.read_params, context, &fetch_context, fetch.read))
 }
 
 /// Finds the partition of each target. Consecutive targets in the same topic share one topic lookup.
@@ -226,11 +233,11 @@ const MOVES: [ErrorCode; 3] =
     [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH, ErrorCode::UNKNOWN_LEADER_EPOCH];
 
 /// Counts the fetch for the topic of each partition.
-fn count(fetch: &ConsumerFetch<'_>) {
+fn record_fetch_metrics(fetch: &ConsumerFetch<'_>) {
     for (found, data) in fetch.found.iter().zip(&fetch.read.partitions) {
         let Some(traffic) = found.as_ref().ok().and_then(|partition| partition.traffic()) else { continue };
         let bytes = data.records.as_ref().map_or(0, |records| records.len()) as u64;
-        if let FetchRequester::Replica { .. } = fetch.pass.reader {
+        if let FetchRequester::Replica { .. } = fetch.read_params.reader {
             traffic.add(TopicCounterKind::ReplicationOut, bytes);
             continue;
         }
@@ -253,8 +260,8 @@ fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &FetchT
 
 /// A fetch of all partitions of its session.
 struct ConsumerFetch<'a> {
-    pass: FetchReadParams<'a>,
-    step: &'a FetchContext,
+    read_params: FetchReadParams<'a>,
+    fetch_context: &'a FetchContext,
     found: Vec<Result<Arc<Partition>, ErrorCode>>,
     /// Each partition's [`Partition::commit_version`] before it was last read.
     versions: Vec<u64>,
@@ -272,17 +279,17 @@ impl DelayedFetch for ConsumerFetch<'_> {
     }
 
     fn watch(&mut self) {
-        self.pass.has_noted();
-        self.look_again();
+        self.read_params.mark_position_recorded();
+        self.reread_partitions();
     }
 
-    fn look_again(&mut self) {
+    fn reread_partitions(&mut self) {
         let previous = std::mem::take(&mut self.read.partitions);
         let partitions = self.found.iter().zip(&mut self.versions);
         // `read_all` reads each partition after this has registered the waiter with it, so no record is missed.
         let unchanged = partitions.zip(previous).map(|((found, version), data)| {
             let partition = found.as_ref().ok()?;
-            if let FetchRequester::Replica { .. } = self.pass.reader {
+            if let FetchRequester::Replica { .. } = self.read_params.reader {
                 partition.wait_as_replica(&self.waiter);
                 return None;
             }
@@ -294,7 +301,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
             (*version == read_version).then_some(data)
         });
 
-        self.read = self.pass.read_all(&self.step.targets, &self.found, unchanged);
+        self.read = self.read_params.read_all(&self.fetch_context.targets, &self.found, unchanged);
         self.is_watching = true;
     }
 
@@ -303,7 +310,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
     }
 
     fn is_overtaken(&self) -> bool {
-        self.pass.sessions.is_overtaken(self.step, &self.waiter)
+        self.read_params.sessions.is_overtaken(self.fetch_context, &self.waiter)
     }
 }
 
@@ -328,7 +335,7 @@ struct FetchReadResults {
     /// Whether the response must be sent now, however few records there are.
     due: bool,
     /// Whether a follower needs a new high watermark or log start offset.
-    news: bool,
+    has_updates: bool,
     throttling: FetchThrottle,
     /// The partitions whose records are in the object store, by index.
     remote: Vec<(usize, RemoteFetch)>,
@@ -344,7 +351,7 @@ impl DelayedFetchProgress for FetchReadResults {
     }
 
     fn has_news(&self) -> bool {
-        self.news
+        self.has_updates
     }
 
     fn throttling(&self) -> &FetchThrottle {
@@ -354,7 +361,7 @@ impl DelayedFetchProgress for FetchReadResults {
 
 impl FetchReadParams<'_> {
     /// Marks the follower's position as recorded. This happens once per request, as of the arrival of the request.
-    fn has_noted(&mut self) {
+    fn mark_position_recorded(&mut self) {
         if let FetchRequester::Replica { noted, .. } = &mut self.reader {
             *noted = true;
         }
@@ -373,7 +380,7 @@ impl FetchReadParams<'_> {
             partitions,
             bytes: 0,
             due: false,
-            news: false,
+            has_updates: false,
             throttling: FetchThrottle::default(),
             remote: Vec::new(),
         };
@@ -449,7 +456,7 @@ impl FetchReadParams<'_> {
         read.due |= has_more && !withheld;
         if data.error_code == ErrorCode::NONE {
             if matches!(self.reader, FetchRequester::Replica { .. }) && !withheld {
-                read.news |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
+                read.has_updates |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
             }
             data.preferred_read_replica = elsewhere.unwrap_or(-1);
         }
@@ -508,9 +515,9 @@ pub(super) fn refuse(target: &PartitionFetchTarget, code: ErrorCode) -> Partitio
 }
 
 fn respond(
-    pass: &FetchReadParams<'_>,
+    read_params: &FetchReadParams<'_>,
     context: &RequestContext,
-    step: &FetchContext,
+    fetch_context: &FetchContext,
     read: FetchReadResults,
 ) -> FetchResponse {
     let result = |data: &PartitionData| {
@@ -520,19 +527,19 @@ fn respond(
             data.records.as_ref().is_some_and(|records| !records.is_empty()) || data.preferred_read_replica >= 0;
         (offsets, has_data)
     };
-    let included = if step.session_id == 0 {
+    let included = if fetch_context.session_id == 0 {
         vec![true; read.partitions.len()]
     } else {
-        pass.sessions.reply(step, &read.partitions.iter().map(result).collect::<Vec<_>>())
+        read_params.sessions.reply(fetch_context, &read.partitions.iter().map(result).collect::<Vec<_>>())
     };
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
     let mut node_endpoints = Vec::new();
-    for ((target, mut data), included) in step.targets.iter().zip(read.partitions).zip(included) {
+    for ((target, mut data), included) in fetch_context.targets.iter().zip(read.partitions).zip(included) {
         if !included {
             continue;
         }
         if context.version >= 16 {
-            name_leader(&pass.partitions.metadata, context, target, &mut data, &mut node_endpoints);
+            name_leader(&read_params.partitions.metadata, context, target, &mut data, &mut node_endpoints);
         }
         if context.version < 12 {
             data.current_leader = LeaderIdAndEpoch::default();
@@ -547,7 +554,7 @@ fn respond(
             _ => responses.push(FetchableTopicResponse { topic: name, topic_id: id, partitions: vec![data] }),
         }
     }
-    let session_id = if context.version >= 7 { step.session_id } else { 0 };
+    let session_id = if context.version >= 7 { fetch_context.session_id } else { 0 };
     FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
 }
 

@@ -50,24 +50,24 @@ pub(super) async fn handle(
     }
     let named = name(partitions, request).await;
     let now = partitions.node.clock.monotonic();
-    let step = if epoch == 0 {
+    let fetch_context = if epoch == 0 {
         sessions.end(session_id);
         sessions.open(named, now)?
     } else {
         let forgotten = request.forgotten_topics_data.iter();
         let forgotten: Vec<PartitionKey> =
             forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
-        match sessions.step((session_id, epoch), named, &forgotten, now) {
-            Ok(step) => step,
+        match sessions.next_context((session_id, epoch), named, &forgotten, now) {
+            Ok(fetch_context) => fetch_context,
             Err(error_code) => {
                 return Some(ApiHandlerOutcome::Reply(FetchResponse { error_code, ..Default::default() }));
             }
         }
     };
     turn.await;
-    let mut pass = FollowerReadParams {
+    let mut read_params = FollowerReadParams {
         partitions,
-        step: &step,
+        fetch_context: &fetch_context,
         node,
         broker_epoch,
         now,
@@ -75,10 +75,10 @@ pub(super) async fn handle(
         noted: HashSet::default(),
         found: FollowerReadResults::default(),
     };
-    pass.look();
-    long_poll::wait(partitions, &mut pass, request.min_bytes, request.max_wait_ms).await;
-    let found = pass.found;
-    Some(ApiHandlerOutcome::Reply(respond(partitions, context, &step, found)))
+    read_params.examine_partitions();
+    long_poll::wait(partitions, &mut read_params, request.min_bytes, request.max_wait_ms).await;
+    let found = read_params.found;
+    Some(ApiHandlerOutcome::Reply(respond(partitions, context, &fetch_context, found)))
 }
 
 /// Returns the partitions that a request lists, each with the result of finding it.
@@ -114,7 +114,7 @@ struct FollowerReadResults {
     /// Whether the response must be sent now, however few records there are.
     is_due: bool,
     /// Whether there is a new high watermark or log start offset.
-    news: bool,
+    has_updates: bool,
     throttling: FetchThrottle,
     /// The bytes of each partition, if the broker has metrics.
     traffic: Vec<(Arc<TopicTrafficCounters>, usize)>,
@@ -130,7 +130,7 @@ impl long_poll::DelayedFetchProgress for FollowerReadResults {
     }
 
     fn has_news(&self) -> bool {
-        self.news
+        self.has_updates
     }
 
     fn throttling(&self) -> &FetchThrottle {
@@ -141,7 +141,7 @@ impl long_poll::DelayedFetchProgress for FollowerReadResults {
 /// The parameters for examining the due partitions.
 struct FollowerReadParams<'a> {
     partitions: &'a LocalPartitions,
-    step: &'a FollowerFetchContext,
+    fetch_context: &'a FollowerFetchContext,
     node: NodeId,
     broker_epoch: i64,
     now: Duration,
@@ -152,12 +152,13 @@ struct FollowerReadParams<'a> {
 }
 
 impl FollowerReadParams<'_> {
-    fn look(&mut self) {
+    fn examine_partitions(&mut self) {
         let mut found = FollowerReadResults::default();
         let noted = &mut self.noted;
         let fetch = FetchRequestReplicaState { node: self.node, broker_epoch: self.broker_epoch, log_start_offset: -1 };
         let times = (self.now, self.partitions.node.clock.monotonic());
-        self.step.look(|entry| look_at(entry, fetch, times, self.limit, noted, &mut found));
+        self.fetch_context
+            .examine_partitions(|entry| examine_partition(entry, fetch, times, self.limit, noted, &mut found));
         self.found = found;
     }
 }
@@ -173,25 +174,25 @@ impl DelayedFetch for FollowerReadParams<'_> {
         // The session watches its partitions from the beginning.
     }
 
-    fn look_again(&mut self) {
-        self.look();
+    fn reread_partitions(&mut self) {
+        self.examine_partitions();
     }
 
     async fn changed(&self) {
-        self.step.marks.woken().await;
+        self.fetch_context.marks.woken().await;
     }
 
     fn is_overtaken(&self) -> bool {
-        let is_overtaken = self.step.is_overtaken();
+        let is_overtaken = self.fetch_context.is_overtaken();
         if is_overtaken {
             // The wake-up may have been meant for the next request.
-            self.step.marks.wake();
+            self.fetch_context.marks.wake();
         }
         is_overtaken
     }
 }
 
-fn look_at(
+fn examine_partition(
     entry: &FollowerSessionPartition,
     replica: FetchRequestReplicaState,
     (requested_at, now): (Duration, Duration),
@@ -237,7 +238,7 @@ fn look_at(
     found.traffic.extend(partition.traffic().filter(|_| bytes > 0).map(|traffic| (traffic.clone(), bytes)));
     found.is_due |= failed || (has_more && !withheld);
     // A throttled follower has no use for a new high watermark.
-    found.news |= !failed && !withheld && target.is_behind(sent_now);
+    found.has_updates |= !failed && !withheld && target.is_behind(sent_now);
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
@@ -254,10 +255,10 @@ fn look_at(
 fn respond(
     partitions: &LocalPartitions,
     context: &RequestContext,
-    step: &FollowerFetchContext,
+    fetch_context: &FollowerFetchContext,
     found: FollowerReadResults,
 ) -> FetchResponse {
-    step.replied(&found.examined);
+    fetch_context.replied(&found.examined);
     found.throttling.sent(partitions);
     for (traffic, bytes) in &found.traffic {
         traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
@@ -276,5 +277,5 @@ fn respond(
             }
         }
     }
-    FetchResponse { session_id: step.session_id, responses, node_endpoints, ..Default::default() }
+    FetchResponse { session_id: fetch_context.session_id, responses, node_endpoints, ..Default::default() }
 }

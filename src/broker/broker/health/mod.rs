@@ -103,7 +103,7 @@ impl HealthMonitor {
         let voter =
             |(id, silence): &(_, Option<Duration>)| VoterHealth { id: *id, silence_ms: silence.map_or(-1, millis) };
 
-        let facts = NodeHealth {
+        let node_health = NodeHealth {
             node_id: node.id,
             controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
             contact_age_ms: millis(contact.age),
@@ -134,7 +134,7 @@ impl HealthMonitor {
             refused_certificate: refusals.into_iter().next(),
             silent_leaders: self.silent_leaders(),
         };
-        NodeHealth { problems: problems::of(&facts, &circumstances), ..facts }
+        NodeHealth { problems: problems::of(&node_health, &circumstances), ..node_health }
     }
 
     fn describe_damage(&self, CorruptReplica { partition, damage, obstacle }: &CorruptReplica) -> String {

@@ -129,27 +129,27 @@ pub(super) struct HealthCheckContext {
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
-pub(super) fn of(facts: &NodeHealth, circumstances: &HealthCheckContext) -> Vec<HealthProblem> {
+pub(super) fn of(node_health: &NodeHealth, circumstances: &HealthCheckContext) -> Vec<HealthProblem> {
     let problem = |cause: HealthProblemCause| {
-        let text = Str::from(describe(cause, facts, circumstances)?);
+        let text = Str::from(describe(cause, node_health, circumstances)?);
         Some(HealthProblem { cause: Str::from_static(cause.name()), is_severe: cause.is_severe(), text })
     };
     HealthProblemCause::ALL.into_iter().filter_map(problem).collect()
 }
 
 /// Returns what is wrong and what to do, if the node has a problem with this cause.
-fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &HealthCheckContext) -> Option<String> {
-    let (id, dir, max_age) = (facts.node_id, &facts.log_dir, circumstances.max_age_ms);
-    let (has_contact, is_controller) = (facts.contact_age_ms <= max_age, facts.controller_id == id);
-    let certificate = facts.certificates.iter().min_by_key(|certificate| certificate.left_ms);
+fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: &HealthCheckContext) -> Option<String> {
+    let (id, dir, max_age) = (node_health.node_id, &node_health.log_dir, circumstances.max_age_ms);
+    let (has_contact, is_controller) = (node_health.contact_age_ms <= max_age, node_health.controller_id == id);
+    let certificate = node_health.certificates.iter().min_by_key(|certificate| certificate.left_ms);
     match cause {
         HealthProblemCause::StoreUnreachable => circumstances.store_error.as_ref().map(|error| {
             format!("node {id} cannot write to {dir}, so it acknowledges nothing: check the network and credentials. \
                      {error}")
         }),
-        HealthProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(facts, max_age)),
-        HealthProblemCause::MetadataBehind => (has_contact && !facts.is_current).then(|| {
-            let (age, lag) = (facts.metadata_age_ms / 1000, facts.metadata_lag);
+        HealthProblemCause::NoQuorum => (!has_contact).then(|| no_quorum(node_health, max_age)),
+        HealthProblemCause::MetadataBehind => (has_contact && !node_health.is_current).then(|| {
+            let (age, lag) = (node_health.metadata_age_ms / 1000, node_health.metadata_lag);
             format!("the metadata of node {id} is {age} s old, and {lag} committed entries behind: check its disk and \
                      its log")
         }),
@@ -157,7 +157,7 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
             format!("the cache disk of node {id} is full, so it rejects records: free up space, or change bucket.cache.dir")
         }),
         HealthProblemCause::DiskFull => circumstances.is_full.then(|| {
-            let (free, reserve) = (facts.usable_bytes.max(0), facts.reserve_bytes);
+            let (free, reserve) = (node_health.usable_bytes.max(0), node_health.reserve_bytes);
             format!(
                 "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
                  {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
@@ -197,9 +197,9 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
         }),
         HealthProblemCause::ClockSkew => clock_skew(id, circumstances),
         HealthProblemCause::VoterSilent => {
-            let silent: Vec<_> = facts.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
+            let silent: Vec<_> = node_health.voters.iter().filter(|voter| voter.silence_ms > max_age).collect();
             let least = silent.iter().map(|voter| voter.silence_ms / 1000).min().filter(|_| is_controller)?;
-            let (all, names) = (facts.voters.len(), voters(silent.iter().map(|voter| voter.id)));
+            let (all, names) = (node_health.voters.len(), voters(silent.iter().map(|voter| voter.id)));
             Some(format!(
                 "controller {id} has had no response from {names} for {least} s, so {} of {all} voters are left: \
                  start the stopped nodes, or check the network",
@@ -207,21 +207,21 @@ fn describe(cause: HealthProblemCause, facts: &NodeHealth, circumstances: &Healt
             ))
         }
         // With old metadata, a node cannot know whether the leaders are still active.
-        HealthProblemCause::LinkCut => (facts.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
+        HealthProblemCause::LinkCut => (node_health.is_current && !circumstances.silent_leaders.is_empty()).then(|| {
             let link = |(leader, silence_ms): &(NodeId, i64)| {
                 format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000)
             };
             let links: Vec<String> = circumstances.silent_leaders.iter().map(link).collect();
             format!("{}, although both are active: check the network between them", links.join(", and "))
         }),
-        HealthProblemCause::TwoVoters => (is_controller && facts.voters.len() == 2).then(|| {
+        HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
             "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
         }),
-        HealthProblemCause::StrayFolders => (facts.stray_folders > 0).then(|| {
+        HealthProblemCause::StrayFolders => (node_health.stray_folders > 0).then(|| {
             format!(
                 "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these \
                  directories if they are not needed",
-                facts.stray_folders
+                node_health.stray_folders
             )
         }),
         HealthProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
@@ -260,8 +260,8 @@ fn clock_skew(id: NodeId, circumstances: &HealthCheckContext) -> Option<String> 
 }
 
 /// Describes a node without contact by the voters that answer it. It cannot know why the others do not.
-fn no_quorum(facts: &NodeHealth, max_age: i64) -> String {
-    let asked = facts.voters.iter().filter(|voter| voter.id != facts.node_id && voter.silence_ms >= 0);
+fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
+    let asked = node_health.voters.iter().filter(|voter| voter.id != node_health.node_id && voter.silence_ms >= 0);
     // The first requests are sent a moment after the last contact.
     let (silent, reached): (Vec<_>, Vec<_>) = asked.partition(|voter| voter.silence_ms > max_age / 2);
     let (of_silent, of_reached) = (voters(silent.iter().map(|it| it.id)), voters(reached.iter().map(|it| it.id)));
@@ -275,7 +275,7 @@ fn no_quorum(facts: &NodeHealth, max_age: i64) -> String {
             )
         }
     };
-    let (id, age) = (facts.node_id, facts.contact_age_ms / 1000);
+    let (id, age) = (node_health.node_id, node_health.contact_age_ms / 1000);
     format!(
         "node {id} has had no contact with the metadata quorum for {age} s, so its metadata may be outdated: {advice}"
     )

@@ -99,7 +99,7 @@ impl PartitionCommittedOffsets {
 /// Finds out how far groups are behind.
 pub(super) struct GroupLagCalculator<'a> {
     pub(super) partitions: &'a LocalPartitions,
-    pub(super) others: &'a InterBrokerChannel,
+    pub(super) broker_channel: &'a InterBrokerChannel,
 }
 
 impl GroupLagCalculator<'_> {
@@ -269,7 +269,7 @@ impl GroupLagCalculator<'_> {
     /// Sends a request to another leader; returns `None` if there is no answer soon.
     async fn ask_leader<R: Request>(&self, leader: NodeId, request: R) -> Option<R::Response> {
         tokio::select! {
-            answer = self.others.ask(leader, &request) => {
+            answer = self.broker_channel.ask(leader, &request) => {
                 answer.inspect_err(|error| tracing::debug!(leader, %error, "could not compute consumer group lag")).ok()
             }
             () = self.partitions.node.socket_clock.sleep(PATIENCE) => None,

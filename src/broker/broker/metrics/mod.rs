@@ -67,7 +67,7 @@ impl Broker {
             let coordinated = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinated.progress()).await.unwrap_or_default();
             let done = self.add_share_offsets(&mut groups).await;
-            let finder = GroupLagCalculator { partitions: &self.partitions, others: &self.other_brokers };
+            let finder = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.other_brokers };
             let lags = Arc::new(finder.find(&groups, &known).await);
             *known = lags.clone();
             let (partitions, telemetry, tables) =

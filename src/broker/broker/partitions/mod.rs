@@ -212,7 +212,7 @@ impl LocalPartitions {
     /// Returns the size of the volume with the log dir and its free space, in bytes; `None` if the file system does not
     /// report them.
     pub(super) fn log_dir_volume(&self) -> Option<(i64, i64)> {
-        let volume = self.replicas.dir().handles().fs().volume(self.log_dir()).ok()?;
+        let volume = self.replicas.dir().file_cache().fs().volume(self.log_dir()).ok()?;
         Some((i64::try_from(volume.total).ok()?, i64::try_from(volume.usable).ok()?))
     }
 
@@ -234,6 +234,6 @@ impl LocalPartitions {
 
     /// Returns how many bytes of deleted segments are still in use.
     pub(super) fn held_bytes(&self) -> u64 {
-        self.replicas.dir().handles().held_bytes()
+        self.replicas.dir().file_cache().held_bytes()
     }
 }

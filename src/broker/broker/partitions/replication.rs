@@ -33,7 +33,7 @@ const TOGETHER: usize = 10_000;
 pub(crate) fn start(
     partitions: &Arc<LocalPartitions>,
     to_controller: &Arc<ControllerChannel>,
-    others: &Arc<InterBrokerChannel>,
+    broker_channel: &Arc<InterBrokerChannel>,
 ) {
     let LocalPartitions { node, metadata, replicas, .. } = &**partitions;
     let values = node.values();
@@ -45,12 +45,12 @@ pub(crate) fn start(
     });
     replicas.set_throttle_rates(throttle_rates(&values));
     replicas.set_max_lag(millis(values.get(key::REPLICA_LAG_TIME_MAX_MS)));
-    let (local, others) = (node.clone(), others.clone());
+    let (local, broker_channel) = (node.clone(), broker_channel.clone());
     replicas.start_fetchers(FetcherOptions {
         local: node.id,
         local_epoch: Arc::new(move || local.epoch()),
-        connector: others.connector().clone(),
-        address_of: Arc::new(move |id| others.address_of(id)),
+        connector: broker_channel.connector().clone(),
+        address_of: Arc::new(move |id| broker_channel.address_of(id)),
         shutdown: node.shutdown.clone(),
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),
         limits: FetchLimits::of(&values),

@@ -6,7 +6,7 @@ use parking_lot::RwLock;
 use strandline_common::ids::{Offset, Uuid};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchError, batches};
-use strandline_registry::{Image, Record};
+use strandline_registry::{Record, RegistryImage};
 use strandline_replica::{FetchError, Partition};
 
 use super::SchemaRegistry;
@@ -25,7 +25,7 @@ struct AppliedSchemaRegistryImage {
     topic_id: Uuid,
     /// The offset of the next record.
     next: Offset,
-    image: Image,
+    image: RegistryImage,
     /// The last replay error that was logged. Every request retries the replay.
     logged_error: Option<String>,
 }
@@ -41,7 +41,7 @@ enum SchemaTopicReplayError {
 
 impl SchemaRegistryState {
     /// Reads from the content.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&Image) -> T) -> T {
+    pub(super) fn read<T>(&self, read: impl FnOnce(&RegistryImage) -> T) -> T {
         read(&self.0.read().image)
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_protocol::ErrorCode;
 use strandline_record::{BatchBuilder, BatchOptions};
-use strandline_registry::{Answer, Operation, Problem};
+use strandline_registry::{Operation, RegistryApiError, RegistryResponse};
 use strandline_replica::Partition;
 
 use super::SchemaRegistry;
@@ -46,7 +46,10 @@ impl SchemaRegistry {
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if another broker leads the topic; the errors of appending. The inner error is the
     /// registry's answer.
-    pub(super) async fn lead(&self, operation: &Operation) -> Result<Result<Answer, Problem>, ErrorCode> {
+    pub(super) async fn lead(
+        &self,
+        operation: &Operation,
+    ) -> Result<Result<RegistryResponse, RegistryApiError>, ErrorCode> {
         let _turn = self.turn.lock().await;
         let partition = self.partitions.find(SCHEMAS.name, 0).await?;
         loop {
@@ -67,14 +70,17 @@ impl SchemaRegistry {
                 None if self.node.shutdown.has_begun() => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 // Another attempt would panic too.
                 None => {
-                    return Ok(Err(Problem::new(50001, "the registry failed on this request: see the broker's log")));
+                    return Ok(Err(RegistryApiError::new(
+                        50001,
+                        "the registry failed on this request: see the broker's log",
+                    )));
                 }
             };
             if decision.records.is_empty() {
                 return Ok(Ok(decision.answer));
             }
             if let Some(sentence) = refusal {
-                return Ok(Err(Problem::new(42205, sentence)));
+                return Ok(Err(RegistryApiError::new(42205, sentence)));
             }
             if partition.leader_epoch() != epoch || partition.log_end_offset() != end {
                 // Somebody else has written: the decision may be wrong.

@@ -23,7 +23,7 @@ use strandline_common::ids::NodeId;
 use strandline_common::principal::Principal;
 use strandline_protocol::messages::schema_registry::SchemaRegistryRequest;
 use strandline_protocol::{ErrorCode, Str};
-use strandline_registry::{Answer, Operation, Problem, Surroundings, routes};
+use strandline_registry::{Operation, RegistryApiError, RegistryEnvironment, RegistryResponse, routes};
 
 use super::access::AccessControl;
 use super::node::LocalNode;
@@ -56,12 +56,12 @@ pub struct SchemaRegistryHttpResponse {
     pub body: Bytes,
 }
 
-impl From<Result<Answer, Problem>> for SchemaRegistryHttpResponse {
-    fn from(answer: Result<Answer, Problem>) -> SchemaRegistryHttpResponse {
+impl From<Result<RegistryResponse, RegistryApiError>> for SchemaRegistryHttpResponse {
+    fn from(answer: Result<RegistryResponse, RegistryApiError>) -> SchemaRegistryHttpResponse {
         let (status, body) = match answer {
-            Ok(Answer::Json(value)) => (200, value.to_string()),
-            Ok(Answer::Text(text)) => (200, text),
-            Ok(Answer::Nothing) => (204, String::new()),
+            Ok(RegistryResponse::Json(value)) => (200, value.to_string()),
+            Ok(RegistryResponse::Text(text)) => (200, text),
+            Ok(RegistryResponse::Nothing) => (204, String::new()),
             Err(problem) => (problem.status(), problem.body().to_string()),
         };
         SchemaRegistryHttpResponse { status, body: body.into() }
@@ -74,7 +74,7 @@ pub struct SchemaRegistry {
     node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
     to_controller: Arc<ControllerChannel>,
-    others: Arc<InterBrokerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     access: Arc<AccessControl>,
     content: Arc<SchemaRegistryState>,
     /// Held by the request that may write now.
@@ -85,14 +85,14 @@ impl SchemaRegistry {
     pub(super) fn new(
         partitions: &Arc<LocalPartitions>,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
         access: &Arc<AccessControl>,
     ) -> SchemaRegistry {
         SchemaRegistry {
             node: partitions.node.clone(),
             partitions: partitions.clone(),
             to_controller: to_controller.clone(),
-            others: others.clone(),
+            broker_channel: broker_channel.clone(),
             access: access.clone(),
             content: Arc::default(),
             turn: tokio::sync::Mutex::default(),
@@ -143,7 +143,7 @@ impl SchemaRegistry {
         &self,
         request: &SchemaRegistryHttpRequest,
         operation: &Operation,
-    ) -> Result<SchemaRegistryHttpResponse, Problem> {
+    ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
         match self.read(operation).await {
             Ok(Some(answer)) => return Ok(answer.into()),
             // Without a replica here, the leader answers.
@@ -154,9 +154,9 @@ impl SchemaRegistry {
         tokio::select! {
             response = self.on_leader(request, operation) => response,
             () = self.node.socket_clock.sleep(within) => {
-                Err(Problem::new(50002, format!("no broker could change _schemas within {} s", within.as_secs())))
+                Err(RegistryApiError::new(50002, format!("no broker could change _schemas within {} s", within.as_secs())))
             }
-            () = self.node.shutdown.begun() => Err(Problem::new(50004, "this broker is stopping")),
+            () = self.node.shutdown.begun() => Err(RegistryApiError::new(50004, "this broker is stopping")),
         }
     }
 
@@ -164,7 +164,7 @@ impl SchemaRegistry {
         &self,
         request: &SchemaRegistryHttpRequest,
         operation: &Operation,
-    ) -> Result<SchemaRegistryHttpResponse, Problem> {
+    ) -> Result<SchemaRegistryHttpResponse, RegistryApiError> {
         loop {
             let created = self.to_controller.ensure_internal_topic(&SCHEMAS).await;
             match self.leader().filter(|_| created.is_ok()) {
@@ -181,7 +181,7 @@ impl SchemaRegistry {
                         query: Str::from(request.query.as_str()),
                         body: request.body.clone(),
                     };
-                    match self.others.ask(id, &request).await {
+                    match self.broker_channel.ask(id, &request).await {
                         Ok(response) if response.status != 0 => {
                             let status = u16::try_from(response.status).unwrap_or(500);
                             return Ok(SchemaRegistryHttpResponse { status, body: response.body });
@@ -190,7 +190,7 @@ impl SchemaRegistry {
                         // The leader may have deleted it: a second attempt would report that it does not exist.
                         Err(reason) if is_deletion(operation) => {
                             let sentence = format!("the leader of _schemas did not respond: {reason}");
-                            return Err(Problem::new(50003, sentence));
+                            return Err(RegistryApiError::new(50003, sentence));
                         }
                         Err(reason) => tracing::debug!(%reason, "the leader of _schemas did not respond"),
                     }
@@ -204,7 +204,10 @@ impl SchemaRegistry {
     ///
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if this broker has no usable replica; KAFKA_STORAGE_ERROR if the leader's cannot be read.
-    async fn read(&self, operation: &Operation) -> Result<Option<Result<Answer, Problem>>, ErrorCode> {
+    async fn read(
+        &self,
+        operation: &Operation,
+    ) -> Result<Option<Result<RegistryResponse, RegistryApiError>>, ErrorCode> {
         if self.partitions.metadata.read(|image| image.topic(SCHEMAS.name).is_some()) {
             let partition = self.partitions.find(SCHEMAS.name, 0).await?;
             let caught_up = self.catch_up(&partition).await;
@@ -216,7 +219,7 @@ impl SchemaRegistry {
         } else {
             self.content.clear();
         }
-        let surroundings = Surroundings { cluster_id: self.node.cluster_id.to_string() };
+        let surroundings = RegistryEnvironment { cluster_id: self.node.cluster_id.to_string() };
         let (content, operation) = (self.content.clone(), operation.clone());
         // Comparing schemas may take a moment.
         let answering =
@@ -241,6 +244,6 @@ fn is_deletion(operation: &Operation) -> bool {
     )
 }
 
-fn unavailable(code: ErrorCode) -> Problem {
-    Problem::new(50001, format!("_schemas cannot be read or written: {}", code.message()))
+fn unavailable(code: ErrorCode) -> RegistryApiError {
+    RegistryApiError::new(50001, format!("_schemas cannot be read or written: {}", code.message()))
 }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use strandline_common::principal::Principal;
 use strandline_protocol::acl::Operation as Permission;
-use strandline_registry::{Operation, Problem, Subject, definition, percent, routes};
+use strandline_registry::{Operation, RegistryApiError, Subject, definition, percent, routes};
 
 use super::{SchemaRegistry, SchemaRegistryHttpRequest, SchemaRegistryHttpResponse};
 use crate::access::authorizer::AuthorizerResource;
@@ -72,7 +72,11 @@ fn topic(subject: &Subject) -> &str {
 
 impl SchemaRegistry {
     /// Returns an error if the client may not carry out the operation.
-    pub(super) async fn authorize(&self, operation: &Operation, client: (&Principal, IpAddr)) -> Result<(), Problem> {
+    pub(super) async fn authorize(
+        &self,
+        operation: &Operation,
+        client: (&Principal, IpAddr),
+    ) -> Result<(), RegistryApiError> {
         if self.access.authorizer.is_none() {
             return Ok(());
         }
@@ -106,11 +110,11 @@ impl SchemaRegistry {
         };
         let principal = client.0;
         tracing::info!(%principal, %permission, subject = name, "schema registry: operation denied");
-        Err(Problem::new(40301, format!("{principal} is denied operation {permission} on {name}")))
+        Err(RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}")))
     }
 
     /// Returns whether the client may see a schema; also `true` if there is none.
-    async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, Problem> {
+    async fn may_see(&self, client: (&Principal, IpAddr), context: &str, id: i32) -> Result<bool, RegistryApiError> {
         let context = percent::encode(context);
         let subjects = self.ask(format!("/contexts/{context}/schemas/ids/{id}/subjects")).await?;
         let mut known = subjects.iter().filter_map(Value::as_str).map(|name| Subject::parse(name, "."));
@@ -118,11 +122,11 @@ impl SchemaRegistry {
     }
 
     /// Returns a list of the registry, also of deleted subjects; empty if there is none.
-    async fn ask(&self, path: String) -> Result<Vec<Value>, Problem> {
+    async fn ask(&self, path: String) -> Result<Vec<Value>, RegistryApiError> {
         self.ask_with(path, "deleted=true".to_owned()).await
     }
 
-    async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, Problem> {
+    async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
         let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
         let response = self.carry_out(&request, &operation).await?;

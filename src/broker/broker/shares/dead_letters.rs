@@ -237,7 +237,8 @@ impl SharePartitionManager {
         let topic = TopicProduceData { name, topic_id: grave.topic_id, partition_data: vec![data] };
         let timeout_ms = i32::try_from(self.node.request_timeout().as_millis()).unwrap_or(i32::MAX);
         let request = ProduceRequest { acks: -1, timeout_ms, topic_data: vec![topic], ..Default::default() };
-        let response = self.others.ask(grave.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
+        let response =
+            self.broker_channel.ask(grave.leader, &request).await.map_err(|_| ErrorCode::NETWORK_EXCEPTION)?;
         let result = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         match result.map(|result| result.error_code) {
             Some(ErrorCode::NONE) => Ok(()),

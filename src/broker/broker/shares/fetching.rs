@@ -125,7 +125,7 @@ impl SharePartitionManager {
                 let old = match &self.partitions.remote_segments {
                     Some(remote_segments) => tokio::select! {
                         biased;
-                        old = share.read_old(remote_segments, bytes) => old,
+                        old = share.read_remote(remote_segments, bytes) => old,
                         // A slow store must not hold up the other partitions.
                         () = clock.sleep_until(deadline), if fetch.partitions.len() > 1 => Ok(None),
                     },

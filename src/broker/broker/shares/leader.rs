@@ -192,7 +192,7 @@ impl SharePartitionLeader {
     ///
     /// # Errors
     /// As for a fetch.
-    pub(super) async fn read_old(
+    pub(super) async fn read_remote(
         &self,
         remote_segments: &RemoteSegments,
         max_bytes: usize,
@@ -424,8 +424,8 @@ impl SharePartitionLeader {
         let mut turn = None;
         while !self.has_ended() {
             let next = self.state.lock().machine.next_deadline().map(|deadline| {
-                let left = u64::try_from(deadline - clock.now()).unwrap_or(0);
-                clock.turn(Duration::from_millis(left))
+                let remaining_ms = u64::try_from(deadline - clock.now()).unwrap_or(0);
+                clock.turn(Duration::from_millis(remaining_ms))
             });
             drop(turn);
             let due = async {

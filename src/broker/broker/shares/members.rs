@@ -51,7 +51,7 @@ impl SharePartitionManager {
             return is_member;
         }
         let request = ShareGroupDescribeRequest { group_ids: vec![Str::from(group_id)], ..Default::default() };
-        let Ok(response) = self.others.ask(coordinator, &request).await else { return true };
+        let Ok(response) = self.broker_channel.ask(coordinator, &request).await else { return true };
         let Some(group) = response.groups.into_iter().next().filter(|group| group.error_code.is_none()) else {
             return true;
         };

@@ -50,7 +50,7 @@ pub(super) struct SharePartitionManager {
     states: Arc<ShareStatePersister>,
     groups: Arc<GroupCoordinator>,
     to_controller: Arc<ControllerChannel>,
-    others: Arc<InterBrokerChannel>,
+    broker_channel: Arc<InterBrokerChannel>,
     pub(super) sessions: ShareSessions,
     members: ShareGroupMemberCache,
     given_up: ArchivedShareRecordCounts,
@@ -69,7 +69,7 @@ impl SharePartitionManager {
         partitions: &Arc<LocalPartitions>,
         coordinators: &Coordinators,
         to_controller: &Arc<ControllerChannel>,
-        others: &Arc<InterBrokerChannel>,
+        broker_channel: &Arc<InterBrokerChannel>,
     ) -> Arc<SharePartitionManager> {
         Arc::new(SharePartitionManager {
             node: partitions.node.clone(),
@@ -77,7 +77,7 @@ impl SharePartitionManager {
             states: coordinators.share.clone(),
             groups: coordinators.groups.clone(),
             to_controller: to_controller.clone(),
-            others: others.clone(),
+            broker_channel: broker_channel.clone(),
             sessions: ShareSessions::default(),
             members: ShareGroupMemberCache::default(),
             given_up: ArchivedShareRecordCounts::default(),
@@ -100,7 +100,7 @@ impl SharePartitionManager {
         let slot = self.slot(key, partition.leader_epoch());
         let led =
             slot.led.get_or_try_init(|| SharePartitionLeader::load(self, key, partition, slot.leader_epoch)).await;
-        led.cloned().inspect_err(|_| self.forget(key, &slot))
+        led.cloned().inspect_err(|_| self.evict(key, &slot))
     }
 
     /// Returns a share partition if it is loaded.
@@ -125,7 +125,7 @@ impl SharePartitionManager {
     }
 
     /// Removes a share partition that could not be loaded, or that has ended.
-    fn forget(&self, key: &SharePartitionKey, slot: &Arc<SharePartitionCacheEntry>) {
+    fn evict(&self, key: &SharePartitionKey, slot: &Arc<SharePartitionCacheEntry>) {
         let mut slots = self.led.lock();
         if slots.get(key).is_some_and(|known| Arc::ptr_eq(known, slot)) {
             slots.remove(key);

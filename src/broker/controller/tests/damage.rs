@@ -80,8 +80,8 @@ async fn stopped_cleanly() -> Quorum {
     }
     quorum.nodes[&1].close().await.unwrap();
 
-    let handles = FileCache::new(Arc::new(quorum.disks[&1].clone()), 64);
-    LogDir::open(handles, Path::new("/data"), "1").unwrap().mark_clean(1).unwrap();
+    let file_cache = FileCache::new(Arc::new(quorum.disks[&1].clone()), 64);
+    LogDir::open(file_cache, Path::new("/data"), "1").unwrap().mark_clean(1).unwrap();
     quorum
 }
 

@@ -26,7 +26,7 @@ use crate::append::DECOMPRESSED_LIMIT;
 use crate::digest::ExpectedSegmentContents;
 use crate::error::StorageError;
 use crate::fs::{File, OpenMode, remove_if_exists, with_suffix};
-use crate::log::shape;
+use crate::log::segment_config;
 use crate::segment::{self, LOG, Segment};
 
 /// The peak memory overhead of a map entry, in bytes. While the table doubles, an entry accounts for 3 × 8/7 slots of 25
@@ -155,7 +155,7 @@ impl SegmentRewriter {
     pub fn next(&mut self, stop: CompactionCancelCheck<'_>) -> Result<Option<CleanedSegments>, StorageError> {
         let Some(old) = self.groups.pop_front() else { return Ok(None) };
         let path = with_suffix(&segment::path(&self.compaction.dir, old[0].base_offset(), LOG), ".cleaned");
-        let fs = self.compaction.handles.fs();
+        let fs = self.compaction.file_cache.fs();
         let mut markers = std::mem::take(&mut self.markers);
         let mut write = || -> io::Result<CleanedSegments> {
             let file = fs.open(&path, OpenMode::Fresh)?;
@@ -165,8 +165,9 @@ impl SegmentRewriter {
             }
             out.flush()?;
             file.sync()?;
-            let CompactionJob { handles, config, .. } = &self.compaction;
-            let written = Segment::open_at(handles, path.clone(), old[0].base_offset(), out.size, shape(config));
+            let CompactionJob { file_cache, config, .. } = &self.compaction;
+            let written =
+                Segment::open_at(file_cache, path.clone(), old[0].base_offset(), out.size, segment_config(config));
             let indexes = written.build_indexes()?;
             let summary = written.summarize(ExpectedSegmentContents::empty(written.base_offset()))?;
             let effects = markers.take_effects();

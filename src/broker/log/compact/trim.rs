@@ -59,7 +59,7 @@ impl Log {
         let path = with_suffix(&segment.path(), ".cleaned");
         let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {
             // If the removal fails, the next opening of the log removes the file.
-            let _ = remove_if_exists(self.handles.fs().as_ref(), &path);
+            let _ = remove_if_exists(self.file_cache.fs().as_ref(), &path);
             StorageError::Io { what: "trimming into", path: path.clone(), source }
         })?;
         // Readers must get an error for the removed offsets, not a gap.
@@ -69,7 +69,7 @@ impl Log {
 
     /// Writes the bytes of a segment from `start` on to `path`.
     fn copy_from(&self, segment: Arc<Segment>, start: u64, path: &Path) -> io::Result<CleanedSegments> {
-        let file = self.handles.fs().open(path, OpenMode::Fresh)?;
+        let file = self.file_cache.fs().open(path, OpenMode::Fresh)?;
         let mut at = start;
         while at < segment.size() {
             let end = segment.size().min(at + STEP);
@@ -78,7 +78,8 @@ impl Log {
         }
         file.sync()?;
         let size = segment.size() - start;
-        let written = Segment::open_at(&self.handles, path.to_owned(), segment.base_offset(), size, self.shape());
+        let written =
+            Segment::open_at(&self.file_cache, path.to_owned(), segment.base_offset(), size, self.segment_config());
         let indexes = written.build_indexes()?;
         Ok(CleanedSegments {
             old: vec![segment],

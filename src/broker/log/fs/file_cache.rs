@@ -75,12 +75,12 @@ impl FileCache {
     /// Like [`FileCache::new`]. Together, all pools of this kind keep at most half of the files open that the process may
     /// have. The other half is left for sockets and for the program.
     pub fn of_process(fs: SharedFs, limit: usize) -> FileCache {
-        let handles = FileCache::create(fs, limit, true);
+        let file_cache = FileCache::create(fs, limit, true);
         if let Some(mut pools) = OF_PROCESS.try_lock_for(LOCK_TIMEOUT) {
             pools.retain(|pool| pool.strong_count() > 0);
-            pools.push(Arc::downgrade(&handles.pool));
+            pools.push(Arc::downgrade(&file_cache.pool));
         }
-        handles
+        file_cache
     }
 
     fn create(fs: SharedFs, limit: usize, is_of_process: bool) -> FileCache {

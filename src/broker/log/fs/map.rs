@@ -91,7 +91,7 @@ struct MappedSlice {
 impl Drop for MappedSlice {
     fn drop(&mut self) {
         if self.is_fully_read {
-            resident::left(&self.raw, self.start, self.len);
+            resident::release_range(&self.raw, self.start, self.len);
         }
     }
 }

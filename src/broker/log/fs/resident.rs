@@ -12,7 +12,7 @@ use memmap2::{MmapRaw, UncheckedAdvice};
 use parking_lot::Mutex;
 
 /// How many bytes may stay mapped after readers are done.
-const MOST: usize = 64 << 20;
+const MAX_RESIDENT_BYTES: usize = 64 << 20;
 /// When there are more, ranges are unmapped until this many bytes are left.
 const LEAST: usize = 32 << 20;
 /// The granularity of ranges: a multiple of every page size, and what Linux maps on one page fault.
@@ -47,7 +47,7 @@ impl ResidentMmapRange {
 }
 
 /// Records that a reader of `start..start + len` is done.
-pub(super) fn left(map: &Arc<MmapRaw>, start: usize, len: usize) {
+pub(super) fn release_range(map: &Arc<MmapRaw>, start: usize, len: usize) {
     // Only the blocks that the reader has passed count. Otherwise every small batch would cost a queue entry and a system
     // call, and would unmap the page that the next fetch needs.
     let end = (start + len) / BLOCK * BLOCK;
@@ -82,10 +82,10 @@ impl ResidentMmapRanges {
         self.queue.push_back(range);
     }
 
-    /// Removes and returns the oldest ranges if there are more than [`MOST`] bytes.
+    /// Removes and returns the oldest ranges if there are more than [`MAX_RESIDENT_BYTES`] bytes.
     fn take_due(&mut self) -> Vec<ResidentMmapRange> {
         let mut due = Vec::new();
-        if self.bytes <= MOST {
+        if self.bytes <= MAX_RESIDENT_BYTES {
             return due;
         }
         while self.bytes > LEAST
@@ -139,7 +139,7 @@ mod tests {
             assert_eq!(unsafe { map.slice((at * piece.len()) as u64, piece.len()) }.unwrap(), piece);
         }
         let resident = resident(file.path());
-        assert!(resident <= MOST + (4 << 20), "{resident} bytes of the map are resident");
+        assert!(resident <= MAX_RESIDENT_BYTES + (4 << 20), "{resident} bytes of the map are resident");
         assert_eq!(held, piece, "a slice that is held outlives that");
     }
 
@@ -147,7 +147,7 @@ mod tests {
     #[allow(unsafe_code)]
     fn a_sparse_slice_through_the_wrappers_of_a_broker_unmaps_nothing() {
         use crate::fs::{OpenMode, RealFs, faulty::DiskFaults, watched::ErrorReportingFs};
-        let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MOST);
+        let (file, len) = (tempfile::NamedTempFile::new().unwrap(), 2 * MAX_RESIDENT_BYTES);
         file.as_file().set_len(len as u64).unwrap();
         let fs = ErrorReportingFs::of(DiskFaults::default().of(RealFs::shared()), |_, error| panic!("{error}"));
         let map = fs.open(file.path(), OpenMode::Read).unwrap().map(len as u64).unwrap();

@@ -41,7 +41,7 @@ pub(super) fn steps_taken() -> u64 {
 /// How far a file was handed to the disk.
 #[derive(Debug)]
 pub(super) struct FileWritebackState {
-    handed: AtomicU64,
+    submitted_bytes: AtomicU64,
     /// The path at which the file was opened.
     path: PathBuf,
 }
@@ -53,7 +53,7 @@ enum WritebackTask {
 
 impl FileWritebackState {
     pub(super) fn new(path: &Path) -> FileWritebackState {
-        FileWritebackState { handed: AtomicU64::new(0), path: path.to_owned() }
+        FileWritebackState { submitted_bytes: AtomicU64::new(0), path: path.to_owned() }
     }
 
     /// Starts to write what was appended, if it is enough for a step. Does not wait for the disk.
@@ -71,16 +71,16 @@ impl FileWritebackState {
         let start = step.start;
         let write = WritebackTask::Write(file.clone(), self.path.clone(), step);
         if queue.is_none_or(|queue| queue.try_send(write).is_err()) {
-            self.handed.store(start, Ordering::Relaxed);
+            self.submitted_bytes.store(start, Ordering::Relaxed);
         }
     }
 
     /// Returns the next step of a file that ends at `end`.
     fn next(&self, end: u64) -> Option<Range<u64>> {
-        let start = self.handed.load(Ordering::Relaxed);
+        let start = self.submitted_bytes.load(Ordering::Relaxed);
         let end = (end / STEP * STEP).saturating_sub(STEP);
         (end > start).then(|| {
-            self.handed.store(end, Ordering::Relaxed);
+            self.submitted_bytes.store(end, Ordering::Relaxed);
             start..end
         })
     }
@@ -119,7 +119,7 @@ fn queue() -> Option<&'static SyncSender<WritebackTask>> {
                         dropped.truncate(DROPPED_AGAIN[1]);
                         dropped.push_front((path, bytes));
                         let due = [0].iter().chain(&DROPPED_AGAIN).filter_map(|age| dropped.get(*age));
-                        due.for_each(|(path, bytes)| forget(path, bytes));
+                        due.for_each(|(path, bytes)| drop_cached_pages(path, bytes));
                     }
                 }
             }
@@ -149,7 +149,7 @@ fn start_to_write(file: &fs::File, step: &Range<u64>) {
 
 /// Does not wait for pages that are still being written: that wait would take the disk's errors away from the next sync.
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-fn forget(path: &Path, bytes: &Range<u64>) {
+fn drop_cached_pages(path: &Path, bytes: &Range<u64>) {
     // The segment may be deleted, and then its pages are free already.
     if let (Ok(file), len @ Some(_)) = (fs::File::open(path), std::num::NonZeroU64::new(bytes.end - bytes.start)) {
         let _ = rustix::fs::fadvise(&file, bytes.start, len, rustix::fs::Advice::DontNeed);
@@ -157,7 +157,7 @@ fn forget(path: &Path, bytes: &Range<u64>) {
 }
 
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-fn forget(_path: &Path, _bytes: &Range<u64>) {}
+fn drop_cached_pages(_path: &Path, _bytes: &Range<u64>) {}
 
 /// Other systems have no such call.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]

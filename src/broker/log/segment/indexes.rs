@@ -167,7 +167,7 @@ impl Segment {
             return digest.max_timestamp == entry.timestamp;
         }
         // An object store checksums the index, and reading the batches would download them.
-        if self.handles.fs().remote().is_some() {
+        if self.file_cache.fs().remote().is_some() {
             return true;
         }
 
@@ -228,7 +228,7 @@ impl Segment {
     /// Moves index entries from memory to the files once enough have accumulated.
     pub(crate) fn spill_indexes(&self) {
         // In an object store, indexes are uploaded once, when the segment closes.
-        if self.handles.fs().remote().is_none() {
+        if self.file_cache.fs().remote().is_none() {
             // After a failure, the entries stay in memory, and the next flush reports the error.
             let _ = self.offset_index.spill().and_then(|()| self.time_index.spill());
         }

@@ -102,7 +102,7 @@ impl Segment {
     pub(crate) fn record_append(&self, batch: &BatchInfo) {
         let mut state = self.integrity.state.lock();
         state.summary.push(batch);
-        state.trusted.record_append(batch.position.into(), self.handles.integrity().now());
+        state.trusted.record_append(batch.position.into(), self.file_cache.integrity().now());
     }
 
     /// Returns the damage that has been found so far, in order.
@@ -165,7 +165,7 @@ impl Segment {
         // The summary comes first, because the file may be created or grow meanwhile.
         let summary = self.summary();
         let path = self.path();
-        let file = self.handles.fs().open(&path, OpenMode::Read);
+        let file = self.file_cache.fs().open(&path, OpenMode::Read);
         SegmentScanner::new(path, file, summary)
     }
 
@@ -197,7 +197,7 @@ impl Segment {
         if damage.is_empty() {
             tracing::warn!(path = %self.path().display(), "rebuilt the damaged indexes of an intact segment");
         } else {
-            self.handles.integrity().record_damage();
+            self.file_cache.integrity().record_damage();
         }
         self.repair_indexes(indexes);
         // The map may show a file that has since been replaced or shortened.
@@ -216,7 +216,7 @@ impl Segment {
     pub(crate) fn verify(&self, from: Offset) -> io::Result<()> {
         let mut damage = self.damage();
         // A data directory in an object store checksums each chunk, and a scan would download them all.
-        if damage.is_empty() && self.size() > 0 && self.handles.fs().remote().is_none() {
+        if damage.is_empty() && self.size() > 0 && self.file_cache.fs().remote().is_none() {
             let summary = self.summary();
             let file = match self.log.reader() {
                 Err(error) if !self.is_writable() => return Err(error),

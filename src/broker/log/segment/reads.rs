@@ -64,7 +64,7 @@ impl Segment {
             return Ok(Some((Bytes::new(), first.last_offset < params.upper_bound)));
         }
 
-        let now = self.handles.integrity().now();
+        let now = self.file_cache.integrity().now();
         let trusted = state.trusted.at(now);
         let needs_crc_at = |position: u64| params.check_crcs && !trusted.iter().any(|range| range.contains(&position));
         let mut bytes = self.slice(start, limit.max(first.end()).min(intact.bytes.end))?;

@@ -273,14 +273,14 @@ fn a_missing_first_segment_advances_the_log_start_only_when_accepted() {
 fn appended_bytes_are_verified_once_their_trust_expires() {
     let (fs, mut log) = filled(false);
     log.roll(NOW).unwrap();
-    log.handles.integrity().tick();
+    log.file_cache.integrity().tick();
     let offset = log.append_as_leader(batch(&["recent"]), 9, NOW).unwrap().first_offset;
     inject(&fs, segment_files(&fs).last().unwrap(), Fault::FlipBit(8 * 70));
 
     let reads = |reader: LogReader| reader.read(offset, 1, Offset::MAX, true).is_ok();
     assert!(reads(log.reader()));
-    log.handles.integrity().tick();
-    log.handles.integrity().tick();
+    log.file_cache.integrity().tick();
+    log.file_cache.integrity().tick();
     assert!(reads(log.reader().without_crc_checks()));
     assert!(!reads(log.reader()));
 }

@@ -48,7 +48,7 @@ pub(super) fn options(fs: &SharedFs, dir: &str, config: LogConfig) -> LogOptions
         partition: TopicPartition::new("flights", 0),
         dir: dir.into(),
         config,
-        handles: FileCache::new(fs, 64),
+        file_cache: FileCache::new(fs, 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -53,7 +53,7 @@ pub(super) struct PartitionChangeBuilder<'a> {
     image: &'a MetadataImage,
     topic: &'a TopicImage,
     index: usize,
-    was: &'a PartitionImage,
+    previous: &'a PartitionImage,
     /// All replicas, including those that a reassignment adds or removes.
     pub(super) replicas: Vec<NodeId>,
     /// The in-sync replicas.
@@ -63,9 +63,9 @@ pub(super) struct PartitionChangeBuilder<'a> {
     /// The replicas that a reassignment removes.
     pub(super) removing: Vec<NodeId>,
     /// A broker that is about to leave. The image still has it as available.
-    pub(super) gone: Option<NodeId>,
+    pub(super) departing_broker: Option<NodeId>,
     /// A broker that is about to return. The image still has it as fenced.
-    pub(super) back: Option<NodeId>,
+    pub(super) returning_broker: Option<NodeId>,
     /// Whether the leaving broker may have lost records.
     pub(super) lost: bool,
     /// Whether the leaving broker has lost its disk, or whole logs.
@@ -88,76 +88,79 @@ impl<'a> PartitionChangeBuilder<'a> {
         topic: &'a TopicImage,
         index: usize,
     ) -> Option<PartitionChangeBuilder<'a>> {
-        let was = topic.partitions.get(index)?;
+        let previous = topic.partitions.get(index)?;
         Some(PartitionChangeBuilder {
             image,
             topic,
             index,
-            was,
-            replicas: was.replicas.clone(),
-            isr: was.isr.clone(),
-            adding: was.adding.clone(),
-            removing: was.removing.clone(),
-            gone: None,
-            back: None,
+            previous,
+            replicas: previous.replicas.clone(),
+            isr: previous.isr.clone(),
+            adding: previous.adding.clone(),
+            removing: previous.removing.clone(),
+            departing_broker: None,
+            returning_broker: None,
             lost: false,
             emptied: false,
             longest: None,
             unclean: false,
             recovered: false,
-            eligible: was.eligible.clone(),
+            eligible: previous.eligible.clone(),
         })
     }
 
     /// Returns the record of the change, or `None` if nothing changes.
     pub(super) fn finish(mut self) -> Option<PartitionChangeRecord> {
         self.complete();
-        let keeps = keeps_eligible(self.image);
-        self.find_eligible(keeps);
-        let was = self.was;
+        let elr_enabled = keeps_eligible(self.image);
+        self.find_eligible(elr_enabled);
+        let previous = self.previous;
         let mut record = change_of(self.topic, self.index);
-        let as_it_was = record.clone();
-        let (leader, may_lack) = self.elect(keeps);
-        let one_went = was.replicas.iter().any(|node| !self.replicas.contains(node));
-        if leader != was.leader || one_went {
+        let empty_record = record.clone();
+        let (leader, may_lack_records) = self.elect(elr_enabled);
+        let has_removed_replica = previous.replicas.iter().any(|node| !self.replicas.contains(node));
+        if leader != previous.leader || has_removed_replica {
             record.leader = leader;
         }
-        if leader != was.leader && (may_lack || self.eligible.contains(&leader)) {
+        if leader != previous.leader && (may_lack_records || self.eligible.contains(&leader)) {
             self.isr = vec![leader];
-            self.eligible.retain(|node| !may_lack && *node != leader);
-            if may_lack && !was.recovering {
+            self.eligible.retain(|node| !may_lack_records && *node != leader);
+            if may_lack_records && !previous.recovering {
                 record.leader_recovery_state = RECOVERING;
             }
         }
-        if self.recovered && was.recovering && record.leader_recovery_state != RECOVERING {
+        if self.recovered && previous.recovering && record.leader_recovery_state != RECOVERING {
             record.leader_recovery_state = 0;
         }
         let changed = |now: &Vec<NodeId>, then: &Vec<NodeId>| (now != then).then(|| now.clone());
-        if !keeps && !self.isr.is_empty() {
+        if !elr_enabled && !self.isr.is_empty() {
             self.eligible.clear();
         }
         // Without the feature, only the last in-sync replica has every record, so it stays in the ISR.
-        let emptied = self.gone.filter(|_| self.emptied && self.replicas.len() > 1);
-        record.isr = changed(&self.isr, &was.isr).filter(|isr| keeps || !isr.is_empty() || emptied.is_some());
-        record.eligible_leader_replicas = changed(&self.eligible, &was.eligible);
-        if keeps {
+        let emptied = self.departing_broker.filter(|_| self.emptied && self.replicas.len() > 1);
+        record.isr =
+            changed(&self.isr, &previous.isr).filter(|isr| elr_enabled || !isr.is_empty() || emptied.is_some());
+        record.eligible_leader_replicas = changed(&self.eligible, &previous.eligible);
+        if elr_enabled {
             record.last_known_elr = self.last_leader(&record);
         }
-        if emptied.is_some_and(|id| record.last_known_elr.as_ref().unwrap_or(&was.last_known_eligible).contains(&id)) {
-            record.last_known_elr = changed(&Vec::new(), &was.last_known_eligible);
+        if emptied
+            .is_some_and(|id| record.last_known_elr.as_ref().unwrap_or(&previous.last_known_eligible).contains(&id))
+        {
+            record.last_known_elr = changed(&Vec::new(), &previous.last_known_eligible);
         }
-        record.replicas = changed(&self.replicas, &was.replicas);
-        record.adding_replicas = changed(&self.adding, &was.adding);
-        record.removing_replicas = changed(&self.removing, &was.removing);
+        record.replicas = changed(&self.replicas, &previous.replicas);
+        record.adding_replicas = changed(&self.adding, &previous.adding);
+        record.removing_replicas = changed(&self.removing, &previous.removing);
         let directory = |node: &NodeId| {
-            let place = was.replicas.iter().position(|replica| replica == node);
+            let place = previous.replicas.iter().position(|replica| replica == node);
             // Zero is Kafka's id for "in some log dir of that broker".
-            place.and_then(|place| was.directories.get(place).copied()).unwrap_or(Uuid::ZERO)
+            place.and_then(|place| previous.directories.get(place).copied()).unwrap_or(Uuid::ZERO)
         };
         if record.replicas.is_some() {
             record.directories = Some(self.replicas.iter().map(directory).collect());
         }
-        (record != as_it_was).then_some(record)
+        (record != empty_record).then_some(record)
     }
 
     /// Completes a reassignment if that leaves as many replicas in sync as it began with, or all of them.
@@ -179,16 +182,16 @@ impl<'a> PartitionChangeBuilder<'a> {
     }
 
     /// Finds the replicas that are eligible outside the new ISR.
-    fn find_eligible(&mut self, keeps: bool) {
+    fn find_eligible(&mut self, elr_enabled: bool) {
         let needed = || min_in_sync(self.image, &self.topic.name).min(self.replicas.len());
         // If the feature was disabled while no replica was in sync, the eligible ones still have every record.
-        let is_gone = !keeps && !self.was.isr.is_empty();
-        if is_gone || self.isr.len() == self.replicas.len() || self.isr.len() >= needed() {
+        let is_elr_disabled = !elr_enabled && !self.previous.isr.is_empty();
+        if is_elr_disabled || self.isr.len() == self.replicas.len() || self.isr.len() >= needed() {
             self.eligible.clear();
             return;
         }
-        let lost = self.gone.filter(|_| self.lost);
-        let mut eligible: Vec<NodeId> = self.was.isr.iter().chain(&self.was.eligible).copied().collect();
+        let lost = self.departing_broker.filter(|_| self.lost);
+        let mut eligible: Vec<NodeId> = self.previous.isr.iter().chain(&self.previous.eligible).copied().collect();
         eligible.retain(|node| self.replicas.contains(node) && !self.isr.contains(node) && Some(*node) != lost);
         eligible.sort_unstable();
         eligible.dedup();
@@ -196,21 +199,23 @@ impl<'a> PartitionChangeBuilder<'a> {
     }
 
     /// Returns the leader, and whether it may lack records.
-    fn elect(&self, keeps: bool) -> (NodeId, bool) {
-        let there = |node: &NodeId| {
+    fn elect(&self, elr_enabled: bool) -> (NodeId, bool) {
+        let is_available = |node: &NodeId| {
             let is_active = || self.image.broker(*node).is_some_and(BrokerImage::is_active);
-            Some(*node) != self.gone && (Some(*node) == self.back || is_active())
+            Some(*node) != self.departing_broker && (Some(*node) == self.returning_broker || is_active())
         };
-        let whole = |node: &NodeId| self.isr.contains(node) || self.isr.is_empty() && self.eligible.contains(node);
-        let valid = |node: &&NodeId| whole(node) && there(node);
-        if let Some(leader) = [self.was.leader].iter().find(valid).or_else(|| self.replicas.iter().find(valid)) {
+        let has_all_records =
+            |node: &NodeId| self.isr.contains(node) || self.isr.is_empty() && self.eligible.contains(node);
+        let valid = |node: &&NodeId| has_all_records(node) && is_available(node);
+        if let Some(leader) = [self.previous.leader].iter().find(valid).or_else(|| self.replicas.iter().find(valid)) {
             return (*leader, false);
         }
         let is_unknown = self.isr.is_empty() && self.eligible.is_empty();
-        let last = self.was.last_known_eligible.iter().filter(|_| keeps && is_unknown && self.unclean);
+        let last = self.previous.last_known_eligible.iter().filter(|_| elr_enabled && is_unknown && self.unclean);
         // The only replica has no other log to compare with.
         let any = self.replicas.iter().filter(|_| self.unclean || is_unknown && self.replicas.len() == 1);
-        match self.longest.iter().chain(last).chain(any).find(|node| self.replicas.contains(node) && there(node)) {
+        match self.longest.iter().chain(last).chain(any).find(|node| self.replicas.contains(node) && is_available(node))
+        {
             Some(leader) => (*leader, true),
             None => (NO_LEADER, false),
         }
@@ -218,12 +223,12 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Returns the new value for the last leader, if it changes.
     fn last_leader(&self, record: &PartitionChangeRecord) -> Option<Vec<NodeId>> {
-        let (was, last) = (self.was, &self.was.last_known_eligible);
+        let (previous, last) = (self.previous, &self.previous.last_known_eligible);
         let is_empty = |isr: &Vec<NodeId>| isr.is_empty();
-        if record.isr.as_ref().is_some_and(is_empty) && (last.len() != 1 || last.first() != Some(&was.leader)) {
-            return Some(vec![was.leader]);
+        if record.isr.as_ref().is_some_and(is_empty) && (last.len() != 1 || last.first() != Some(&previous.leader)) {
+            return Some(vec![previous.leader]);
         }
-        let leads = record.leader >= 0 || (was.leader != NO_LEADER && record.leader != NO_LEADER);
+        let leads = record.leader >= 0 || (previous.leader != NO_LEADER && record.leader != NO_LEADER);
         (leads && !last.is_empty()).then(Vec::new)
     }
 }

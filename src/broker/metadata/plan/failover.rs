@@ -55,7 +55,7 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
     let Some(broker) = image.broker(id).filter(|broker| broker.fenced) else { return Vec::new() };
     let mut records = vec![registration_change(broker, -1)];
     let waits = |partition: &PartitionImage| partition.leader == NO_LEADER && partition.replicas.contains(&id);
-    records.extend(each_change(image, waits, move |change| change.back = Some(id)));
+    records.extend(each_change(image, waits, move |change| change.returning_broker = Some(id)));
     records
 }
 
@@ -64,7 +64,7 @@ pub fn unfence_broker(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> 
 pub fn leave(image: &MetadataImage, id: NodeId) -> impl Iterator<Item = MetadataRecord> {
     let concerns = move |partition: &PartitionImage| partition.leader == id || partition.isr.contains(&id);
     each_change(image, concerns, move |change| {
-        change.gone = Some(id);
+        change.departing_broker = Some(id);
         change.isr.retain(|node| *node != id);
     })
 }
@@ -77,7 +77,7 @@ pub(super) fn lose(image: &MetadataImage, id: NodeId, emptied: bool) -> impl Ite
         partition.leader == id || partition.isr.contains(&id) || partition.eligible.contains(&id) || is_last
     };
     each_change(image, concerns, move |change| {
-        (change.gone, change.lost, change.emptied) = (Some(id), true, emptied);
+        (change.departing_broker, change.lost, change.emptied) = (Some(id), true, emptied);
         change.isr.retain(|node| *node != id);
     })
 }
@@ -258,9 +258,9 @@ pub(super) fn each(
         move |(topic, index)| {
             let partition = topic.partitions.get(index).filter(|partition| concerns(partition))?;
             let mut record = change_of(topic, index);
-            let as_it_was = record.clone();
+            let empty_record = record.clone();
             change(&mut record, partition);
-            (record != as_it_was).then_some(MetadataRecord::PartitionChange(record))
+            (record != empty_record).then_some(MetadataRecord::PartitionChange(record))
         },
     )
 }
@@ -431,7 +431,7 @@ pub(super) mod tests {
     const MIN: usize = 2;
 
     #[derive(Debug, Clone)]
-    enum Event {
+    enum ClusterEvent {
         Fence(NodeId),
         Unfence(NodeId),
         Restart(NodeId, bool),
@@ -439,13 +439,13 @@ pub(super) mod tests {
         Elect(bool),
     }
 
-    fn any_event() -> impl Strategy<Value = Event> {
+    fn any_event() -> impl Strategy<Value = ClusterEvent> {
         prop_oneof![
-            (1..=BROKERS).prop_map(Event::Fence),
-            (1..=BROKERS).prop_map(Event::Unfence),
-            (1..=BROKERS, any::<bool>()).prop_map(|(id, clean)| Event::Restart(id, clean)),
-            prop::collection::vec(1..=BROKERS, 1..4).prop_map(Event::Alter),
-            any::<bool>().prop_map(Event::Elect),
+            (1..=BROKERS).prop_map(ClusterEvent::Fence),
+            (1..=BROKERS).prop_map(ClusterEvent::Unfence),
+            (1..=BROKERS, any::<bool>()).prop_map(|(id, clean)| ClusterEvent::Restart(id, clean)),
+            prop::collection::vec(1..=BROKERS, 1..4).prop_map(ClusterEvent::Alter),
+            any::<bool>().prop_map(ClusterEvent::Elect),
         ]
     }
 
@@ -463,15 +463,15 @@ pub(super) mod tests {
             for event in events {
                 let before = image.clone();
                 match event {
-                    Event::Fence(id) => fence(&mut image, id),
-                    Event::Unfence(id) => unfence(&mut image, id),
-                    Event::Restart(id, clean) => restart(&mut image, id, clean),
-                    Event::Alter(isr) => {
+                    ClusterEvent::Fence(id) => fence(&mut image, id),
+                    ClusterEvent::Unfence(id) => unfence(&mut image, id),
+                    ClusterEvent::Restart(id, clean) => restart(&mut image, id, clean),
+                    ClusterEvent::Alter(isr) => {
                         if let Ok(records) = alter_isr(&image, &isr_request(&image, &isr)) {
                             apply(&mut image, records);
                         }
                     }
-                    Event::Elect(unclean) => {
+                    ClusterEvent::Elect(unclean) => {
                         let how = if unclean { ElectionType::Unclean } else { ElectionType::Preferred };
                         if let Ok(records) = elect_leader(&image, "t", 0, how, &ReportedReplicaLogEnds::default()) {
                             apply(&mut image, records);

@@ -4,14 +4,14 @@ use strandline_common::ids::NodeId;
 use strandline_connection::ClientError;
 use strandline_connection::ConnectStage;
 
-use super::facts::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure};
+use super::diagnostics::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 
 /// Adds the findings about addresses, TLS and authentication. Returns whether a broker has described the cluster: otherwise
 /// nothing else is known.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
-    let reached = facts.bootstrap.iter().find(|tried| tried.failure.is_none());
-    for tried in &facts.bootstrap {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
+    let reached = diagnostics.bootstrap.iter().find(|tried| tried.failure.is_none());
+    for tried in &diagnostics.bootstrap {
         let Some(failure) = &tried.failure else { continue };
         let (code, text) = bootstrap(tried, failure);
         // The other servers are sufficient.
@@ -21,10 +21,10 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) -
         }
     }
     let Some(reached) = reached else { return false };
-    if let Some(error) = &facts.no_metadata {
+    if let Some(error) = &diagnostics.no_metadata {
         let (code, advice) = match error {
             // A listener with a login answers ApiVersions and closes the connection at any other request.
-            ClientError::Disconnected { .. } if !facts.logs_in => (
+            ClientError::Disconnected { .. } if !diagnostics.logs_in => (
                 DiagnosticCode::LoginFailed,
                 "if it requires authentication, set security.protocol to SASL_PLAINTEXT or SASL_SSL",
             ),
@@ -33,7 +33,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) -
         report.problem(code, format!("{} did not return cluster metadata ({error}): {advice}.", reached.address()));
         return false;
     }
-    advertised(facts, reached, report);
+    advertised(diagnostics, reached, report);
     true
 }
 
@@ -73,9 +73,9 @@ fn explained(tried: &ConnectivityCheck, failure: &ConnectivityFailure) -> (Strin
 }
 
 /// Adds a finding for each kind of failure at advertised addresses, with all its brokers.
-fn advertised(facts: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
+fn advertised(diagnostics: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &mut DiagnosticReport) {
     let failed: Vec<(NodeId, &ConnectivityCheck, &ConnectivityFailure)> =
-        facts.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
+        diagnostics.brokers.iter().filter_map(|(id, tried)| Some((*id, tried, tried.failure.as_ref()?))).collect();
     let (refused, unreachable): (Vec<_>, Vec<_>) = failed
         .iter()
         .partition(|(_, _, failure)| matches!(failure, ConnectivityFailure::Tls(_) | ConnectivityFailure::Login(_)));
@@ -86,7 +86,7 @@ fn advertised(facts: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &
     // A client that has reached the bootstrap server continues at the advertised addresses, so these must be reachable
     // from its host.
     // If the address of another broker works, the configuration is the less likely cause.
-    let first = match failed.len() < facts.brokers.len() {
+    let first = match failed.len() < diagnostics.brokers.len() {
         true => "check for a broker that is down or hung, and for a network partition; otherwise ",
         false => "",
     };
@@ -94,7 +94,7 @@ fn advertised(facts: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &
         [] => {}
         [(id, tried, failure)] => {
             let (cause, _) = explained(tried, failure);
-            let example = match facts.brokers.len() {
+            let example = match diagnostics.brokers.len() {
                 1 => format!(", such as {}", reached.address()),
                 _ => String::new(),
             };
@@ -117,15 +117,15 @@ fn advertised(facts: &ClusterDiagnostics, reached: &ConnectivityCheck, report: &
                     "{} of {} advertise addresses that this host cannot reach ({}): {first}set advertised.listeners \
                      on each broker to an address that its clients can reach.",
                     unreachable.len(),
-                    counted(facts.brokers.len(), "broker"),
+                    counted(diagnostics.brokers.len(), "broker"),
                     some(each),
                 ),
             );
         }
     }
-    if failed.is_empty() && !facts.brokers.is_empty() {
-        let addresses = some(facts.brokers.iter().map(|(_, tried)| tried.address()));
-        let text = match facts.brokers.len() {
+    if failed.is_empty() && !diagnostics.brokers.is_empty() {
+        let addresses = some(diagnostics.brokers.iter().map(|(_, tried)| tried.address()));
+        let text = match diagnostics.brokers.len() {
             1 => format!("The broker is reachable at its advertised address, {addresses}."),
             many => format!("All {many} brokers are reachable at their advertised addresses: {addresses}."),
         };
@@ -143,7 +143,7 @@ mod tests {
         ClusterDiagnostics { bootstrap: vec![tried("kafka", Some(failure))], ..ClusterDiagnostics::default() }
     }
 
-    fn facts(brokers: &[(NodeId, &str, Option<ConnectivityFailure>)]) -> ClusterDiagnostics {
+    fn diagnostics(brokers: &[(NodeId, &str, Option<ConnectivityFailure>)]) -> ClusterDiagnostics {
         let brokers = brokers.iter().map(|(id, host, failure)| (*id, tried(host, failure.clone()))).collect();
         ClusterDiagnostics { bootstrap: vec![tried("kafka", None)], brokers, ..ClusterDiagnostics::default() }
     }
@@ -170,15 +170,15 @@ mod tests {
 
     #[test]
     fn one_of_several_bootstrap_servers_is_only_a_warning() {
-        let mut facts = facts(&[]);
-        facts.bootstrap.push(tried("other", Some(ConnectivityFailure::Refused)));
-        assert_eq!(facts.report().findings[0].severity, DiagnosticSeverity::Warning);
+        let mut diagnostics = diagnostics(&[]);
+        diagnostics.bootstrap.push(tried("other", Some(ConnectivityFailure::Refused)));
+        assert_eq!(diagnostics.report().findings[0].severity, DiagnosticSeverity::Warning);
     }
 
     #[test]
     fn an_advertised_address_that_this_host_cannot_reach_is_a_problem() {
         let text = found(
-            &facts(&[(1, "localhost", Some(ConnectivityFailure::Refused))]),
+            &diagnostics(&[(1, "localhost", Some(ConnectivityFailure::Refused))]),
             DiagnosticCode::AdvertisedUnreachable,
         );
         assert!(text.contains("Broker 1 advertises localhost:9092") && text.contains("such as kafka:9092"), "{text}");
@@ -186,30 +186,37 @@ mod tests {
 
     #[test]
     fn a_silent_broker_among_reachable_ones_may_hang() {
-        let facts = facts(&[(1, "a", None), (2, "b", Some(ConnectivityFailure::Silent(ConnectStage::Handshaking)))]);
-        let text = found(&facts, DiagnosticCode::AdvertisedUnreachable);
+        let diagnostics =
+            diagnostics(&[(1, "a", None), (2, "b", Some(ConnectivityFailure::Silent(ConnectStage::Handshaking)))]);
+        let text = found(&diagnostics, DiagnosticCode::AdvertisedUnreachable);
         assert!(text.contains("): check for a broker that is down or hung"), "{text}");
     }
 
     #[test]
     fn many_unreachable_brokers_are_one_finding() {
         let brokers: Vec<_> = (0..100).map(|id| (id, "pod", Some(ConnectivityFailure::Unresolved))).collect();
-        let facts = facts(&brokers);
-        assert!(found(&facts, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
-        assert_eq!(facts.report().findings.iter().filter(|one| one.severity == DiagnosticSeverity::Problem).count(), 1);
+        let diagnostics = diagnostics(&brokers);
+        assert!(found(&diagnostics, DiagnosticCode::AdvertisedUnreachable).contains("100 of 100 brokers"));
+        assert_eq!(
+            diagnostics.report().findings.iter().filter(|one| one.severity == DiagnosticSeverity::Problem).count(),
+            1
+        );
     }
 
     #[test]
     fn reachable_brokers_are_fine() {
-        assert!(found(&facts(&[(1, "a", None), (2, "b", None)]), DiagnosticCode::Reachable).contains("a:9092, b:9092"));
+        assert!(
+            found(&diagnostics(&[(1, "a", None), (2, "b", None)]), DiagnosticCode::Reachable)
+                .contains("a:9092, b:9092")
+        );
     }
 
     #[test]
     fn a_broker_that_closes_the_connection_may_require_a_login() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "it closed the connection");
-        let mut facts = ClusterDiagnostics { no_metadata: Some(error), ..facts(&[]) };
-        assert!(found(&facts, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
-        facts.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
-        found(&facts, DiagnosticCode::NoMetadata);
+        let mut diagnostics = ClusterDiagnostics { no_metadata: Some(error), ..diagnostics(&[]) };
+        assert!(found(&diagnostics, DiagnosticCode::LoginFailed).contains("SASL_PLAINTEXT"));
+        diagnostics.no_metadata = Some(ClientError::timeout("the metadata", std::time::Duration::ZERO));
+        found(&diagnostics, DiagnosticCode::NoMetadata);
     }
 }

@@ -22,7 +22,7 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::DiagnosisScope;
-use super::facts::{
+use super::diagnostics::{
     ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, GroupDiagnostics, GroupStateSample, OpenTransaction,
     PartitionOffsets, QuorumDiagnostics, TopicDiagnostics, TopicPermissions, TransactionalIdLookupResult,
 };
@@ -101,10 +101,10 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Collects the facts.
-    pub(super) async fn facts(&self) -> ClusterDiagnostics {
+    pub(super) async fn diagnostics(&self) -> ClusterDiagnostics {
         let config = self.network.config();
         let bootstrap = config.bootstrap.iter().map(|(host, port)| self.try_address(host, *port));
-        let mut facts = ClusterDiagnostics {
+        let mut diagnostics = ClusterDiagnostics {
             now: self.clock().now(),
             logs_in: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
@@ -112,23 +112,25 @@ impl<'a> DiagnosticsCollector<'a> {
             reader: self.question.reader.clone(),
             ..ClusterDiagnostics::default()
         };
-        if facts.bootstrap.iter().all(|tried| tried.failure.is_some()) {
-            return facts;
+        if diagnostics.bootstrap.iter().all(|tried| tried.failure.is_some()) {
+            return diagnostics;
         }
         let view = match self.limited("the metadata", self.network.refresh(MetadataRequestScope::All, false)).await {
             Ok(view) => view,
-            Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..facts },
+            Err(error) => return ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
         };
-        let (brokers, health) = tokio::join!(self.brokers(&view, &facts.bootstrap), self.health());
-        (facts.brokers, facts.health) = (brokers, health);
-        if facts.health.outdated_for().is_some() {
-            return facts;
+        let (brokers, health) = tokio::join!(self.brokers(&view, &diagnostics.bootstrap), self.health());
+        (diagnostics.brokers, diagnostics.health) = (brokers, health);
+        if diagnostics.health.outdated_for().is_some() {
+            return diagnostics;
         }
-        let Some(admin) = facts.health.source(&self.admin) else { return self.with_details(&view, facts).await };
+        let Some(admin) = diagnostics.health.source(&self.admin) else {
+            return self.with_details(&view, diagnostics).await;
+        };
         let current = DiagnosticsCollector { network: admin.network().clone(), admin, ..*self };
         match current.limited("the metadata", current.network.refresh(MetadataRequestScope::All, false)).await {
-            Ok(view) => current.with_details(&view, facts).await,
-            Err(error) => ClusterDiagnostics { no_metadata: Some(error), ..facts },
+            Ok(view) => current.with_details(&view, diagnostics).await,
+            Err(error) => ClusterDiagnostics { no_metadata: Some(error), ..diagnostics },
         }
     }
 
@@ -142,7 +144,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Adds the facts about the quorum, the topics and the group.
-    async fn with_details(&self, view: &MetadataSnapshot, mut facts: ClusterDiagnostics) -> ClusterDiagnostics {
+    async fn with_details(&self, view: &MetadataSnapshot, mut diagnostics: ClusterDiagnostics) -> ClusterDiagnostics {
         let group = async {
             match &self.question.group {
                 Some(id) => Some(self.group(id).await),
@@ -150,15 +152,15 @@ impl<'a> DiagnosticsCollector<'a> {
             }
         };
         let (quorum, group, jobs) = tokio::join!(self.quorum(), group, self.jobs(view));
-        facts.jobs = jobs;
-        (facts.quorum, facts.group) = (Some(quorum), group);
+        diagnostics.jobs = jobs;
+        (diagnostics.quorum, diagnostics.group) = (Some(quorum), group);
         // The committed offsets were requested before the ends of the partitions, and so cannot be beyond them.
-        facts.topics = self.topics(view, facts.group.as_ref()).await;
-        self.add_offsets(view, &mut facts).await;
-        facts.transactions = self.transactions(&facts).await;
-        self.look_again(&mut facts).await;
-        facts.now = self.clock().now();
-        facts
+        diagnostics.topics = self.topics(view, diagnostics.group.as_ref()).await;
+        self.add_offsets(view, &mut diagnostics).await;
+        diagnostics.transactions = self.transactions(&diagnostics).await;
+        self.look_again(&mut diagnostics).await;
+        diagnostics.now = self.clock().now();
+        diagnostics
     }
 
     async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
@@ -342,10 +344,11 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Requests the offsets of the topics in question from the leaders that this host can reach.
-    async fn add_offsets(&self, view: &MetadataSnapshot, facts: &mut ClusterDiagnostics) {
+    async fn add_offsets(&self, view: &MetadataSnapshot, diagnostics: &mut ClusterDiagnostics) {
         let reached: HashSet<i32> =
-            facts.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
-        let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+            diagnostics.brokers.iter().filter(|(_, tried)| tried.failure.is_none()).map(|(id, _)| *id).collect();
+        let partitions =
+            diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
         let partitions = partitions.map(|(name, _)| name).filter(|name| {
             view.leader(&name.topic, name.partition).is_some_and(|(leader, _)| reached.contains(&leader))
         });
@@ -356,7 +359,7 @@ impl<'a> DiagnosticsCollector<'a> {
             true => HashMap::new(),
             false => self.list(&wanted, LATEST, true).await,
         };
-        for topic in &mut facts.topics {
+        for topic in &mut diagnostics.topics {
             let found = topic.partitions().filter_map(|(name, _)| {
                 let (start, end) = (*starts.get(&name)?, *ends.get(&name)?);
                 let stable = stable.get(&name).copied().unwrap_or(end);
@@ -364,7 +367,7 @@ impl<'a> DiagnosticsCollector<'a> {
             });
             topic.offsets = found.collect();
         }
-        if let Some(group) = &mut facts.group
+        if let Some(group) = &mut diagnostics.group
             && let Ok(committed) = &group.first.committed
         {
             let from = |name: &TopicPartition| committed.get(name).map(|committed| committed.offset);
@@ -399,9 +402,9 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Returns the transactions that hold back records of the topics in question.
-    async fn transactions(&self, facts: &ClusterDiagnostics) -> Vec<OpenTransaction> {
+    async fn transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
-        for topic in &facts.topics {
+        for topic in &diagnostics.topics {
             let held = topic.offsets.iter().filter(|(_, offsets)| offsets.stable < offsets.end);
             blocked.extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.stable)));
         }
@@ -416,7 +419,7 @@ impl<'a> DiagnosticsCollector<'a> {
                 partition,
                 first_offset,
                 producer: -1,
-                last_timestamp: facts.now,
+                last_timestamp: diagnostics.now,
                 owner: TransactionalIdLookupResult::Unknown,
             });
             return unnamed.collect();
@@ -469,8 +472,8 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Looks at the group again after a second, if it has members that should make progress.
-    async fn look_again(&self, facts: &mut ClusterDiagnostics) {
-        let Some(group) = &facts.group else { return };
+    async fn look_again(&self, diagnostics: &mut ClusterDiagnostics) {
+        let Some(group) = &diagnostics.group else { return };
         let Ok(described) = &group.first.described else { return };
         let committed = group.first.committed.as_ref().ok();
         let is_behind = group.first.ends.iter().any(|(partition, end)| {
@@ -482,7 +485,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let partitions: Vec<TopicPartition> = group.first.ends.keys().cloned().collect();
         self.wait(APART).await;
         let (second, ends) = tokio::join!(self.group_now(&group.id), self.list(&partitions, LATEST, false));
-        if let Some(group) = &mut facts.group {
+        if let Some(group) = &mut diagnostics.group {
             group.second = Some(GroupStateSample { ends, ..second });
         }
     }

@@ -6,7 +6,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample};
+use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics, GroupStateSample};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 use crate::groups::{GroupDescription, GroupMember};
 
@@ -14,26 +14,31 @@ use crate::groups::{GroupDescription, GroupMember};
 const REBALANCING: [&str; 4] = ["PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling"];
 
 /// Adds the findings about the group in question.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    let Some(group) = &facts.group else { return };
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    let Some(group) = &diagnostics.group else { return };
     let described = match &group.first.described {
         Ok(described) if described.state == "Dead" && described.members.is_empty() => return missing(group, report),
         Ok(described) => described,
-        Err(error) => return refused(facts, group, error, report),
+        Err(error) => return refused(diagnostics, group, error, report),
     };
     if described.is_share_group() {
-        return super::share_groups::judge(facts, group, described, report);
+        return super::share_groups::judge(diagnostics, group, described, report);
     }
     if !described.members.is_empty() {
-        members(facts, group, described, report);
+        members(diagnostics, group, described, report);
     }
     match &group.first.committed {
-        Ok(_) => offsets(facts, group, described, report),
+        Ok(_) => offsets(diagnostics, group, described, report),
         Err(error) => report.not_checked(&format!("the committed offsets of group {}", group.id), error),
     }
 }
 
-fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientError, report: &mut DiagnosticReport) {
+fn refused(
+    diagnostics: &ClusterDiagnostics,
+    group: &GroupDiagnostics,
+    error: &ClientError,
+    report: &mut DiagnosticReport,
+) {
     let id = &group.id;
     match error.code() {
         Some(ErrorCode::GROUP_ID_NOT_FOUND) => missing(group, report),
@@ -45,7 +50,7 @@ fn refused(facts: &ClusterDiagnostics, group: &GroupDiagnostics, error: &ClientE
             );
         }
         // The unreachable address is a finding of its own.
-        None if error.retriable() && facts.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
+        None if error.retriable() && diagnostics.brokers.iter().any(|(_, tried)| tried.failure.is_some()) => {
             report.not_checked(&format!("group {id}"), "this host cannot reach its coordinator");
         }
         _ if error.retriable() => report.problem(
@@ -69,7 +74,7 @@ fn missing(group: &GroupDiagnostics, report: &mut DiagnosticReport) {
 }
 
 fn members(
-    facts: &ClusterDiagnostics,
+    diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     first: &GroupDescription,
     report: &mut DiagnosticReport,
@@ -100,12 +105,12 @@ fn members(
         return;
     }
     let owned: BTreeSet<&TopicPartition> = latest.members.iter().flat_map(|member| &member.assignment).collect();
-    for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
         let names: Vec<_> = topic.partitions().map(|(name, _)| name).collect();
         let free: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
         if free.len() == names.len() {
             // The group may still have offsets of a topic that it used to read.
-            if !facts.names_topics {
+            if !diagnostics.names_topics {
                 continue;
             }
             let read: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
@@ -160,11 +165,12 @@ struct GroupPartitionProgress {
     end: Offset,
 }
 
-fn places(facts: &ClusterDiagnostics, moment: &GroupStateSample) -> Vec<GroupPartitionProgress> {
+fn places(diagnostics: &ClusterDiagnostics, moment: &GroupStateSample) -> Vec<GroupPartitionProgress> {
     let committed = moment.committed.as_ref().ok();
-    let partitions = facts.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
+    let partitions =
+        diagnostics.topics.iter().filter(|topic| topic.is_in_question).flat_map(|topic| topic.partitions());
     let place = |(partition, _): (TopicPartition, _)| {
-        let offsets = facts.offsets(&partition)?;
+        let offsets = diagnostics.offsets(&partition)?;
         let committed = committed.and_then(|all| all.get(&partition)).map(|committed| committed.offset);
         Some(GroupPartitionProgress { partition, committed, start: offsets.start, end: offsets.end })
     };
@@ -172,13 +178,13 @@ fn places(facts: &ClusterDiagnostics, moment: &GroupStateSample) -> Vec<GroupPar
 }
 
 fn offsets(
-    facts: &ClusterDiagnostics,
+    diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let places = places(facts, &group.first);
+    let places = places(diagnostics, &group.first);
     let reset = |places: &[&GroupPartitionProgress]| {
         let topic = places.first().map_or("", |place| &place.partition.topic);
         format!("`strandline groups reset {id} --topic {topic} --to earliest --execute`")
@@ -300,7 +306,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::doctor::facts::{ConnectivityFailure, PartitionOffsets};
+    use crate::doctor::diagnostics::{ConnectivityFailure, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic, tried};
     use strandline_network::offsets::CommittedOffset;
 
@@ -351,26 +357,26 @@ mod tests {
         with(GroupStateSample { described, committed: Ok(HashMap::new()), jobs: HashMap::new(), ends: HashMap::new() })
     }
 
-    fn reads(facts: &ClusterDiagnostics) -> bool {
-        facts.report().findings.iter().all(|finding| finding.severity == super::super::DiagnosticSeverity::Fine)
+    fn reads(diagnostics: &ClusterDiagnostics) -> bool {
+        diagnostics.report().findings.iter().all(|finding| finding.severity == super::super::DiagnosticSeverity::Fine)
     }
 
     #[test]
     fn a_group_that_has_read_everything_is_fine() {
-        let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
-        assert!(found(&facts, DiagnosticCode::GroupLag).contains("has read every record of t"));
-        assert!(reads(&facts));
+        let diagnostics = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100), (1, 100)], &[]));
+        assert!(found(&diagnostics, DiagnosticCode::GroupLag).contains("has read every record of t"));
+        assert!(reads(&diagnostics));
         assert!(reads(&with(moment("Empty", Vec::new(), &[(0, 100), (1, 100)], &[]))));
     }
 
     #[test]
     fn a_missing_group_is_a_problem_in_old_and_new_clusters() {
-        let mut facts = refused(ErrorCode::GROUP_ID_NOT_FOUND);
-        found(&facts, DiagnosticCode::GroupMissing);
-        if let Some(group) = &mut facts.group {
+        let mut diagnostics = refused(ErrorCode::GROUP_ID_NOT_FOUND);
+        found(&diagnostics, DiagnosticCode::GroupMissing);
+        if let Some(group) = &mut diagnostics.group {
             group.similar = Some("gg".to_owned());
         }
-        assert_eq!(found(&facts, DiagnosticCode::GroupMissing), "Group g does not exist: did you mean gg?");
+        assert_eq!(found(&diagnostics, DiagnosticCode::GroupMissing), "Group g does not exist: did you mean gg?");
         found(&with(moment("Dead", Vec::new(), &[], &[])), DiagnosticCode::GroupMissing);
     }
 
@@ -385,35 +391,38 @@ mod tests {
     #[test]
     fn a_coordinator_at_an_unreachable_address_is_not_a_second_problem() {
         let error = ClientError::disconnected(&"kafka:9092".into(), "refused");
-        let mut facts = with(GroupStateSample {
+        let mut diagnostics = with(GroupStateSample {
             described: Err(error),
             committed: Ok(HashMap::new()),
             jobs: HashMap::new(),
             ends: HashMap::new(),
         });
-        found(&facts, DiagnosticCode::NoCoordinator);
-        facts.brokers = vec![(1, tried("kafka", Some(ConnectivityFailure::Refused)))];
-        assert!(found(&facts, DiagnosticCode::NotChecked).contains("group g (this host cannot reach its coordinator)"));
+        found(&diagnostics, DiagnosticCode::NoCoordinator);
+        diagnostics.brokers = vec![(1, tried("kafka", Some(ConnectivityFailure::Refused)))];
+        assert!(
+            found(&diagnostics, DiagnosticCode::NotChecked)
+                .contains("group g (this host cannot reach its coordinator)")
+        );
     }
 
     #[test]
     fn a_group_without_members_reads_nothing() {
-        let facts = with(moment("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
-        let text = found(&facts, DiagnosticCode::GroupWithoutMembers);
+        let diagnostics = with(moment("Empty", Vec::new(), &[(0, 90), (1, 100)], &[]));
+        let text = found(&diagnostics, DiagnosticCode::GroupWithoutMembers);
         assert!(text.contains("no members and 10 records to read (t: 10)"), "{text}");
     }
 
     #[test]
     fn a_group_that_keeps_rebalancing_is_a_problem() {
         let rebalancing = || moment("PreparingRebalance", vec![member("slow", &[])], &[(0, 100), (1, 100)], &[]);
-        let mut facts = with(rebalancing());
-        found(&facts, DiagnosticCode::Rebalancing);
-        assert!(facts.report().is_ok(), "once is not often");
-        if let Some(group) = &mut facts.group {
+        let mut diagnostics = with(rebalancing());
+        found(&diagnostics, DiagnosticCode::Rebalancing);
+        assert!(diagnostics.report().is_ok(), "once is not often");
+        if let Some(group) = &mut diagnostics.group {
             group.second = Some(rebalancing());
         }
-        assert!(found(&facts, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
-        assert!(!facts.report().is_ok());
+        assert!(found(&diagnostics, DiagnosticCode::Rebalancing).contains("slow at 10.0.0.7"));
+        assert!(!diagnostics.report().is_ok());
     }
 
     #[test]
@@ -422,28 +431,28 @@ mod tests {
         let members = vec![member("a", &[0]), member("b", &[1]), member("c", &[])];
         let text = found(&with(moment("Stable", members, &all, &[])), DiagnosticCode::IdleMembers);
         assert!(text.starts_with("1 of 3 members in group g are idle (c at 10.0.0.7)"), "{text}");
-        let facts = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
-        assert!(found(&facts, DiagnosticCode::NotSubscribed).contains("reads t-1"));
-        assert!(facts.report().is_ok());
+        let diagnostics = with(moment("Stable", vec![member("a", &[0])], &all, &[]));
+        assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("reads t-1"));
+        assert!(diagnostics.report().is_ok());
         let mut other = member("a", &[0]);
         other.assignment = vec![TopicPartition::new("other", 0)];
-        let facts = with(moment("Stable", vec![other], &all, &[]));
-        assert!(found(&facts, DiagnosticCode::NotSubscribed).contains("because they read other"));
-        assert!(!facts.report().is_ok());
+        let diagnostics = with(moment("Stable", vec![other], &all, &[]));
+        assert!(found(&diagnostics, DiagnosticCode::NotSubscribed).contains("because they read other"));
+        assert!(!diagnostics.report().is_ok());
     }
 
     #[test]
     fn committed_offsets_outside_the_log_are_problems() {
-        let facts = with(moment("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
-        let text = found(&facts, DiagnosticCode::OffsetBeyondEnd);
+        let diagnostics = with(moment("Empty", Vec::new(), &[(0, 500), (1, 5)], &[]));
+        let text = found(&diagnostics, DiagnosticCode::OffsetBeyondEnd);
         assert!(text.contains("t-0 at 500, which ends at 100") && text.contains("groups reset g --topic t"), "{text}");
-        assert!(found(&facts, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
+        assert!(found(&diagnostics, DiagnosticCode::OffsetBeforeStart).contains("t-1 at 5, which begins at 10"));
     }
 
     #[test]
     fn partitions_without_a_committed_offset_depend_on_auto_offset_reset() {
-        let facts = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
-        let text = found(&facts, DiagnosticCode::NoCommittedOffset);
+        let diagnostics = with(moment("Stable", vec![member("a", &[0, 1])], &[(0, 100)], &[]));
+        let text = found(&diagnostics, DiagnosticCode::NoCommittedOffset);
         assert!(
             text.contains("1 partition with records (t-1)") && text.contains("auto.offset.reset=earliest"),
             "{text}"
@@ -455,12 +464,12 @@ mod tests {
         let at = |committed, end| {
             moment("Stable", vec![member("a", &[0, 1])], &[(0, committed), (1, 100)], &[(0, end), (1, 100)])
         };
-        let mut facts = with(at(50, 100));
+        let mut diagnostics = with(at(50, 100));
         let mut after = |second| {
-            if let Some(group) = &mut facts.group {
+            if let Some(group) = &mut diagnostics.group {
                 group.second = Some(second);
             }
-            facts.clone()
+            diagnostics.clone()
         };
         assert!(
             found(&after(at(50, 130)), DiagnosticCode::LagGrows)

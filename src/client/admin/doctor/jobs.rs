@@ -1,23 +1,23 @@
 //! Reports jobs that are failed, lost, retrying or blocked.
 
-use super::facts::ClusterDiagnostics;
+use super::diagnostics::ClusterDiagnostics;
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
 use crate::jobs::{StreamingJobDescription, StreamingJobState};
 
 /// Adds the findings about jobs.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    let listing = match &facts.jobs {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    let listing = match &diagnostics.jobs {
         None => return,
         Some(Err(error)) => return report.not_checked("the jobs", error),
         Some(Ok(listing)) => listing,
     };
-    let is_general = !facts.names_topics && facts.group.is_none();
+    let is_general = !diagnostics.names_topics && diagnostics.group.is_none();
     if is_general && let Some((_, error)) = listing.unreadable.first() {
         let topics = some(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);
     }
     let jobs: Vec<&StreamingJobDescription> =
-        listing.jobs.iter().filter(|job| is_general || is_in_question(facts, job)).collect();
+        listing.jobs.iter().filter(|job| is_general || is_in_question(diagnostics, job)).collect();
     let findings_before = report.findings.len();
     for job in &jobs {
         judge_job(job, report);
@@ -31,9 +31,9 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
 }
 
 /// Returns whether a job writes a topic in question, or has the name of the group in question.
-fn is_in_question(facts: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
-    let writes_topic = facts.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
-    writes_topic || facts.group.as_ref().is_some_and(|group| group.id == job.name)
+fn is_in_question(diagnostics: &ClusterDiagnostics, job: &StreamingJobDescription) -> bool {
+    let writes_topic = diagnostics.topics.iter().any(|topic| job.report.outputs.contains(&topic.name));
+    writes_topic || diagnostics.group.as_ref().is_some_and(|group| group.id == job.name)
 }
 
 fn judge_job(job: &StreamingJobDescription, report: &mut DiagnosticReport) {

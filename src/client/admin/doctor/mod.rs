@@ -6,13 +6,13 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `examination` | the requests, which collect the facts |
-//! | `facts` | the facts: plain data |
+//! | `diagnostics` | the facts: plain data |
 //! | `addresses`, `nodes`, `quorum`, `topics`, `transactions`, `groups`, `share_groups`, `jobs`, `reader` | the judgement of the facts, without I/O |
 //! | `report` | the findings and their codes |
 
 mod addresses;
+mod diagnostics;
 mod examination;
-mod facts;
 mod groups;
 mod jobs;
 mod nodes;
@@ -29,8 +29,8 @@ use futures_util::future::BoxFuture;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber;
 
+pub use diagnostics::IdleConsumer;
 use examination::DiagnosticsCollector;
-pub use facts::IdleConsumer;
 pub use report::{DiagnosticCode, DiagnosticFinding, DiagnosticReport, DiagnosticSeverity};
 use strandline_connection::ConnectionFactory;
 use strandline_network::config::NetworkConfig;
@@ -55,6 +55,6 @@ pub fn examine<'a>(
     Box::pin(async move {
         let examination = DiagnosticsCollector::new(connector, config, question);
         // The clients would log the same failures that the report contains.
-        examination.facts().with_subscriber(Dispatch::none()).await.report()
+        examination.diagnostics().with_subscriber(Dispatch::none()).await.report()
     })
 }

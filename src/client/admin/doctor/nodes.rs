@@ -1,15 +1,15 @@
 //! Reports the problems that the nodes have found in their own health.
 
-use super::facts::ClusterDiagnostics;
+use super::diagnostics::ClusterDiagnostics;
 use super::report::{DiagnosticCode, DiagnosticReport, span};
 use crate::health::{HealthProblem, NO_ANSWER};
 
 /// Adds the findings about the nodes. Returns whether some broker has current metadata, which the other checks need.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
-    let outdated_for = facts.health.outdated_for();
-    for HealthProblem { node, cause, is_severe, text } in facts.health.problems() {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) -> bool {
+    let outdated_for = diagnostics.health.outdated_for();
+    for HealthProblem { node, cause, is_severe, text } in diagnostics.health.problems() {
         // The judgement of the addresses has that one.
-        if cause == NO_ANSWER && facts.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
+        if cause == NO_ANSWER && diagnostics.brokers.iter().any(|(id, tried)| *id == node && tried.failure.is_some()) {
             continue;
         }
         let code = match cause.as_str() {

@@ -7,7 +7,7 @@ use strandline_common::ids::Timestamp;
 use strandline_connection::ClientError;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterDiagnostics, QuorumDiagnostics};
+use super::diagnostics::{ClusterDiagnostics, QuorumDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some, span};
 
 /// How long a voter may not have fetched before it is reported, in milliseconds.
@@ -16,9 +16,9 @@ const SILENT: i64 = 10_000;
 const TOLERANCE: i64 = 5_000;
 
 /// Adds the findings about the metadata quorum and the clocks.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     const SUBJECT: &str = "the metadata quorum and the clocks";
-    match &facts.quorum {
+    match &diagnostics.quorum {
         None => {}
         Some(Ok(observed)) => describe(observed, report),
         Some(Err(ClientError::UnsupportedVersion { .. })) => {
@@ -110,11 +110,11 @@ mod tests {
 
     #[test]
     fn a_quorum_without_a_leader_or_a_majority_is_a_problem() {
-        let mut facts = with(&[NOW]);
-        if let Some(Ok(observed)) = &mut facts.quorum {
+        let mut diagnostics = with(&[NOW]);
+        if let Some(Ok(observed)) = &mut diagnostics.quorum {
             observed.quorum.leader = -1;
         }
-        found(&facts, DiagnosticCode::NoController);
+        found(&diagnostics, DiagnosticCode::NoController);
         assert!(found(&with(&[NOW, 0, 0]), DiagnosticCode::NoController).contains("Only 1 of 3 voters"));
         let late = ClientError::kafka(ErrorCode::REQUEST_TIMED_OUT, "describe the quorum");
         found(&ClusterDiagnostics { quorum: Some(Err(late)), ..healthy() }, DiagnosticCode::NoController);
@@ -136,8 +136,8 @@ mod tests {
     #[test]
     fn a_cluster_without_the_api_is_not_checked() {
         let error = ClientError::kafka(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, "describe the quorum");
-        let facts = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
-        assert!(found(&facts, DiagnosticCode::NotChecked).contains("is not authorized to describe"));
-        assert!(facts.report().is_ok());
+        let diagnostics = ClusterDiagnostics { quorum: Some(Err(error)), ..healthy() };
+        assert!(found(&diagnostics, DiagnosticCode::NotChecked).contains("is not authorized to describe"));
+        assert!(diagnostics.report().is_ok());
     }
 }

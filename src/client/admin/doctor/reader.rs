@@ -1,18 +1,20 @@
 //! Judges the state of a consumer in this process that receives nothing.
 
-use super::facts::ClusterDiagnostics;
+use super::diagnostics::ClusterDiagnostics;
 use super::report::{DiagnosticCode, DiagnosticReport, some};
 
 /// Adds the findings about the consumer itself.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    let Some(reader) = &facts.reader else { return };
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    let Some(reader) = &diagnostics.reader else { return };
     if !reader.paused.is_empty() {
         let text = format!("This consumer has paused {}: resume it to continue reading.", some(&reader.paused));
         report.warning(DiagnosticCode::Paused, text);
     }
     let skipped = reader.began_at_end.iter().filter(|partition| {
         let position = reader.positions.get(partition).copied().flatten();
-        facts.offsets(partition).is_some_and(|log| log.end > log.start && position.is_some_and(|at| at >= log.end))
+        diagnostics
+            .offsets(partition)
+            .is_some_and(|log| log.end > log.start && position.is_some_and(|at| at >= log.end))
     });
     let skipped: Vec<_> = skipped.collect();
     if !skipped.is_empty() {
@@ -34,7 +36,7 @@ mod tests {
     use strandline_common::ids::TopicPartition;
 
     use super::*;
-    use crate::doctor::facts::{IdleConsumer, PartitionOffsets};
+    use crate::doctor::diagnostics::{IdleConsumer, PartitionOffsets};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
     fn with(reader: IdleConsumer) -> ClusterDiagnostics {

@@ -1,13 +1,13 @@
 //! Judges a share group: whether it reads the topics, whether jobs wait, and whether it has given some up.
 
-use super::facts::{ClusterDiagnostics, GroupDiagnostics};
+use super::diagnostics::{ClusterDiagnostics, GroupDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 use crate::groups::GroupDescription;
 use crate::share_groups::SharePartitionBacklog;
 
 /// Adds the findings about a share group that exists.
 pub(super) fn judge(
-    facts: &ClusterDiagnostics,
+    diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
     described: &GroupDescription,
     report: &mut DiagnosticReport,
@@ -18,7 +18,7 @@ pub(super) fn judge(
     }
     let mut topics = Vec::new();
     let (mut jobs, mut lag): (Vec<&SharePartitionBacklog>, i64) = (Vec::new(), 0);
-    for topic in facts.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
+    for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_question && topic.found.is_ok()) {
         let before = jobs.len();
         for (name, found) in group.first.jobs.iter().filter(|(name, _)| name.topic == topic.name) {
             lag += found.lag.or_else(|| group.unread.get(name).copied()).unwrap_or(0);
@@ -27,7 +27,7 @@ pub(super) fn judge(
         let mut assigned = described.members.iter().flat_map(|member| &member.assignment);
         if jobs.len() > before {
             topics.push(topic.name.as_str());
-        } else if facts.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
+        } else if diagnostics.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
             let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
             report.problem(DiagnosticCode::NotSubscribed, text);
         }

@@ -6,14 +6,16 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 
-use super::facts::{ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, QuorumDiagnostics, TopicDiagnostics};
+use super::diagnostics::{
+    ClusterDiagnostics, ConnectivityCheck, ConnectivityFailure, QuorumDiagnostics, TopicDiagnostics,
+};
 use super::report::DiagnosticCode;
 use crate::quorum::{QuorumDescription, QuorumReplica};
 
 /// Returns the text of the only finding with this code.
 #[track_caller]
-pub(super) fn found(facts: &ClusterDiagnostics, code: DiagnosticCode) -> String {
-    let report = facts.report();
+pub(super) fn found(diagnostics: &ClusterDiagnostics, code: DiagnosticCode) -> String {
+    let report = diagnostics.report();
     let mut texts = report.findings.iter().filter(|finding| finding.code == code).map(|finding| &finding.text);
     let text = texts.next().unwrap_or_else(|| panic!("no {} in: {report}", code.name()));
     assert_eq!(texts.next(), None);

@@ -5,16 +5,16 @@ use strandline_config::mirror;
 use strandline_network::metadata::CachedPartitionMetadata;
 use strandline_protocol::ErrorCode;
 
-use super::facts::{ClusterDiagnostics, TopicDiagnostics};
+use super::diagnostics::{ClusterDiagnostics, TopicDiagnostics};
 use super::report::{DiagnosticCode, DiagnosticReport, counted, some};
 
 /// Adds the findings about topics.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    for topic in &facts.topics {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    for topic in &diagnostics.topics {
         match topic.found {
             Err(code) => missing(topic, code, report),
             Ok(_) if topic.is_in_question => {
-                rights(facts, topic, report);
+                rights(diagnostics, topic, report);
                 if let Some((source, _)) = topic.mirror.as_ref().filter(|(_, state)| state == mirror::MIRRORING) {
                     let text = format!(
                         "Topic {} is a read-only mirror of cluster {source}: check its lag (`strandline mirror status`), \
@@ -28,7 +28,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
             Ok(_) => {}
         }
     }
-    replicas(facts, report);
+    replicas(diagnostics, report);
 }
 
 fn missing(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticReport) {
@@ -65,13 +65,13 @@ fn allow(operation: &str, topic: &str) -> String {
     format!("grant access (`strandline acls create --allow User:NAME --operation {operation} --topic {topic}`)")
 }
 
-fn rights(facts: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
+fn rights(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
     match topic.rights {
         Some(rights) if !rights.read => {
             let text = format!("This user is not authorized to read topic {name}: {}.", allow("read", name));
             // It may be the user of a producer.
-            match rights.write && facts.reader.is_none() && facts.group.is_none() {
+            match rights.write && diagnostics.reader.is_none() && diagnostics.group.is_none() {
                 true => report.warning(DiagnosticCode::TopicDenied, text),
                 false => report.problem(DiagnosticCode::TopicDenied, text),
             }
@@ -108,8 +108,8 @@ fn records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
 }
 
 /// Adds one finding for each problem of replicas, with the number of its partitions.
-fn replicas(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
-    let partitions: Vec<_> = facts
+fn replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    let partitions: Vec<_> = diagnostics
         .topics
         .iter()
         .flat_map(|topic| topic.partitions().map(|(name, partition)| (name, partition, topic.min_isr)))
@@ -155,7 +155,7 @@ fn replicas(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     }
     if leaderless.is_empty() && under_min.is_empty() && behind.is_empty() && !partitions.is_empty() {
         let count = counted(partitions.len(), "partition");
-        let existing = facts.topics.iter().filter(|topic| topic.found.is_ok());
+        let existing = diagnostics.topics.iter().filter(|topic| topic.found.is_ok());
         let names = existing.clone().map(|topic| &topic.name);
         let what = match existing.count() {
             1 => format!("Topic {}, {count}", some(names)),
@@ -185,7 +185,7 @@ pub(super) fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::facts::{PartitionOffsets, TopicPermissions};
+    use crate::doctor::diagnostics::{PartitionOffsets, TopicPermissions};
     use crate::doctor::testing::{found, healthy, partition, topic};
 
     fn with(topic: TopicDiagnostics) -> ClusterDiagnostics {
@@ -223,9 +223,9 @@ mod tests {
         topic.rights = Some(TopicPermissions { read: false, write: true });
         assert!(with(topic.clone()).report().is_ok(), "a producer need not read");
         topic.rights = Some(TopicPermissions { read: true, write: false });
-        let facts = with(topic);
-        found(&facts, DiagnosticCode::WriteDenied);
-        assert!(facts.report().is_ok());
+        let diagnostics = with(topic);
+        found(&diagnostics, DiagnosticCode::WriteDenied);
+        assert!(diagnostics.report().is_ok());
     }
 
     #[test]
@@ -258,9 +258,9 @@ mod tests {
         topic.offsets.insert(0, PartitionOffsets::default());
         assert!(found(&with(topic.clone()), DiagnosticCode::TopicEmpty).contains("is empty"));
         topic.offsets.insert(0, PartitionOffsets { start: 9, end: 9, stable: 9 });
-        let facts = with(topic);
-        assert!(found(&facts, DiagnosticCode::TopicEmpty).contains("was deleted"));
-        assert!(facts.report().is_ok());
-        found(&facts, DiagnosticCode::Topics);
+        let diagnostics = with(topic);
+        assert!(found(&diagnostics, DiagnosticCode::TopicEmpty).contains("was deleted"));
+        assert!(diagnostics.report().is_ok());
+        found(&diagnostics, DiagnosticCode::Topics);
     }
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::facts::{ClusterDiagnostics, OpenTransaction, TransactionalIdLookupResult};
+use super::diagnostics::{ClusterDiagnostics, OpenTransaction, TransactionalIdLookupResult};
 use super::report::{DiagnosticCode, DiagnosticReport, some, span};
 
 /// The age of a transaction from which it is a problem, in milliseconds. Most transactions last for less than a second.
 const LONG: i64 = 10_000;
 
 /// Adds a finding for each producer with an open transaction.
-pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
     let mut producers: BTreeMap<_, Vec<&OpenTransaction>> = BTreeMap::new();
-    for transaction in &facts.transactions {
+    for transaction in &diagnostics.transactions {
         producers.entry(transaction.producer).or_default().push(transaction);
     }
     for (producer, transactions) in producers {
@@ -34,7 +34,7 @@ pub(super) fn judge(facts: &ClusterDiagnostics, report: &mut DiagnosticReport) {
                 "find its transactional id with `strandline transactions list --state Ongoing`".to_owned(),
             ),
         };
-        let age = facts.now - began;
+        let age = diagnostics.now - began;
         let text = format!(
             "A transaction of {who}, open for {}, hides records from consumers with isolation.level=read_committed \
              ({places}): {advice}.",
@@ -68,12 +68,12 @@ mod tests {
 
     #[test]
     fn an_old_transaction_is_a_problem_and_names_the_command_that_ends_it() {
-        let facts = with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(40_000)));
-        let text = found(&facts, DiagnosticCode::OpenTransaction);
+        let diagnostics = with(TransactionalIdLookupResult::Id("billing".to_owned(), Some(40_000)));
+        let text = found(&diagnostics, DiagnosticCode::OpenTransaction);
         assert!(text.contains("transactional id billing") && text.contains("open for 2 min"), "{text}");
         assert!(text.contains("t-0 from offset 5, t-1 from offset 5"), "{text}");
         assert!(text.contains("strandline transactions abort billing"), "{text}");
-        assert!(!facts.report().is_ok());
+        assert!(!diagnostics.report().is_ok());
     }
 
     #[test]

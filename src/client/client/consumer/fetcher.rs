@@ -47,7 +47,7 @@ pub(super) struct Fetcher {
 struct PartitionFetchRequest {
     name: Arc<TopicPartition>,
     stamp: u64,
-    ask: PartitionFetchParams,
+    params: PartitionFetchParams,
     from_leader: bool,
 }
 
@@ -139,9 +139,9 @@ impl Fetcher {
                 held.insert(node);
                 continue;
             }
-            let ask = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
+            let params = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
-            requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, ask, from_leader });
+            requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, params, from_leader });
         }
         created_again.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
         drop(assignment);
@@ -166,7 +166,7 @@ impl Fetcher {
             requested.retain(|requested| {
                 let partition = assignment.unchanged(&requested.name, requested.stamp);
                 let due =
-                    partition.filter(|partition| !partition.fetching && partition.fetch_from == requested.ask.from);
+                    partition.filter(|partition| !partition.fetching && partition.fetch_from == requested.params.from);
                 due.map(|partition| partition.fetching = true).is_some()
             });
         }
@@ -203,13 +203,13 @@ impl Fetcher {
     async fn exchange(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
-        if requested.iter().any(|requested| requested.ask.topic_id.is_zero()) {
+        if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
             version = version.min(TOPIC_IDS - 1);
         }
         let wanted =
-            requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.ask)).collect();
-        let step = self.sessions.lock().entry(node).or_default().next(wanted);
-        let request = self.request(step);
+            requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.params)).collect();
+        let session_request = self.sessions.lock().entry(node).or_default().next(wanted);
+        let request = self.request(session_request);
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
         let response = connection.call_at(&request, version, timeout).await?;
         self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
@@ -219,24 +219,24 @@ impl Fetcher {
         }
     }
 
-    fn request(&self, step: FetchSessionRequest) -> FetchRequest {
+    fn request(&self, session_request: FetchSessionRequest) -> FetchRequest {
         let mut topics: BTreeMap<String, FetchTopic> = BTreeMap::new();
-        for (name, ask) in step.ask {
+        for (name, params) in session_request.to_send {
             let topic = topics.entry(name.topic).or_insert_with_key(|topic| FetchTopic {
                 topic: topic.as_str().into(),
-                topic_id: ask.topic_id,
+                topic_id: params.topic_id,
                 partitions: Vec::new(),
             });
             topic.partitions.push(FetchPartition {
                 partition: name.partition,
-                current_leader_epoch: ask.leader_epoch,
-                fetch_offset: ask.from,
+                current_leader_epoch: params.leader_epoch,
+                fetch_offset: params.from,
                 partition_max_bytes: self.config.max_partition_fetch_bytes,
                 ..FetchPartition::default()
             });
         }
         let mut forgotten: BTreeMap<String, ForgottenTopic> = BTreeMap::new();
-        for (name, topic_id) in step.forget {
+        for (name, topic_id) in session_request.forget {
             let topic = forgotten.entry(name.topic).or_insert_with_key(|topic| ForgottenTopic {
                 topic: topic.as_str().into(),
                 topic_id,
@@ -249,8 +249,8 @@ impl Fetcher {
             min_bytes: self.config.fetch_min_bytes,
             max_bytes: self.config.fetch_max_bytes,
             isolation_level: i8::from(self.config.read_committed),
-            session_id: step.session_id,
-            session_epoch: step.epoch,
+            session_id: session_request.session_id,
+            session_epoch: session_request.epoch,
             topics: topics.into_values().collect(),
             forgotten_topics_data: forgotten.into_values().collect(),
             rack_id: self.config.rack.as_str().into(),
@@ -271,7 +271,7 @@ impl Fetcher {
         for requested in requested {
             let topic = response.responses.iter().position(|topic| {
                 *topic.topic == *requested.name.topic
-                    || (topic.topic.is_empty() && topic.topic_id == requested.ask.topic_id)
+                    || (topic.topic.is_empty() && topic.topic_id == requested.params.topic_id)
             });
             let answer = topic.and_then(|topic| answers.remove(&(topic, requested.name.partition)));
             match answer {
@@ -315,7 +315,7 @@ impl Fetcher {
             let aborted = answer.aborted_transactions.iter().flatten();
             aborted.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
-        let (partition, from) = (requested.name.clone(), requested.ask.from);
+        let (partition, from) = (requested.name.clone(), requested.params.from);
         let reading = FetchDecodeOptions { partition, from, check_crcs: self.config.check_crcs, aborted };
         // The records are checked and decompressed before the lock is taken.
         let fetched = FetchedPartition::read(reading, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
@@ -363,7 +363,7 @@ impl Fetcher {
                 if partition.out_of_range() {
                     failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
                     if failure.is_none() {
-                        let (name, offset) = (&requested.name, requested.ask.from);
+                        let (name, offset) = (&requested.name, requested.params.from);
                         tracing::warn!(
                             "offset {offset} is out of range for {name}: resuming according to auto.offset.reset"
                         );
@@ -424,14 +424,14 @@ mod tests {
         let config = Arc::new(ConsumerConfig::new(&values).unwrap());
         let fetcher = Fetcher::new(network, config, assignment.clone(), Arc::default());
         let (gathered, _) = fetcher.gather();
-        let ask = || gathered.clone().into_iter().for_each(|(node, requested)| fetcher.fetch(node, requested));
-        ask();
-        ask();
+        let fetch_all = || gathered.clone().into_iter().for_each(|(node, requested)| fetcher.fetch(node, requested));
+        fetch_all();
+        fetch_all();
         // Nothing else is fetched after the response, so that the broker is idle.
         assignment.lock().get_mut(&name(0)).unwrap().paused = true;
         while_time_passes(&clock, fetcher.arrived.notified()).await;
         assert!(fetcher.busy.lock().is_empty());
-        ask();
+        fetch_all();
         assert!(fetcher.busy.lock().is_empty());
         assert_eq!(broker.count(ApiKey::Fetch), 1);
     }

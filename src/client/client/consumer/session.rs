@@ -19,7 +19,7 @@ pub(super) struct FetchSessionRequest {
     pub(super) session_id: i32,
     pub(super) epoch: i32,
     /// New or changed partitions.
-    pub(super) ask: Vec<(TopicPartition, PartitionFetchParams)>,
+    pub(super) to_send: Vec<(TopicPartition, PartitionFetchParams)>,
     /// Partitions that are no longer fetched.
     pub(super) forget: Vec<(TopicPartition, Uuid)>,
 }
@@ -47,27 +47,28 @@ impl FetchSession {
     /// Returns the next request, for these partitions.
     pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> FetchSessionRequest {
         // A topic that was deleted and created again has the same name, so the session starts again too.
-        if self.epoch > 0 && wanted.iter().any(|(p, ask)| self.known.get(p).is_some_and(|k| k.topic_id != ask.topic_id))
+        if self.epoch > 0
+            && wanted.iter().any(|(p, params)| self.known.get(p).is_some_and(|k| k.topic_id != params.topic_id))
         {
             self.epoch = 0;
         }
         if self.epoch == 0 {
-            let ask = wanted.iter().map(|(partition, ask)| (partition.clone(), *ask)).collect();
+            let to_send = wanted.iter().map(|(partition, params)| (partition.clone(), *params)).collect();
             self.known = wanted;
             self.marks.clear();
             // The broker closes the given session and starts another.
-            return FetchSessionRequest { session_id: self.id, epoch: 0, ask, forget: Vec::new() };
+            return FetchSessionRequest { session_id: self.id, epoch: 0, to_send, forget: Vec::new() };
         }
-        let ask = wanted
+        let to_send = wanted
             .iter()
-            .filter(|(partition, ask)| self.known.get(partition) != Some(ask))
-            .map(|(partition, ask)| (partition.clone(), *ask));
-        let ask = ask.collect();
+            .filter(|(partition, params)| self.known.get(partition) != Some(params))
+            .map(|(partition, params)| (partition.clone(), *params));
+        let to_send = to_send.collect();
         let gone = self.known.iter().filter(|(partition, _)| !wanted.contains_key(partition));
         let forget = gone.map(|(partition, known)| (partition.clone(), known.topic_id)).collect();
         self.marks.retain(|partition, _| wanted.contains_key(partition));
         self.known = wanted;
-        FetchSessionRequest { session_id: self.id, epoch: self.epoch, ask, forget }
+        FetchSessionRequest { session_id: self.id, epoch: self.epoch, to_send, forget }
     }
 
     /// Handles a response to the last request; `session_id` is 0 if the broker keeps no session.
@@ -106,21 +107,32 @@ mod tests {
     use super::*;
 
     fn wanted(partitions: &[(i32, Offset)]) -> HashMap<TopicPartition, PartitionFetchParams> {
-        let ask = |from| PartitionFetchParams { topic_id: Uuid([7; 16]), from, leader_epoch: 1 };
-        partitions.iter().map(|(partition, from)| (TopicPartition::new("t", *partition), ask(*from))).collect()
+        let params = |from| PartitionFetchParams { topic_id: Uuid([7; 16]), from, leader_epoch: 1 };
+        partitions.iter().map(|(partition, from)| (TopicPartition::new("t", *partition), params(*from))).collect()
     }
 
     #[test]
     fn only_changes_are_sent() {
         let mut session = FetchSession::default();
-        let step = session.next(wanted(&[(0, 10), (1, 20)]));
-        assert_eq!((step.session_id, step.epoch, step.ask.len()), (0, 0, 2));
+        let session_request = session.next(wanted(&[(0, 10), (1, 20)]));
+        assert_eq!((session_request.session_id, session_request.epoch, session_request.to_send.len()), (0, 0, 2));
         session.answered(ErrorCode::NONE, 42);
-        let step = session.next(wanted(&[(0, 10), (1, 25)]));
-        assert_eq!((step.session_id, step.epoch, step.ask.len(), step.forget.len()), (42, 1, 1, 0));
+        let session_request = session.next(wanted(&[(0, 10), (1, 25)]));
+        assert_eq!(
+            (
+                session_request.session_id,
+                session_request.epoch,
+                session_request.to_send.len(),
+                session_request.forget.len()
+            ),
+            (42, 1, 1, 0)
+        );
         session.answered(ErrorCode::NONE, 42);
-        let step = session.next(wanted(&[(1, 25)]));
-        assert_eq!((step.epoch, step.ask.len(), step.forget[0].0.partition), (2, 0, 0));
+        let session_request = session.next(wanted(&[(1, 25)]));
+        assert_eq!(
+            (session_request.epoch, session_request.to_send.len(), session_request.forget[0].0.partition),
+            (2, 0, 0)
+        );
     }
 
     #[test]
@@ -130,18 +142,18 @@ mod tests {
         session.answered(ErrorCode::NONE, 42);
         session.next(wanted(&[(0, 11)]));
         session.lost();
-        let step = session.next(wanted(&[(0, 11)]));
-        assert_eq!((step.session_id, step.epoch, step.ask.len()), (42, 0, 1));
+        let session_request = session.next(wanted(&[(0, 11)]));
+        assert_eq!((session_request.session_id, session_request.epoch, session_request.to_send.len()), (42, 0, 1));
         session.answered(ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0);
-        let step = session.next(wanted(&[(0, 11)]));
-        assert_eq!((step.session_id, step.epoch), (0, 0));
+        let session_request = session.next(wanted(&[(0, 11)]));
+        assert_eq!((session_request.session_id, session_request.epoch), (0, 0));
     }
 
     #[test]
     fn a_fetch_without_a_session_returns_every_partition() {
         let mut session = FetchSession::default();
         for _ in 0..3 {
-            assert_eq!(session.next(wanted(&[(0, 10)])).ask.len(), 1);
+            assert_eq!(session.next(wanted(&[(0, 10)])).to_send.len(), 1);
             session.answered(ErrorCode::NONE, 0);
         }
     }

@@ -54,7 +54,7 @@ pub struct InFlightBatch {
     topic_id: Uuid,
     /// When it was sent.
     at: Duration,
-    pub(crate) ready: SealedBatch,
+    pub(crate) sealed: SealedBatch,
 }
 
 /// The final result of a batch.
@@ -215,9 +215,9 @@ impl ProduceBatchScheduler {
     fn fail_older(&mut self, slot: usize, oldest: Duration, error: &ClientError, keeps_sent: bool) {
         let partition = &mut self.all[slot];
         if !keeps_sent {
-            for ready in partition.take_older(oldest) {
+            for sealed in partition.take_older(oldest) {
                 self.has_gaps = true;
-                self.results.fail(ready.delivery, ready.reserved, error.clone(), true);
+                self.results.fail(sealed.delivery, sealed.reserved, error.clone(), true);
             }
         }
         for waiting in partition.queue.take_older(oldest) {
@@ -262,8 +262,8 @@ impl ProduceBatchScheduler {
             self.identity = Some(identity);
         }
         for slot in ended {
-            for (ready, error) in self.all[slot].restart(identity) {
-                self.fail_refused(ready, error);
+            for (sealed, error) in self.all[slot].restart(identity) {
+                self.fail_refused(sealed, error);
             }
             self.activate(slot);
         }
@@ -304,11 +304,11 @@ impl ProduceBatchScheduler {
             let next = self.all[slot].next(&moment);
             self.results.joined.append(&mut self.all[slot].joined);
             match next {
-                PartitionSendAction::Batch(ready) => {
+                PartitionSendAction::Batch(sealed) => {
                     let (size, sent) = requests.entry(leader).or_default();
-                    *size += ready.bytes.len();
+                    *size += sealed.bytes.len();
                     let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);
-                    sent.push(InFlightBatch { slot, topic_id, at: turn.now, ready });
+                    sent.push(InFlightBatch { slot, topic_id, at: turn.now, sealed });
                 }
                 PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake(at)),
                 PartitionSendAction::NeedsIdentity => self.identifying.is_needed = true,
@@ -369,11 +369,11 @@ impl ProduceBatchScheduler {
     /// Returns the message for batches of one broker, and the highest version in which it can be sent.
     pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
         let (mut topics, mut most) = (Vec::<TopicProduceData>::new(), i16::MAX);
-        for InFlightBatch { slot, topic_id, ready, .. } in sent {
+        for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let queue = &self.all[*slot].queue;
             let data = PartitionProduceData {
                 index: queue.partition,
-                records: Some(ready.bytes.clone().into()),
+                records: Some(sealed.bytes.clone().into()),
                 ..Default::default()
             };
             match topics.iter_mut().find(|topic| *topic.name == *queue.topic) {

@@ -666,8 +666,8 @@ impl Simulation {
             guard = self.guard(transactional_id, joining, at, first).map_err(|code| joining.produce_refusal(code))?;
         }
         let partition = self.cluster.brokers[at].partition().unwrap();
-        let admission = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_as_leader(records.clone(), admission, self.cluster.now(), true);
+        let append_options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
+        let appended = partition.append_as_leader(records.clone(), append_options, self.cluster.now(), true);
         let (appended, replication) = appended.map_err(|error| error.code())?;
         if replication.is_some() {
             self.replicate_later(at);

@@ -70,7 +70,7 @@ fn transactions(fs: &SharedFs, partition: &TopicPartition, now: i64) -> Vec<usiz
         partition: partition.clone(),
         dir: Path::new(COPY).join(partition.to_string()),
         config: LogConfig::default(),
-        handles: FileCache::new(fs.clone(), 64),
+        file_cache: FileCache::new(fs.clone(), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -192,8 +192,8 @@ impl Simulation {
 
     fn append(&mut self, broker: usize, batch: Bytes, guard: TxnVerificationGuard) -> Result<(), ErrorCode> {
         let partition = self.cluster.brokers[broker].partition().ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
-        let admission = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
-        let appended = partition.append_as_leader(batch, admission, self.cluster.now(), true);
+        let append_options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
+        let appended = partition.append_as_leader(batch, append_options, self.cluster.now(), true);
         appended.map(drop).map_err(|error| error.code())
     }
 

@@ -9,11 +9,11 @@ use strandline_registry::avro::{AvroSchema, Kind, Name, Record, TypeId};
 
 use crate::avro::defaults::put_default;
 use crate::avro::types::{branch_names, branches};
-use crate::declared::view::{Member, View};
-use crate::given::{
+use crate::column_hints::{
     NAN, has_fractions, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, may_be_text, merged, merged_part,
     written_as,
 };
+use crate::declared::view::{Member, View};
 use crate::logical::Logical;
 use crate::write_cells::may_be_whole;
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
-use crate::Written;
+use crate::EncodeResult;
 use crate::avro::wire::{long, run};
 
 /// Writes the default of a field. `left` is the number of values that it may still have.
@@ -13,7 +13,7 @@ pub(crate) fn put_default(
     default: &Value,
     out: &mut Vec<u8>,
     left: &mut usize,
-) -> Written {
+) -> EncodeResult {
     *left = left.checked_sub(1).ok_or("its default is too large")?;
     let wrong = || format!("the default {default} cannot be written");
     match (schema.kind(id), default) {

@@ -8,8 +8,8 @@ use strandline_registry::avro::{AvroSchema, Name};
 use strandline_registry::document::Document;
 
 use crate::avro::compile::Change;
-use crate::avro::recipe::has_decimal;
-use crate::given::{has_fractions, may_be_text};
+use crate::avro::schema_proposal::has_decimal;
+use crate::column_hints::{has_fractions, may_be_text};
 use strandline_columns::types::{flat, item_of, pair_of};
 
 /// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for

@@ -7,7 +7,7 @@ mod compile;
 pub(crate) mod defaults;
 mod evolve;
 pub(crate) mod plan;
-pub(crate) mod recipe;
+pub(crate) mod schema_proposal;
 mod text;
 pub(crate) mod types;
 pub(crate) mod wire;

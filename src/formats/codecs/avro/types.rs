@@ -25,7 +25,7 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use crate::decoded::VALUE;
 use crate::logical::Logical;
 use strandline_columns::join::{joined, joined_fields};
-use strandline_columns::types::{Around, field, list, map, marked, names};
+use strandline_columns::types::{EnclosingTypes, field, list, map, marked, names};
 
 /// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
 /// has that name, and otherwise empty.
@@ -35,12 +35,12 @@ const MAX_FIXED: usize = 1024;
 
 /// A type of a schema.
 type Of<'a> = (&'a AvroSchema, TypeId);
-type Records = Around<(usize, TypeId)>;
+type Records = EnclosingTypes<(usize, TypeId)>;
 
 /// Returns the type of a column for whole values of these schemas.
 pub(crate) fn column_type(schemas: &[&AvroSchema]) -> DataType {
     let roots: Vec<Of<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
-    kind_of(&roots, &mut Around::new())
+    kind_of(&roots, &mut EnclosingTypes::new())
 }
 
 /// Returns the columns for the fields of these schemas' values.

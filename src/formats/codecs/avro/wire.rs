@@ -2,7 +2,7 @@
 
 use strandline_registry::protobuf::wire::{put_varint, zigzag};
 
-use crate::Written;
+use crate::EncodeResult;
 
 #[inline]
 pub(crate) fn long(out: &mut Vec<u8>, number: i64) {
@@ -15,7 +15,7 @@ pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.
-pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> Written {
+pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> EncodeResult {
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
     let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
     let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);

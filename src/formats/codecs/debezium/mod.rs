@@ -12,10 +12,10 @@
 pub(crate) mod connect;
 
 use arrow_schema::{DataType, Fields, TimeUnit};
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, Value as Wire};
-use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema};
+use strandline_registry::protobuf::{Field, FieldType, Message, ProtoSchema, ResolvedType};
 
 use crate::avro::plan::Targets;
 use crate::avro::types::branches;
@@ -201,7 +201,11 @@ impl Plan {
         let number = |message: &Message, name: &str| find(message, name).map(|field| field.number.unsigned_abs());
         let inner = |field: &str| {
             let kind = Some(&find(message, field)?.kind).filter(|kind| matches!(kind, FieldType::Named(_)))?;
-            if let (full, Found::Message(inner)) = schema.type_of(kind, name)? { Some((full, inner)) } else { None }
+            if let (full, ResolvedType::Message(inner)) = schema.type_of(kind, name)? {
+                Some((full, inner))
+            } else {
+                None
+            }
         };
         let operation = number(message, OPERATION).ok_or(NO_CHANGE)?;
         let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
@@ -213,9 +217,9 @@ impl Plan {
     }
 
     /// Reads a change into the next row of the columns. Returns by how many bytes it has grown them.
-    pub(crate) fn read(&self, schema: &Parsed, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
+    pub(crate) fn read(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         let grown = match (self, schema) {
-            (Plan::Avro { record, steps, before, after, own }, Parsed::Avro(schema)) => {
+            (Plan::Avro { record, steps, before, after, own }, ParsedSchema::Avro(schema)) => {
                 let (mut operation, mut time, mut input) = (None, None, avro::Input::new(schema, data));
                 let mut rows = [None; 2];
                 // Otherwise the whole change is null.
@@ -249,7 +253,7 @@ impl Plan {
                 own.push(operation, time, cells, row, &input.budget)?;
                 input.budget.end()
             }
-            (Plan::Protobuf { numbers, row: plan, own }, Parsed::Protobuf(schema)) => {
+            (Plan::Protobuf { numbers, row: plan, own }, ParsedSchema::Protobuf(schema)) => {
                 let (mut before, mut after, mut operation, mut time) = (None, None, None, None);
                 let mut reader = Reader::new(data);
                 while let Some((number, value)) = reader.field()? {

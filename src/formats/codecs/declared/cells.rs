@@ -12,10 +12,10 @@ use arrow_cast::display::array_value_to_string;
 use arrow_schema::{DataType, IntervalUnit, TimeUnit};
 use strandline_columns::types::absent_id;
 
-use super::datum::{DAY, Datum, Each, Parts, short_float};
+use super::datum::{CompositeDatum, DAY, Datum, EntryVisitor, short_float};
 use super::vectors::Vector;
 use super::view::{Member, View};
-use crate::Written;
+use crate::EncodeResult;
 use crate::texts::nanos;
 use crate::write_cells::{as_text, is_nan, is_null};
 
@@ -55,7 +55,7 @@ enum Values<'a> {
     NanAsNull(Box<Cells<'a>>),
 }
 
-type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> Written;
+type Take<'a> = &'a mut dyn FnMut(Datum<'_>) -> EncodeResult;
 
 impl<'a> Cells<'a> {
     pub(super) fn new(view: &'a View, column: &'a ArrayRef) -> Cells<'a> {
@@ -86,7 +86,7 @@ impl<'a> Cells<'a> {
 
     /// Calls `take` with a cell. It is inlined into the loops over the cells, so a usual value costs no further call.
     #[inline(always)]
-    pub(super) fn cell(&self, row: usize, mut take: impl FnMut(Datum<'_>) -> Written) -> Written {
+    pub(super) fn cell(&self, row: usize, mut take: impl FnMut(Datum<'_>) -> EncodeResult) -> EncodeResult {
         let datum = match &self.values {
             _ if self.nulls.is_some_and(|nulls| nulls.is_null(row)) => self.null,
             Values::Null => self.null,
@@ -105,7 +105,7 @@ impl<'a> Cells<'a> {
     }
 
     #[inline(never)]
-    fn other(&self, row: usize, take: Take<'_>) -> Written {
+    fn other(&self, row: usize, take: Take<'_>) -> EncodeResult {
         let range = |ends: &[i64]| ends[row] as usize..ends[row + 1] as usize;
         match &self.values {
             Values::Record(fields) => take(Datum::Map(&Row { fields, row, skips_nulls: false }, "")),
@@ -146,7 +146,7 @@ impl<'a> Cells<'a> {
         (!has_null && !vector.has_nan()).then_some(vector)
     }
 
-    fn rare(&self, view: &View, row: usize, take: Take<'_>) -> Written {
+    fn rare(&self, view: &View, row: usize, take: Take<'_>) -> EncodeResult {
         use DataType::*;
         let column = self.column;
         let integer = || match column.data_type() {
@@ -194,7 +194,7 @@ impl<'a> Cells<'a> {
 
     /// Calls `take` with the description of a cell that no type takes.
     #[cold]
-    fn unfit(&self, row: usize, take: Take<'_>) -> Written {
+    fn unfit(&self, row: usize, take: Take<'_>) -> EncodeResult {
         take(Datum::Other(&self.shown(row)))
     }
 
@@ -272,8 +272,8 @@ struct Row<'a, 'c> {
     skips_nulls: bool,
 }
 
-impl Parts for Row<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Row<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         for (name, cells) in self.fields {
             let is_left_out = cells.is_absent(self.row) || self.skips_nulls && cells.is_null(self.row);
             if !is_left_out {
@@ -287,12 +287,12 @@ impl Parts for Row<'_, '_> {
 /// The items of a list.
 struct Items<'a, 'c>(&'a Cells<'c>, Range<usize>);
 
-impl Parts for Items<'_, '_> {
+impl CompositeDatum for Items<'_, '_> {
     fn vector(&self) -> Option<Vector<'_>> {
         self.0.vector(self.1.clone())
     }
 
-    fn each(&self, each: Each<'_>) -> Written {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         self.1.clone().try_for_each(|row| self.0.cell(row, |item| each(Datum::Null, item)))
     }
 }
@@ -300,8 +300,8 @@ impl Parts for Items<'_, '_> {
 /// The keys and the values of a map.
 struct Entries<'a, 'c>(&'a [Cells<'c>; 2], Range<usize>);
 
-impl Parts for Entries<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Entries<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         let [keys, values] = self.0;
         self.1.clone().try_for_each(|row| keys.cell(row, |key| values.cell(row, |value| each(key, value))))
     }
@@ -310,8 +310,8 @@ impl Parts for Entries<'_, '_> {
 /// A list whose first item is a key.
 struct Pair<'a, 'c>(&'a [Cells<'c>; 2], Range<usize>);
 
-impl Parts for Pair<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Pair<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         let Pair(pair, rows) = self;
         rows.clone().try_for_each(|row| pair[usize::from(row > rows.start)].cell(row, |item| each(Datum::Null, item)))
     }
@@ -320,8 +320,8 @@ impl Parts for Pair<'_, '_> {
 /// A cell for several branches of a union: see [`Datum::Choices`].
 struct Choices<'a, 'c>(&'a [(usize, Cells<'c>)], usize);
 
-impl Parts for Choices<'_, '_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Choices<'_, '_> {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         let mut first = None;
         for (at, cells) in self.0 {
             let Err(problem) = cells.cell(self.1, |cell| each(Datum::Int(*at as i128), cell)) else { return Ok(()) };

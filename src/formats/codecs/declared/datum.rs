@@ -7,7 +7,7 @@ use strandline_json::write::{self, Style};
 use strandline_json::{number, raw, time};
 
 use super::vectors::Vector;
-use crate::Written;
+use crate::EncodeResult;
 
 pub(super) const SECOND: i128 = 1_000_000_000;
 pub(super) const DAY: i128 = 86_400 * SECOND;
@@ -44,12 +44,12 @@ pub enum Datum<'a> {
     /// A duration.
     Duration(i128),
     /// A list.
-    List(&'a dyn Parts),
+    List(&'a dyn CompositeDatum),
     /// A record or a map, with the name of its class if it has one.
-    Map(&'a dyn Parts, &'a str),
+    Map(&'a dyn CompositeDatum, &'a str),
     /// A value for an Avro union, whose parts are the indexes of branches with the value for each. They are tried in their
     /// order: the parts end with the first one that is taken.
-    Choices(&'a dyn Parts),
+    Choices(&'a dyn CompositeDatum),
     /// Any value as JSON text, in which bytes are hexadecimal digits.
     Json(&'a str),
     /// A serialized Protobuf message, after its full name.
@@ -59,21 +59,21 @@ pub enum Datum<'a> {
 }
 
 /// Takes the key and the value of a part. The key of a list's item is null.
-pub type Each<'a> = &'a mut dyn FnMut(Datum<'_>, Datum<'_>) -> Written;
+pub type EntryVisitor<'a> = &'a mut dyn FnMut(Datum<'_>, Datum<'_>) -> EncodeResult;
 
 /// A value that contains others.
-pub trait Parts {
+pub trait CompositeDatum {
     /// Calls `each` for all parts, in their order.
     ///
     /// # Errors
     /// The first error of `each`.
-    fn each(&self, each: Each<'_>) -> Written;
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult;
 
     /// Calls `each` for the parts that a record gets. A part with several names has the one for which the record has a `place`.
     ///
     /// # Errors
     /// The first error of `each`.
-    fn each_field(&self, _place: &dyn Fn(&str) -> Place, each: Each<'_>) -> Written {
+    fn each_field(&self, _place: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> EncodeResult {
         self.each(each)
     }
 
@@ -85,7 +85,7 @@ pub trait Parts {
 
 /// What a record has for a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum FieldLookup {
     /// A field that each value must have.
     Required,
     /// A field that a value may lack.
@@ -109,8 +109,8 @@ pub(super) fn decimal_digits(unscaled: i128, scale: i8) -> String {
 /// A list or an object in valid JSON.
 struct Json<'a>(&'a [u8]);
 
-impl Parts for Json<'_> {
-    fn each(&self, each: Each<'_>) -> Written {
+impl CompositeDatum for Json<'_> {
+    fn each(&self, each: EntryVisitor<'_>) -> EncodeResult {
         for item in raw::items(self.0).unwrap_or_default() {
             of_json(item, &mut |item| each(Datum::Null, item))?;
         }
@@ -122,7 +122,7 @@ impl Parts for Json<'_> {
 }
 
 /// Calls `take` with the value of valid JSON that has no whitespace around it.
-pub(super) fn of_json(json: &[u8], take: &mut dyn FnMut(Datum<'_>) -> Written) -> Written {
+pub(super) fn of_json(json: &[u8], take: &mut dyn FnMut(Datum<'_>) -> EncodeResult) -> EncodeResult {
     match json {
         b"null" => take(Datum::Null),
         b"true" | b"false" => take(Datum::Bool(json == b"true")),

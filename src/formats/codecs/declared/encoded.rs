@@ -3,17 +3,17 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Declared, Warnings};
-use crate::Written;
+use super::{DeclaredSchema, FieldWarnings};
+use crate::EncodeResult;
 
 /// The values of all rows of a table.
 #[derive(Debug)]
 pub struct EncodedValues {
-    declared: Arc<Declared>,
+    declared: Arc<DeclaredSchema>,
     /// The values one after the other, without the id of their schema, which may not be registered yet.
     bytes: Vec<u8>,
     rows: Vec<Encoded>,
-    warnings: Warnings,
+    warnings: FieldWarnings,
 }
 
 /// What has become of one row.
@@ -26,8 +26,8 @@ enum Encoded {
 
 impl EncodedValues {
     /// Creates it without rows.
-    pub fn new(declared: Arc<Declared>) -> EncodedValues {
-        EncodedValues { declared, bytes: Vec::new(), rows: Vec::new(), warnings: Warnings::new() }
+    pub fn new(declared: Arc<DeclaredSchema>) -> EncodedValues {
+        EncodedValues { declared, bytes: Vec::new(), rows: Vec::new(), warnings: FieldWarnings::new() }
     }
 
     /// Adds a row whose record has no value.
@@ -41,7 +41,7 @@ impl EncodedValues {
     /// The error of `write` that ends the table.
     pub fn push<E>(
         &mut self,
-        write: impl FnOnce(&mut Vec<u8>, &mut Warnings) -> Result<Written, E>,
+        write: impl FnOnce(&mut Vec<u8>, &mut FieldWarnings) -> Result<EncodeResult, E>,
     ) -> Result<bool, E> {
         let start = self.bytes.len();
         let written = write(&mut self.bytes, &mut self.warnings)?;

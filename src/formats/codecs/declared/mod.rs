@@ -29,19 +29,19 @@ use serde_json::Value;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
-use strandline_registry::{Definition, Parsed, Reference, SchemaType};
+use strandline_registry::{Definition, ParsedSchema, Reference, SchemaType};
 
-pub use self::datum::{Datum, Each, Parts, Place, short_float};
+pub use self::datum::{CompositeDatum, Datum, EntryVisitor, FieldLookup, short_float};
 pub use self::encoded::EncodedValues;
 pub use self::rows::{DeclaredRows, RowWriter};
-use self::types::{Compiled, Node, Type};
-pub use self::write::Fit;
-use crate::avro::recipe::record_name;
-use crate::{Error, Written};
+use self::types::{CompiledTypes, Node, Type};
+pub use self::write::TypeCoercion;
+use crate::avro::schema_proposal::record_name;
+use crate::{EncodeResult, Error};
 pub use vectors::Vector;
 
 /// The warning for each field with a value that was written, and that probably means something else.
-pub type Warnings = BTreeMap<String, String>;
+pub type FieldWarnings = BTreeMap<String, String>;
 
 /// A schema as the user gives it.
 #[derive(Debug, Clone, Default)]
@@ -63,9 +63,9 @@ pub struct Declaration {
 
 /// A compiled schema for the keys or the values of one topic.
 #[derive(Debug)]
-pub struct Declared {
-    types: Compiled,
-    parsed: Arc<Parsed>,
+pub struct DeclaredSchema {
+    types: CompiledTypes,
+    parsed: Arc<ParsedSchema>,
     kind: SchemaType,
     declaration: Declaration,
     /// The bytes in front of each value, once the schema has an id. Plain JSON has none.
@@ -115,19 +115,19 @@ pub fn latest_format<'a>(
 ) -> BoxFuture<'a, Result<Option<&'static str>, Error>> {
     Box::pin(async move {
         Ok(registry.latest(&subject(registry, topic, is_key, None)).await?.map(|latest| match *latest.parsed {
-            Parsed::Avro(_) => "avro",
-            Parsed::Json(_) => "json-schema",
-            Parsed::Protobuf(_) => "protobuf",
+            ParsedSchema::Avro(_) => "avro",
+            ParsedSchema::Json(_) => "json-schema",
+            ParsedSchema::Protobuf(_) => "protobuf",
         }))
     })
 }
 
-impl Declared {
+impl DeclaredSchema {
     /// Parses and compiles a schema. It makes no request.
     ///
     /// # Errors
     /// The text is no schema, or not one of its format.
-    pub fn new(declaration: Declaration) -> Result<Declared, String> {
+    pub fn new(declaration: Declaration) -> Result<DeclaredSchema, String> {
         let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
         let own = language_of(&declaration.text);
         let kind = named.map_or(own, |named| named.unwrap_or(SchemaType::Json));
@@ -140,22 +140,37 @@ impl Declared {
         }
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));
-        let parsed = Parsed::read(kind, &declaration.text, &imports.collect::<Vec<_>>())
+        let parsed = ParsedSchema::read(kind, &declaration.text, &imports.collect::<Vec<_>>())
             .map_err(|problem| format!("the schema is not valid {kind}: {problem}"))?;
-        let declared = Declared::compiled(Arc::new(parsed), kind, declaration)?;
+        let declared = DeclaredSchema::compiled(Arc::new(parsed), kind, declaration)?;
         if named == Some(None) {
             declared.prefix.get_or_init(Vec::new);
         }
         Ok(declared)
     }
 
-    fn compiled(parsed: Arc<Parsed>, kind: SchemaType, declaration: Declaration) -> Result<Declared, String> {
-        Ok(Declared { types: Compiled::of(&parsed, &declaration)?, parsed, kind, declaration, prefix: OnceLock::new() })
+    fn compiled(
+        parsed: Arc<ParsedSchema>,
+        kind: SchemaType,
+        declaration: Declaration,
+    ) -> Result<DeclaredSchema, String> {
+        Ok(DeclaredSchema {
+            types: CompiledTypes::of(&parsed, &declaration)?,
+            parsed,
+            kind,
+            declaration,
+            prefix: OnceLock::new(),
+        })
     }
 
     /// Compiles a schema that inference has found or proposed. `message` is the full name of a Protobuf message.
-    pub(crate) fn inferred(parsed: Arc<Parsed>, kind: SchemaType, message: Option<String>) -> Result<Declared, Error> {
-        Declared::compiled(parsed, kind, Declaration { message, ..Declaration::default() }).map_err(Error::Invalid)
+    pub(crate) fn inferred(
+        parsed: Arc<ParsedSchema>,
+        kind: SchemaType,
+        message: Option<String>,
+    ) -> Result<DeclaredSchema, Error> {
+        DeclaredSchema::compiled(parsed, kind, Declaration { message, ..Declaration::default() })
+            .map_err(Error::Invalid)
     }
 
     /// Returns the latest schema of a topic's keys or values; `None` if the subject has none in this language.
@@ -166,24 +181,24 @@ impl Declared {
         registry: &'a RegistryClient,
         (topic, is_key): (&'a str, bool),
         kind: SchemaType,
-    ) -> BoxFuture<'a, Result<Option<Declared>, Error>> {
+    ) -> BoxFuture<'a, Result<Option<DeclaredSchema>, Error>> {
         Box::pin(async move {
             let Some(latest) = registry.latest(&subject(registry, topic, is_key, None)).await? else { return Ok(None) };
             let own = match &*latest.parsed {
-                Parsed::Avro(_) => SchemaType::Avro,
-                Parsed::Json(_) => SchemaType::Json,
-                Parsed::Protobuf(_) => SchemaType::Protobuf,
+                ParsedSchema::Avro(_) => SchemaType::Avro,
+                ParsedSchema::Json(_) => SchemaType::Json,
+                ParsedSchema::Protobuf(_) => SchemaType::Protobuf,
             };
             if own != kind {
                 return Ok(None);
             }
-            let declared = Declared::inferred(latest.parsed, kind, None)?;
+            let declared = DeclaredSchema::inferred(latest.parsed, kind, None)?;
             declared.set_id(latest.id);
             Ok(Some(declared))
         })
     }
 
-    /// Returns whether [`Declared::register`] must be called before a value is written.
+    /// Returns whether [`DeclaredSchema::register`] must be called before a value is written.
     pub fn needs_id(&self) -> bool {
         self.prefix.get().is_none()
     }
@@ -241,8 +256,8 @@ impl Declared {
     /// Returns whether inference would choose the same type for any rows that fit: the schema is Avro, or has one message.
     pub fn is_unambiguous(&self) -> bool {
         match &*self.parsed {
-            Parsed::Protobuf(schema) => schema.file().messages.len() == 1,
-            parsed => matches!(parsed, Parsed::Avro(_)),
+            ParsedSchema::Protobuf(schema) => schema.file().messages.len() == 1,
+            parsed => matches!(parsed, ParsedSchema::Avro(_)),
         }
     }
 
@@ -270,16 +285,22 @@ impl Declared {
         Some(selected.map(|field| field.name.clone()).collect())
     }
 
-    /// Appends a value, without the [`Declared::prefix`].
+    /// Appends a value, without the [`DeclaredSchema::prefix`].
     ///
     /// # Errors
     /// A sentence with the field, its value and its type.
-    pub fn write(&self, datum: Datum<'_>, fit: Fit, out: &mut Vec<u8>, warnings: &mut Warnings) -> Written {
+    pub fn write(
+        &self,
+        datum: Datum<'_>,
+        fit: TypeCoercion,
+        out: &mut Vec<u8>,
+        warnings: &mut FieldWarnings,
+    ) -> EncodeResult {
         let start = out.len();
         write::write(self, datum, fit, out, warnings).map_err(described)?;
         match &*self.parsed {
             // The types have all that a generated schema says.
-            Parsed::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
+            ParsedSchema::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
                 .check(schema.root(), &out[start..])
                 .map_err(|problem| format!("it is not valid under the JSON Schema: {problem}")),
             _ => Ok(()),

@@ -9,14 +9,14 @@ use parking_lot::Mutex;
 use super::cells::Cells;
 use super::types::{Record, Type};
 use super::view::View;
-use super::{Declared, Fit, Warnings, described, write};
+use super::{DeclaredSchema, FieldWarnings, TypeCoercion, described, write};
 use crate::decoded::VALUE;
 use crate::write_cells::{recast, widest};
 
 /// How rows become keys or values with a schema.
 #[derive(Debug)]
 pub struct DeclaredRows {
-    declared: Arc<Declared>,
+    declared: Arc<DeclaredSchema>,
     /// The index of each column in the table, and the type to which it is cast.
     columns: Vec<(usize, DataType)>,
     /// The view of the only column if that is the value itself, and otherwise that of a struct of all columns.
@@ -24,13 +24,13 @@ pub struct DeclaredRows {
     is_alone: bool,
     /// Whether such a column's null is written under the schema. Otherwise its record has no value.
     writes_null: bool,
-    warnings: Mutex<Warnings>,
+    warnings: Mutex<FieldWarnings>,
 }
 
 impl DeclaredRows {
     /// Creates it for these columns, each with its index in the table. A column that is given `alone` is the value itself, unless
     /// the schema is a record with a field of its name.
-    pub fn new(declared: Arc<Declared>, columns: &[(usize, &Field)], alone: bool) -> DeclaredRows {
+    pub fn new(declared: Arc<DeclaredSchema>, columns: &[(usize, &Field)], alone: bool) -> DeclaredRows {
         let is_field = |column: &Field| declared.fields().is_some_and(|names| names.contains(column.name()));
         let (whole, is_alone) = match columns {
             [(_, only)] if alone && !is_field(only) => (Field::clone(only), true),
@@ -45,7 +45,7 @@ impl DeclaredRows {
 
     /// Creates it with a view of the only column if that `is_alone`, and otherwise with one of a struct of all columns.
     pub(crate) fn viewed(
-        declared: Arc<Declared>,
+        declared: Arc<DeclaredSchema>,
         columns: &[(usize, &Field)],
         view: View,
         is_alone: bool,
@@ -131,13 +131,13 @@ impl RowWriter<'_> {
         let out = &mut self.out;
         out.clear();
         out.extend_from_slice(declared.prefix());
-        let mut found = Warnings::new();
+        let mut found = FieldWarnings::new();
         match (&self.ordered, self.cells.fields()) {
             (Some((record, order)), Some(columns)) => {
                 let cells = order.iter().map(|index| index.map(|index| &columns[index].1));
                 write::write_row(declared, record, cells, row, out, &mut found).map_err(described)?;
             }
-            _ => self.cells.cell(row, |datum| declared.write(datum, Fit::Exact, out, &mut found))?,
+            _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Exact, out, &mut found))?,
         }
         if !found.is_empty() {
             let mut known = warnings.lock();

@@ -5,7 +5,7 @@ use arrow_schema::{DataType, TimeUnit};
 use strandline_columns::types::mistaken_unit;
 use strandline_common::datetime;
 use strandline_common::ids::Uuid;
-use strandline_json::number::{self, Parts};
+use strandline_json::number::{self, NumberParts};
 use strandline_registry::SchemaType::{Avro, Json, Protobuf};
 use strandline_registry::definition::guid_bytes;
 use strandline_registry::protobuf::Scalar;
@@ -14,13 +14,13 @@ use strandline_registry::protobuf::wire::{put_number, put_varint, zigzag};
 use super::datum::{DAY, Datum, SECOND};
 use super::model::is_equal;
 use super::types::{Node, Type};
-use super::write::{Fit, Writer};
+use super::write::{TypeCoercion, Writer};
 use crate::avro::wire::{long, put_decimal};
 use crate::texts::{decimal, nanos};
 
 impl Writer<'_> {
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
-        let converts = self.fit == Fit::Exact;
+        let converts = self.fit == TypeCoercion::Exact;
         match (&node.kind, datum) {
             (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
                 if self.form == Json =>
@@ -40,7 +40,7 @@ impl Writer<'_> {
             (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
             // It must be the same number, or have the same digits, such as 9.99.
-            (Type::Float, _) if self.fit != Fit::Own => {
+            (Type::Float, _) if self.fit != TypeCoercion::Own => {
                 let number = self.double(datum)?;
                 let float = number as f32;
                 let is_same = f64::from(float) == number || number.is_nan() || float.to_string().parse() == Ok(number);
@@ -71,7 +71,7 @@ impl Writer<'_> {
                     Datum::Float(number) if converts => format!("{number:e}"),
                     _ => return None,
                 };
-                let digits = Parts::of(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
+                let digits = NumberParts::of(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.form {
                     Json | Protobuf => self.out.extend_from_slice(decimal(&bytes, *scale).ok()?.as_bytes()),
@@ -136,14 +136,16 @@ impl Writer<'_> {
     #[inline]
     fn double(&self, datum: Datum<'_>) -> Option<f64> {
         match datum {
-            Datum::Float(number) => (self.fit != Fit::Inferred || !number.is_nan()).then_some(number),
-            Datum::Int(number) if self.fit != Fit::Own => {
+            Datum::Float(number) => (self.fit != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
+            Datum::Int(number) if self.fit != TypeCoercion::Own => {
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
             Datum::Digits(digits) if self.is_of_json => number::exact(digits.as_bytes()),
-            Datum::Digits(digits) if self.fit == Fit::Exact => number::nearest(digits.as_bytes())
+            Datum::Digits(digits) if self.fit == TypeCoercion::Exact => number::nearest(digits.as_bytes())
                 .or_else(|| digits.parse().ok().filter(|double: &f64| double.is_finite()))
-                .filter(|double| Parts::of(format!("{double:e}").as_bytes()) == Parts::of(digits.as_bytes())),
+                .filter(|double| {
+                    NumberParts::of(format!("{double:e}").as_bytes()) == NumberParts::of(digits.as_bytes())
+                }),
             _ => None,
         }
     }
@@ -169,14 +171,14 @@ impl Writer<'_> {
             _ => (DAY, None),
         };
         let nanos = match (kind, datum) {
-            (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != Fit::Exact => {
+            (Timestamp(_, None), Datum::Timestamp(_, true)) if self.form == Avro && self.fit != TypeCoercion::Exact => {
                 return None;
             }
             (Timestamp(..), Datum::Timestamp(nanos, _))
             | (Date32, Datum::Date(nanos))
             | (Time32(_) | Time64(_), Datum::Time(nanos))
             | (Duration(_), Datum::Duration(nanos)) => nanos,
-            _ if self.fit != Fit::Exact => return None,
+            _ if self.fit != TypeCoercion::Exact => return None,
             (Timestamp(..), Datum::Date(nanos)) | (Date32, Datum::Timestamp(nanos, _)) => nanos,
             (Timestamp(..) | Date32, Datum::Text(text)) => datetime::parse_nanos(text)?,
             (Duration(_), Datum::Text(text)) => datetime::parse_duration_nanos(text)?,

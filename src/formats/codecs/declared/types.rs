@@ -4,13 +4,13 @@ use std::collections::HashMap;
 
 use arrow_schema::{DataType, TimeUnit};
 use serde_json::Value;
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::document::address;
 use strandline_registry::json::{self, JsonSchema};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::wire::zigzag;
-use strandline_registry::protobuf::{FieldType, Found, Label, Message, ProtoSchema, Scalar};
+use strandline_registry::protobuf::{FieldType, Label, Message, ProtoSchema, ResolvedType, Scalar};
 
 use super::Declaration;
 use super::model::restricted;
@@ -114,7 +114,7 @@ pub(super) enum Missing {
 
 /// The types of a schema.
 #[derive(Debug, Default)]
-pub(super) struct Compiled {
+pub(super) struct CompiledTypes {
     pub(super) nodes: Vec<Node>,
     pub(super) root: usize,
     /// The full name of the root, if it has one.
@@ -123,19 +123,19 @@ pub(super) struct Compiled {
     pub(super) path: Option<Vec<usize>>,
 }
 
-impl Compiled {
-    pub(super) fn of(parsed: &Parsed, declaration: &Declaration) -> Result<Compiled, String> {
+impl CompiledTypes {
+    pub(super) fn of(parsed: &ParsedSchema, declaration: &Declaration) -> Result<CompiledTypes, String> {
         let defaults = declaration.defaults.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut compiler = Compiler { nodes: Vec::new(), known: HashMap::new(), defaults, depth: 0 };
         compiler.add(Type::Any, "a JSON-compatible value");
         compiler.add(Type::Text, "string");
         let (root, name, path) = match parsed {
-            Parsed::Avro(schema) => (compiler.avro(schema, schema.root())?, schema.name(), None),
-            Parsed::Json(schema) => {
+            ParsedSchema::Avro(schema) => (compiler.avro(schema, schema.root())?, schema.name(), None),
+            ParsedSchema::Json(schema) => {
                 let title = schema.root().value["title"].as_str().map(str::to_owned);
                 (compiler.json(schema, schema.root())?, title, None)
             }
-            Parsed::Protobuf(schema) => {
+            ParsedSchema::Protobuf(schema) => {
                 let file = schema.file();
                 let path =
                     declaration.message.as_ref().map_or(Some(vec![0]), |it| path(&file.messages, &file.package, it));
@@ -147,7 +147,7 @@ impl Compiled {
         let model = declaration.model.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let root = model.map_or(root, |model| restricted(&mut compiler.nodes, root, &model));
         set_direct(&mut compiler.nodes, parsed);
-        Ok(Compiled { nodes: compiler.nodes, root, name, path })
+        Ok(CompiledTypes { nodes: compiler.nodes, root, name, path })
     }
 
     /// Returns the only type of a union beside null, the type in a wrapper, and any other type itself.
@@ -155,7 +155,7 @@ impl Compiled {
         &self.node_without_null(id).kind
     }
 
-    /// As [`Compiled::without_null`], with the name of that type.
+    /// As [`CompiledTypes::without_null`], with the name of that type.
     pub(super) fn node_without_null(&self, id: usize) -> &Node {
         let inner = match &self.nodes[id].kind {
             Type::Wrapper(inner) => *inner,
@@ -200,26 +200,26 @@ fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
 }
 
 /// Returns how a field is written directly, if it can be.
-fn direct(nodes: &[Node], field: &Field, parsed: &Parsed) -> Option<Direct> {
+fn direct(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct> {
     let node = &nodes[field.kind];
     let is_null = |id: usize| matches!(nodes[id].kind, Type::Null);
     match (parsed, &node.kind) {
-        (Parsed::Json(_), _) => None,
-        (Parsed::Protobuf(_), _) => {
+        (ParsedSchema::Json(_), _) => None,
+        (ParsedSchema::Protobuf(_), _) => {
             let tag = u64::from(field.number) << 3 | wire_type(node);
             field.oneof.is_none().then_some(Direct { kind: field.kind, lead: Some(tag), null: None })
         }
-        (Parsed::Avro(_), Type::Union(branches)) => match branches[..] {
+        (ParsedSchema::Avro(_), Type::Union(branches)) => match branches[..] {
             [null, kind] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(1)), null: Some(zigzag(0)) }),
             [kind, null] if is_null(null) => Some(Direct { kind, lead: Some(zigzag(0)), null: Some(zigzag(1)) }),
             _ => None,
         },
-        (Parsed::Avro(_), _) => Some(Direct { kind: field.kind, lead: None, null: None }),
+        (ParsedSchema::Avro(_), _) => Some(Direct { kind: field.kind, lead: None, null: None }),
     }
 }
 
 /// Sets [`Field::direct`] in all records.
-fn set_direct(nodes: &mut [Node], parsed: &Parsed) {
+fn set_direct(nodes: &mut [Node], parsed: &ParsedSchema) {
     for id in 0..nodes.len() {
         let Type::Record(record) = &nodes[id].kind else { continue };
         let found: Vec<_> = record.fields.iter().map(|field| direct(nodes, field, parsed)).collect();
@@ -326,7 +326,7 @@ impl Compiler {
             let is_required =
                 field.label == Some(Label::Required) || feature("field_presence") == Some("LEGACY_REQUIRED");
             let single = self.field_type(schema, scope, &field.kind)?;
-            let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Message(_))));
+            let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Message(_))));
             let is_many = field.is_repeated() || matches!(field.kind, FieldType::Map(..));
             let missing = match &self.defaults {
                 Some(all) => {
@@ -358,8 +358,8 @@ impl Compiler {
                 let kind = Type::Map(self.scalar(*key), self.field_type(schema, scope, value)?);
                 self.add(kind, "a map")
             }
-            (_, Some((name, Found::Message(message)))) => self.message(schema, name, message)?,
-            (_, Some((name, Found::Enum(own)))) => {
+            (_, Some((name, ResolvedType::Message(message)))) => self.message(schema, name, message)?,
+            (_, Some((name, ResolvedType::Enum(own)))) => {
                 let id = self.add(Type::Enum(own.values.iter().map(|it| (it.name.clone(), it.number)).collect()), name);
                 self.nodes[id].scalar = Some(Scalar::Int32);
                 id

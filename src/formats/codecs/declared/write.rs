@@ -11,10 +11,10 @@ use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::put_varint;
 
 use super::cells::Cells;
-use super::datum::{DAY, Datum, Parts, Place, decimal_digits, of_json};
+use super::datum::{CompositeDatum, DAY, Datum, FieldLookup, decimal_digits, of_json};
 use super::types::{ANY, Field, Missing, Node, Record, TEXT, Type};
-use super::{Declared, Warnings, vectors};
-use crate::Written;
+use super::{DeclaredSchema, FieldWarnings, vectors};
+use crate::EncodeResult;
 use crate::avro::wire::{long, put_decimal};
 use crate::decoded::VALUE;
 
@@ -29,39 +29,39 @@ const GROUP: u64 = 3;
 
 /// Which values a type takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
-pub enum Fit {
+pub enum TypeCoercion {
     /// Only those of its own kind.
     Own,
     /// Only those for which inference would keep the schema, so that a list of dicts need not become columns first.
-    Inferred,
+    SchemaOrigin,
     /// All that can be converted exactly.
     Exact,
 }
 
 pub(super) struct Writer<'a> {
-    pub(super) declared: &'a Declared,
+    pub(super) declared: &'a DeclaredSchema,
     nodes: &'a [Node],
     pub(super) form: SchemaType,
     pub(super) out: &'a mut Vec<u8>,
-    pub(super) fit: Fit,
+    pub(super) fit: TypeCoercion,
     /// Whether the current value comes from JSON text.
     pub(super) is_of_json: bool,
     /// The index and the bytes of each field that was written for the records around the current value.
     written: Vec<(usize, Range<usize>)>,
     /// A number of the current field that was written as a time of this type, and that may mean another one.
     pub(super) doubt: Option<(i128, DataType)>,
-    warnings: &'a mut Warnings,
+    warnings: &'a mut FieldWarnings,
     depth: usize,
     attempts: usize,
 }
 
 pub(super) fn write(
-    declared: &Declared,
+    declared: &DeclaredSchema,
     datum: Datum<'_>,
-    fit: Fit,
+    fit: TypeCoercion,
     out: &mut Vec<u8>,
-    warnings: &mut Warnings,
-) -> Written {
+    warnings: &mut FieldWarnings,
+) -> EncodeResult {
     let mut writer = Writer::new(declared, fit, out, warnings);
     writer.written.reserve(32);
     // Confluent's serializers write bytes alone without their length, as Protobuf does within a field.
@@ -75,14 +75,14 @@ pub(super) fn write(
 
 /// Writes a row as a record of Avro or Protobuf. `columns` has the cells for each of its fields, none of which is in a oneof.
 pub(super) fn write_row<'c>(
-    declared: &Declared,
+    declared: &DeclaredSchema,
     record: &Record,
     columns: impl Iterator<Item = Option<&'c Cells<'c>>>,
     row: usize,
     out: &mut Vec<u8>,
-    warnings: &mut Warnings,
-) -> Written {
-    let mut writer = Writer::new(declared, Fit::Exact, out, warnings);
+    warnings: &mut FieldWarnings,
+) -> EncodeResult {
+    let mut writer = Writer::new(declared, TypeCoercion::Exact, out, warnings);
     for (field, cells) in record.fields.iter().zip(columns) {
         let Some(cells) = cells.filter(|cells| !cells.is_absent(row)) else {
             writer.missing(field, 0, &record.fields)?;
@@ -117,7 +117,12 @@ pub(super) fn wire_type(node: &Node) -> u64 {
 
 impl<'a> Writer<'a> {
     #[inline]
-    fn new(declared: &'a Declared, fit: Fit, out: &'a mut Vec<u8>, warnings: &'a mut Warnings) -> Writer<'a> {
+    fn new(
+        declared: &'a DeclaredSchema,
+        fit: TypeCoercion,
+        out: &'a mut Vec<u8>,
+        warnings: &'a mut FieldWarnings,
+    ) -> Writer<'a> {
         Writer {
             declared,
             nodes: &declared.types.nodes,
@@ -145,7 +150,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a value. In Protobuf that is without its tag and its length.
-    fn value(&mut self, id: usize, datum: Datum<'_>) -> Written {
+    fn value(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
         match (&node.kind, datum) {
             (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
@@ -167,7 +172,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn json(&mut self, json: &str, write: &mut dyn FnMut(&mut Self, Datum<'_>) -> Written) -> Written {
+    fn json(&mut self, json: &str, write: &mut dyn FnMut(&mut Self, Datum<'_>) -> EncodeResult) -> EncodeResult {
         if !raw::is_json(json.as_bytes()) {
             return Err(format!(" is {json:.100}: it must be JSON"));
         }
@@ -177,14 +182,14 @@ impl<'a> Writer<'a> {
         written
     }
 
-    fn nested(&mut self, id: usize, datum: Datum<'_>) -> Written {
+    fn nested(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         match (&self.nodes[id].kind, datum) {
             (Type::Union(branches), _) => self.union(id, branches, datum),
             (Type::Wrapper(inner), _) => self.tagged(1, false, *inner, datum),
             (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
             (Type::List(item), Datum::List(parts)) => {
                 if self.form == Avro
-                    && self.fit != Fit::Own
+                    && self.fit != TypeCoercion::Own
                     && let Some(vector) = parts.vector()
                     && vectors::write_avro(self.nodes, *item, vector, self.out)
                 {
@@ -207,9 +212,9 @@ impl<'a> Writer<'a> {
     fn several(
         &mut self,
         [open, close]: [u8; 2],
-        parts: &dyn Parts,
-        write: &mut dyn FnMut(&mut Self, Datum<'_>, Datum<'_>) -> Written,
-    ) -> Written {
+        parts: &dyn CompositeDatum,
+        write: &mut dyn FnMut(&mut Self, Datum<'_>, Datum<'_>) -> EncodeResult,
+    ) -> EncodeResult {
         let (start, is_json, mut count) = (self.out.len(), self.form == Json, 0);
         self.out.extend(is_json.then_some(open));
         parts.each(&mut |key, part| {
@@ -234,7 +239,7 @@ impl<'a> Writer<'a> {
         map: Datum<'_>,
         (keys, key): (usize, Datum<'_>),
         (values, value): (usize, Datum<'_>),
-    ) -> Written {
+    ) -> EncodeResult {
         let (pair, mut count) = match (map, value) {
             (Datum::Map(..), _) => return self.key(keys, key).and_then(|()| self.entry_value(values, value)),
             (_, Datum::List(pair) | Datum::Map(pair, _)) => (pair, 0),
@@ -252,10 +257,10 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the key of a map. Avro and JSON have only text as keys, so an integer and its digits are the same.
-    fn key(&mut self, id: usize, key: Datum<'_>) -> Written {
+    fn key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
         let digits;
         let key = match (&self.nodes[id].kind, key) {
-            (Type::Text, Datum::Int(number)) if self.fit == Fit::Exact => {
+            (Type::Text, Datum::Int(number)) if self.fit == TypeCoercion::Exact => {
                 digits = number.to_string();
                 Datum::Text(&digits)
             }
@@ -267,7 +272,7 @@ impl<'a> Writer<'a> {
         written.map_err(|problem| format!(" has a key that{problem}"))
     }
 
-    fn entry_value(&mut self, id: usize, value: Datum<'_>) -> Written {
+    fn entry_value(&mut self, id: usize, value: Datum<'_>) -> EncodeResult {
         if self.form == Protobuf { self.tagged(2, false, id, value) } else { self.value(id, value) }
     }
 
@@ -280,7 +285,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a field of Protobuf. The numbers of a list are packed into one value.
-    fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> Written {
+    fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
         let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
         match (&node.kind, datum) {
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
@@ -312,15 +317,15 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the fields in the order of the value, and then sorts them if the schema has another order or further fields.
-    fn record(&mut self, id: usize, record: &'a Record, parts: &dyn Parts) -> Written {
+    fn record(&mut self, id: usize, record: &'a Record, parts: &dyn CompositeDatum) -> EncodeResult {
         self.out.extend((self.form == Json).then_some(b'{'));
         let (fields, start, first) = (&record.fields, self.out.len(), self.written.len());
         let (mut next, mut is_sorted) = (0, true);
         let place = |name: &str| match record.by_name.get(name).map(|at| &fields[*at].missing) {
-            Some(Missing::Refused) => Place::Required,
-            Some(_) => Place::Optional,
-            None if record.others.is_some() => Place::Unnamed,
-            None => Place::Lacking,
+            Some(Missing::Refused) => FieldLookup::Required,
+            Some(_) => FieldLookup::Optional,
+            None if record.others.is_some() => FieldLookup::Unnamed,
+            None => FieldLookup::Lacking,
         };
         let walked = parts.each_field(&place, &mut |name, part| {
             let Datum::Text(name) = name else { return Err(format!(" has the name {name}: names must be text")) };
@@ -334,7 +339,7 @@ impl<'a> Writer<'a> {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
                 }
                 // A null loses nothing.
-                (None, None, Datum::Null) if self.fit != Fit::Inferred => return Ok(()),
+                (None, None, Datum::Null) if self.fit != TypeCoercion::SchemaOrigin => return Ok(()),
                 (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
@@ -354,7 +359,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Puts the fields from `start` on into their order, and adds those that are missing. They are in `written` from `first` on.
-    fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> Written {
+    fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let (bytes, mut written) = (self.out.split_off(start), self.written.split_off(first));
         written.sort_unstable_by_key(|(at, range)| (*at, range.start));
         let mut written = written.into_iter().map(|(at, it)| (at, &bytes[it.start - start..it.end - start])).peekable();
@@ -372,7 +377,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a field that a value lacks.
-    fn missing(&mut self, field: &Field, first: usize, fields: &[Field]) -> Written {
+    fn missing(&mut self, field: &Field, first: usize, fields: &[Field]) -> EncodeResult {
         match &field.missing {
             Missing::Bytes(bytes) => {
                 self.out.extend_from_slice(bytes);
@@ -415,7 +420,9 @@ impl<'a> Writer<'a> {
                 lead(self.out);
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
-            (Type::Float, Datum::Float(number)) if f64::from(number as f32) == number && self.fit != Fit::Own => {
+            (Type::Float, Datum::Float(number))
+                if f64::from(number as f32) == number && self.fit != TypeCoercion::Own =>
+            {
                 lead(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
             }
@@ -452,18 +459,20 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
-    fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> Written {
+    fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let written = self.converted(field, datum, first, fields);
         self.note_doubt(&field.name);
         written
     }
 
-    fn converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> Written {
+    fn converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
         match (datum, self.form) {
             (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
             (Datum::Null, _) if field.omits_null => Ok(()),
-            (Datum::Float(it), _) if it.is_nan() && field.omits_null && self.fit == Fit::Exact && !has_floats() => {
+            (Datum::Float(it), _)
+                if it.is_nan() && field.omits_null && self.fit == TypeCoercion::Exact && !has_floats() =>
+            {
                 Ok(())
             }
             (_, Avro) => self.value(field.kind, datum),
@@ -483,7 +492,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a value as the branch that it names, else as the first one of its own kind, else as the first one that takes it.
-    fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> Written {
+    fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let (nodes, start, fit) = (self.nodes, self.out.len(), self.fit);
         let null = branches.iter().position(|it| matches!(nodes[*it].kind, Type::Null));
         let has_choice = branches.len() > 1 + usize::from(null.is_some());
@@ -502,7 +511,7 @@ impl<'a> Writer<'a> {
                     _ => Err(self.misfit(id, datum)),
                 });
             }
-            _ if has_choice && fit == Fit::Inferred => return Err(self.misfit(id, datum)),
+            _ if has_choice && fit == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
                 let named = |name: &str| {
                     let names = || branches.iter().map(|it| nodes[*it].name.as_str());
@@ -529,7 +538,7 @@ impl<'a> Writer<'a> {
             _ => {}
         }
         let (is_nested, mut inner) = (matches!(datum, Datum::List(_) | Datum::Map(..)), None);
-        for attempt in [Fit::Own, fit].into_iter().skip(usize::from(!has_choice || fit == Fit::Own)) {
+        for attempt in [TypeCoercion::Own, fit].into_iter().skip(usize::from(!has_choice || fit == TypeCoercion::Own)) {
             for at in (0..branches.len()).filter(|at| Some(*at) != null) {
                 self.fit = attempt;
                 let written = branch(self, at, datum);
@@ -547,7 +556,9 @@ impl<'a> Writer<'a> {
         }
         match (null, datum) {
             // pandas has NaN for a missing value of any type.
-            (Some(at), Datum::Float(number)) if number.is_nan() && fit == Fit::Exact => branch(self, at, Datum::Null),
+            (Some(at), Datum::Float(number)) if number.is_nan() && fit == TypeCoercion::Exact => {
+                branch(self, at, Datum::Null)
+            }
             _ => Err(inner.unwrap_or_else(|| self.misfit(id, datum))),
         }
     }

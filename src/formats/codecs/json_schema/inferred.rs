@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use strandline_columns::MANY_FIELDS;
 use strandline_registry::json::Node;
 
-use crate::given::{TEXT, has_fractions};
+use crate::column_hints::{TEXT, has_fractions};
 use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 

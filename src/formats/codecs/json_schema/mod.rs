@@ -10,9 +10,9 @@
 //!
 //! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
 
+pub mod annotations;
 pub(crate) mod bytes;
 mod inferred;
-pub mod marks;
 mod scanned;
 pub(crate) mod values;
 pub mod write;
@@ -25,7 +25,9 @@ use crate::columns::{fieldless, resolved, with_empty_structs};
 use crate::decoded::VALUE;
 use strandline_columns::column_name;
 use strandline_columns::join::{joined, joined_fields, merge_fields};
-use strandline_columns::types::{Around, MAX_DIGITS, by_name, field, list, map, marked, retyped, with_children};
+use strandline_columns::types::{
+    EnclosingTypes, MAX_DIGITS, by_name, field, list, map, marked, retyped, with_children,
+};
 
 /// The keyword with the type of a frame's column, if JSON lacks that type.
 pub(crate) const EXACT: &str = "strandline.type";
@@ -126,17 +128,17 @@ pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
             kind => with_children(kind, |_, field| unmarked(field.data_type())),
         }
     }
-    unmarked(&kind_of(schema, schema.root(), &mut Around::new()))
+    unmarked(&kind_of(schema, schema.root(), &mut EnclosingTypes::new()))
 }
 
 /// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
 pub(crate) fn described(schema: &JsonSchema) -> DataType {
-    resolved(&kind_of(schema, schema.root(), &mut Around::new()))
+    resolved(&kind_of(schema, schema.root(), &mut EnclosingTypes::new()))
 }
 
 /// Returns whether a part of a schema becomes a column of text with JSON.
 pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
-    resolved(&kind_of(schema, node, &mut Around::new())) == DataType::Utf8
+    resolved(&kind_of(schema, node, &mut EnclosingTypes::new())) == DataType::Utf8
 }
 
 /// Returns whether a schema is meant for strings, and maybe null.
@@ -177,7 +179,7 @@ fn allows_other(schema: &JsonSchema, node: Node<'_>, left: &mut usize, depth: us
 }
 
 /// The schemas around one, by their addresses.
-type Schemas = Around<usize>;
+type Schemas = EnclosingTypes<usize>;
 
 fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataType {
     let Some(object) = node.value.as_object() else { return DataType::Utf8 };
@@ -211,7 +213,7 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     }
     let names = by_name(observed);
     let with_mark = |it: &FieldRef| match names.contains_key(it.name().as_str()) {
-        true => marks::with_key(it, OBSERVED, ""),
+        true => annotations::with_key(it, OBSERVED, ""),
         false => it.clone(),
     };
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()

@@ -5,7 +5,7 @@
 //! | text that is valid JSON, for a property of several types | only that JSON | JSON |
 //! | | the string too | JSON if the column has a [`Mark`]; otherwise the string, with a warning |
 //! | only the column `value` | no objects | that value |
-//! | | objects and other values | see [`Top::of`] |
+//! | | objects and other values | see [`RowLayout::of`] |
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
-use crate::json_schema::marks::{Mark, only_value, scanned_places};
+use crate::json_schema::annotations::{Mark, only_value, scanned_places};
 use crate::json_schema::write::{MAX_PARTS, parts, types};
 use crate::json_schema::{described, is_any, is_single};
 use strandline_columns::encoder::JSON;
@@ -28,7 +28,7 @@ use strandline_json::raw::is_json;
 
 /// What a row becomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Top {
+pub enum RowLayout {
     /// An object with a property for each column.
     Object,
     /// The value of the column that the caller has named.
@@ -43,30 +43,34 @@ pub enum Top {
     Unknown,
 }
 
-impl Top {
+impl RowLayout {
     /// Returns what the rows of a frame become under a schema. If it allows objects and other values, the mark of the
     /// column `value` decides. Without one, that column has whole values if the schema names other types and no such property.
-    pub(crate) fn of(schema: &JsonSchema, columns: &[&Field]) -> Top {
-        let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return Top::Object };
+    pub(crate) fn of(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
+        let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
         let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::of(column), declares_value(schema));
         if is_single(schema) {
-            return if columns.len() == 1 && (mark.is_some() || !is_declared) { Top::Single } else { Top::Object };
+            return if columns.len() == 1 && (mark.is_some() || !is_declared) {
+                RowLayout::Single
+            } else {
+                RowLayout::Object
+            };
         }
         let names = || parts.iter().flat_map(|part| types(part.value));
         let lists_values = parts.iter().any(|part| part.value.get("enum").or(part.value.get("const")).is_some());
         let names_others = lists_values || names().any(|name| name != "object");
         match (mark, names_others, is_declared) {
-            (_, false, _) if names().next().is_some() => Top::Object,
-            (Some(Mark::Text | Mark::Untyped), ..) | (None, false, true) => Top::Object,
-            (Some(Mark::Whole), ..) | (None, true, false) => Top::Either,
-            (Some(Mark::Mixed), ..) => Top::Mixed,
-            (None, ..) => Top::Unknown,
+            (_, false, _) if names().next().is_some() => RowLayout::Object,
+            (Some(Mark::Text | Mark::Untyped), ..) | (None, false, true) => RowLayout::Object,
+            (Some(Mark::Whole), ..) | (None, true, false) => RowLayout::Either,
+            (Some(Mark::Mixed), ..) => RowLayout::Mixed,
+            (None, ..) => RowLayout::Unknown,
         }
     }
 
     /// Returns whether the only column is written instead of an object.
     pub fn is_alone(self) -> bool {
-        matches!(self, Top::Alone | Top::Single)
+        matches!(self, RowLayout::Alone | RowLayout::Single)
     }
 }
 
@@ -140,7 +144,7 @@ fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value
 /// Changes rows as the module says.
 pub(crate) struct Restorer<'a> {
     root: Node<'a>,
-    top: Top,
+    top: RowLayout,
     texts: Option<Texts<'a>>,
     /// Whether the column `value` has the type JSON, whose strings are strings.
     has_json_value: bool,
@@ -151,15 +155,15 @@ pub(crate) type Context<'c, 'a> = (&'c mut Validator<'a>, &'c OnceLock<String>);
 
 impl<'a> Restorer<'a> {
     /// Creates it for these columns; `None` if no row needs it.
-    pub(crate) fn new(schema: &'a JsonSchema, columns: &[&Field], top: Top) -> Option<Restorer<'a>> {
+    pub(crate) fn new(schema: &'a JsonSchema, columns: &[&Field], top: RowLayout) -> Option<Restorer<'a>> {
         let row = match columns {
             [column] if top.is_alone() => (*column).clone(),
             _ => Field::new("", DataType::Struct(columns.iter().map(|column| (*column).clone()).collect()), true),
         };
         let root = schema.root();
-        let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == Top::Single));
+        let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
         let has_json_value = columns.iter().any(|it| it.name() == VALUE && it.extension_type_name() == Some(JSON));
-        let is_needed = texts.is_some() || matches!(top, Top::Either | Top::Mixed | Top::Unknown);
+        let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         is_needed.then_some(Restorer { root, top, texts, has_json_value })
     }
 
@@ -168,7 +172,7 @@ impl<'a> Restorer<'a> {
     /// # Errors
     /// It is not known what the row means.
     pub(crate) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
-        let may_be_whole = matches!(self.top, Top::Either | Top::Mixed | Top::Unknown);
+        let may_be_whole = matches!(self.top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         let Some(mut members) = may_be_whole.then(|| raw::members(json)).flatten() else {
             put(self.texts.as_ref(), VALUE, json, context, out);
             return Ok(());
@@ -183,11 +187,11 @@ impl<'a> Restorer<'a> {
         });
         let problem = "the column \"value\" may have whole values or the property of that name";
         match (whole, self.top) {
-            (Some(whole), Top::Either) => {
+            (Some(whole), RowLayout::Either) => {
                 out.extend(whole);
                 return Ok(());
             }
-            (Some(_), Top::Mixed) => {
+            (Some(_), RowLayout::Mixed) => {
                 return Err(format!(
                     "{problem}, and the scan had both, or lists of several types: copy such records as bytes"
                 ));
@@ -197,7 +201,7 @@ impl<'a> Restorer<'a> {
                     format!("{problem}, and was written as the property. {ADVICE}, or pass value=\"value\"")
                 });
             }
-            (None, Top::Unknown) => {}
+            (None, RowLayout::Unknown) => {}
             (None, _) => members.retain(|(name, value)| name != VALUE || *value != b"null"),
         }
         put_members(self.texts.as_ref(), "", members, context, out);

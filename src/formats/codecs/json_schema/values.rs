@@ -16,7 +16,7 @@ use strandline_registry::json::JsonSchema;
 use strandline_registry::json::validate::Validator;
 
 use crate::decoded::VALUE;
-use crate::json_schema::marks::places_of;
+use crate::json_schema::annotations::places_of;
 use crate::json_schema::{STRING, described, is_untyped};
 use strandline_columns::column_name;
 use strandline_columns::types::pair_of;

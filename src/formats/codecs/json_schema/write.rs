@@ -23,20 +23,22 @@ use std::sync::{Arc, OnceLock};
 use arrow_schema::{DataType, Field};
 use serde_json::{Map, Value, json};
 use strandline_registry::client::RegistryClient;
-use strandline_registry::difference::Roles;
-use strandline_registry::document::{Edits, address};
+use strandline_registry::difference::SchemaPair;
+use strandline_registry::document::{DocumentEdits, address};
 use strandline_registry::framing::put_prefix;
 use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
-use strandline_registry::{Definition, Parsed, SchemaType};
+use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
-use crate::avro::recipe::record_name;
+use crate::avro::schema_proposal::record_name;
+use crate::column_hints::{
+    TEXT, for_new_field, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field,
+};
 use crate::decoded::VALUE;
-use crate::given::{TEXT, for_new_field, has_objects, has_union, is_empty, is_of_dicts, may_be_text, merged_field};
 use crate::json_schema;
+use crate::json_schema::annotations::{places_by_name, warning_unless_restored};
 use crate::json_schema::inferred::{mark, widened};
-use crate::json_schema::marks::{places_by_name, warning_unless_restored};
-pub use crate::json_schema::scanned::Top;
+pub use crate::json_schema::scanned::RowLayout;
 use crate::json_schema::scanned::{Restorer, declares_value};
 use crate::json_schema::{EXACT, MAP, exact_name};
 use crate::{Error, check_registers, fixes_types};
@@ -55,9 +57,9 @@ pub struct Framing {
     /// What is in front of each value.
     pub prefix: Vec<u8>,
     /// The schema, if rows must be checked or changed.
-    pub(crate) checked: Option<Arc<Parsed>>,
+    pub(crate) checked: Option<Arc<ParsedSchema>>,
     /// What a row becomes.
-    pub top: Top,
+    pub top: RowLayout,
     /// The warning about the first column that a scan will not return as it was given.
     pub warning: Option<String>,
 }
@@ -77,8 +79,10 @@ pub async fn framing(
     let title = record_name(topic);
     let subject = settings.subjects.subject(topic, &title);
     let latest = registry.latest_version(&subject).await?;
-    let known = latest.as_ref().and_then(|it| if let Parsed::Json(known) = &*it.parsed { Some(known) } else { None });
-    let top = if alone { Top::Alone } else { known.map_or(Top::Object, |known| Top::of(known, columns)) };
+    let known =
+        latest.as_ref().and_then(|it| if let ParsedSchema::Json(known) = &*it.parsed { Some(known) } else { None });
+    let top =
+        if alone { RowLayout::Alone } else { known.map_or(RowLayout::Object, |known| RowLayout::of(known, columns)) };
     let (mut is_loose, mut changes) = (false, Vec::new());
     let wider = |column: &&Field| {
         let root = known.filter(|_| settings.registers && !is_empty(column))?.root().value;
@@ -110,7 +114,7 @@ pub async fn framing(
     let described: Vec<Field> = described.collect();
     let mut made = match &described[..] {
         [column] if top.is_alone() => value_schema(column),
-        _ if top == Top::Either && !known.is_some_and(declares_value) => {
+        _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
             object(described.iter().filter(|column| column.name() != VALUE))
         }
         _ => object(described.iter()),
@@ -124,23 +128,23 @@ pub async fn framing(
     made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
     made.insert("title".to_owned(), title.into());
     let made = Value::Object(made);
-    let schema = JsonSchema::parse(&made.to_string(), &[]).map(Parsed::Json).map_err(Error::Invalid)?;
+    let schema = JsonSchema::parse(&made.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
-    let done = |id: i32, reader: Arc<Parsed>| {
-        let (mut prefix, roles) = (Vec::new(), Roles { old: "the latest version", new_reads: false });
+    let done = |id: i32, reader: Arc<ParsedSchema>| {
+        let (mut prefix, roles) = (Vec::new(), SchemaPair { old: "the latest version", new_reads: false });
         put_prefix(&mut prefix, id, None);
         let needs_rows = |reader: &JsonSchema| reader.has_conditions() || Restorer::new(reader, columns, top).is_some();
         let is_checked = is_loose
-            || matches!(&*reader, Parsed::Json(reader) if needs_rows(reader))
+            || matches!(&*reader, ParsedSchema::Json(reader) if needs_rows(reader))
             || !reader.differences(&schema, roles, false).is_empty();
-        let warning = if let Parsed::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
+        let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
         Framing { prefix, checked: is_checked.then_some(reader), top, warning }
     };
     let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
     if let Some((latest, known)) = latest.as_ref().zip(known) {
         // No row is meant as an object, so no property needs a column.
-        if top == Top::Either && columns.len() == 1 {
+        if top == RowLayout::Either && columns.len() == 1 {
             return Ok(done(latest.id, latest.parsed.clone()));
         }
         misfit = "its values have a different type".to_owned();
@@ -159,7 +163,7 @@ pub async fn framing(
 }
 
 /// Returns [`Framing::warning`].
-fn warning(schema: &JsonSchema, columns: &[&Field], top: Top) -> Option<String> {
+fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<String> {
     let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), top.is_alone());
     // A column of several kinds is only validated, which does not show what its strings mean.
     let of_strings = |column: &Field| {
@@ -205,7 +209,7 @@ fn described(column: &Field) -> Field {
 /// The registry does not answer.
 pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, Error> {
     let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
-    let Some(Parsed::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
+    let Some(ParsedSchema::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
     Ok(json_schema::columns(schema).find(name).is_some())
 }
 
@@ -213,8 +217,8 @@ pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) ->
 /// a schema of the type null, and the keywords that widen it.
 type Change<'a> = (&'a Value, Option<String>, Value);
 
-fn edits(changes: Vec<Change<'_>>) -> Edits {
-    let mut edits = Edits::new();
+fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
+    let mut edits = DocumentEdits::new();
     for (object, name, property) in changes {
         let Some(name) = name else {
             let own = edits.entry(address(object)).or_default();
@@ -368,17 +372,17 @@ fn compare<'a>(
 }
 
 /// Checks rows against a schema.
-pub struct Checker<'a> {
+pub struct RowValidator<'a> {
     schema: &'a JsonSchema,
     validator: Validator<'a>,
     restorer: Option<Restorer<'a>>,
 }
 
-impl<'a> Checker<'a> {
+impl<'a> RowValidator<'a> {
     /// Creates it for these columns; `None` if their rows need no check.
-    pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<Checker<'a>> {
-        let Parsed::Json(schema) = framing.checked.as_deref()? else { return None };
-        Some(Checker {
+    pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<RowValidator<'a>> {
+        let ParsedSchema::Json(schema) = framing.checked.as_deref()? else { return None };
+        Some(RowValidator {
             schema,
             validator: Validator::new(schema),
             restorer: Restorer::new(schema, columns, framing.top),

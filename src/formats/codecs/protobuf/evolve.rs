@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Fields};
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::protobuf::descriptor::json_name;
 use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
-use strandline_registry::protobuf::{Field, FieldType, Found, Label, Message, ProtoSchema, Scalar, Syntax};
+use strandline_registry::protobuf::{Field, FieldType, Label, Message, ProtoSchema, ResolvedType, Scalar, Syntax};
 
-use crate::given::{is_result, may_be_text};
+use crate::column_hints::{is_result, may_be_text};
 use crate::protobuf::placeholder::{PREFIX, is_placeholder, mark, values_of};
 use crate::protobuf::types::special;
 use crate::results::has_null;
@@ -51,7 +51,7 @@ pub(crate) fn extended(
     schema: &ProtoSchema,
     path: &[usize],
     columns: &Columns<'_>,
-    history: &[Arc<Parsed>],
+    history: &[Arc<ParsedSchema>],
     is_result: bool,
 ) -> Result<String, String> {
     let mut file = schema.written().clone();
@@ -61,7 +61,7 @@ pub(crate) fn extended(
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
     let mut waiting = vec![(name.clone(), owned(columns))];
     while let Some((scope, columns)) = waiting.pop() {
-        let Some(Found::Message(message)) = schema.get(&scope) else { continue };
+        let Some(ResolvedType::Message(message)) = schema.get(&scope) else { continue };
         let mut new = Vec::new();
         for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
             let field = schema.fields(&scope, message).find(|field| field.name == *name);
@@ -95,11 +95,11 @@ pub(crate) fn extended(
 }
 
 /// Returns the earlier versions of a message: those with its name, and otherwise those with its indexes in the file.
-fn earlier<'a>(history: &'a [Arc<Parsed>], name: &str, path: Option<&[usize]>) -> Vec<&'a Message> {
+fn earlier<'a>(history: &'a [Arc<ParsedSchema>], name: &str, path: Option<&[usize]>) -> Vec<&'a Message> {
     let messages = history.iter().filter_map(|version| {
-        let Parsed::Protobuf(schema) = &**version else { return None };
+        let ParsedSchema::Protobuf(schema) = &**version else { return None };
         match schema.get(name) {
-            Some(Found::Message(message)) => Some(message),
+            Some(ResolvedType::Message(message)) => Some(message),
             _ => schema.message_at(path?).map(|(_, message)| message),
         }
     });

@@ -14,7 +14,7 @@
 
 use std::collections::HashSet;
 
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::SchemaKey;
 use strandline_registry::protobuf::names::full;
@@ -22,7 +22,7 @@ use strandline_registry::protobuf::{Message, ProtoSchema};
 
 use crate::Error;
 use crate::protobuf::evolve::{Columns, message_of};
-use crate::protobuf::recipe::Newest;
+use crate::protobuf::schema_proposal::RecentSchemas;
 
 /// A message of the file.
 struct Candidate<'a> {
@@ -42,7 +42,7 @@ pub(crate) async fn choose<E: From<Error>>(
     schema: &ProtoSchema,
     columns: &Columns<'_>,
     fits: impl Fn(&[usize]) -> bool,
-    (registry, subject, newest): (&RegistryClient, &str, Newest<'_, E>),
+    (registry, subject, newest): (&RegistryClient, &str, RecentSchemas<'_, E>),
 ) -> Result<Vec<usize>, E> {
     let all = candidates(schema, fits);
     let with = |wanted: &dyn Fn(&Candidate<'_>) -> bool| all.iter().filter(|it| wanted(it)).collect::<Vec<_>>();
@@ -112,7 +112,7 @@ async fn names_of(
             Err(error) if error.is_of_schema() => continue,
             schema => schema?.parsed,
         };
-        if let Parsed::Protobuf(schema) = &*parsed {
+        if let ParsedSchema::Protobuf(schema) = &*parsed {
             names.extend(schema.message_at(&path).map(|(name, _)| name));
         }
     }

@@ -7,15 +7,15 @@ mod fields;
 mod message;
 mod placeholder;
 pub(crate) mod plan;
-pub(crate) mod recipe;
+pub(crate) mod schema_proposal;
 mod text;
 pub(crate) mod types;
 
 use std::collections::HashMap;
 
-use strandline_json::number::Parts;
+use strandline_json::number::NumberParts;
 use strandline_registry::protobuf::wire::{Reader, Value, put_bytes, put_number, put_varint};
-use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
+use strandline_registry::protobuf::{Field, FieldType, Message, ProtoSchema, ResolvedType, Scalar};
 
 use crate::budget::Budget;
 use crate::cells::{Cells, Store};
@@ -79,7 +79,7 @@ impl<'s> Input<'s> {
         let merged;
         let mut reader = Reader::new(bytes);
         if plan.has_conflict(bytes)?
-            && let Some(Found::Message(message)) = self.schema.get(&plan.name)
+            && let Some(ResolvedType::Message(message)) = self.schema.get(&plan.name)
         {
             merged = self.merged(&plan.name, message, bytes)?;
             reader = Reader::new(&merged);
@@ -198,7 +198,8 @@ impl<'s> Input<'s> {
                 self.message(bytes, plan, columns, row, depth + 1)?;
             }
             (Read::Decimal(precision, scale), Value::Bytes(digits), Store::I128(values)) => {
-                let unscaled = Parts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
+                let unscaled =
+                    NumberParts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
                 values.push(
                     unscaled.and_then(|it| it.parse().ok()).ok_or("a string is not a valid decimal for its column")?,
                 );

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use arrow_schema::DataType;
 use strandline_registry::protobuf::wire::Reader;
-use strandline_registry::protobuf::{FieldType, Found, Message, ProtoSchema, Scalar};
+use strandline_registry::protobuf::{FieldType, Message, ProtoSchema, ResolvedType, Scalar};
 
 use crate::avro::plan::Targets;
 use crate::cells::{Cells, Store};
@@ -200,8 +200,8 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
         return takes(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
     }
     let (values, kind) = match schema.type_of(kind, scope).ok_or(MISFIT)? {
-        (_, Found::Enum(of_values)) => (of_values.values.iter(), cells.kind().clone()),
-        (name, Found::Message(message)) => {
+        (_, ResolvedType::Enum(of_values)) => (of_values.values.iter(), cells.kind().clone()),
+        (name, ResolvedType::Message(message)) => {
             return match (special(name, message), cells.kind()) {
                 (Some(Special::Timestamp), DataType::Timestamp(unit, _))
                 | (Some(Special::Duration), DataType::Duration(unit)) => {

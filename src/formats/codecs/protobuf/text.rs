@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use strandline_registry::protobuf::wire::{Reader, Value};
-use strandline_registry::protobuf::{Field, FieldType, Found, Scalar};
+use strandline_registry::protobuf::{Field, FieldType, ResolvedType, Scalar};
 
 use crate::budget::STEP;
 use crate::cells::{Cells, Store};
@@ -44,7 +44,7 @@ impl Input<'_> {
     /// Adds the list or map in a field of a message to a column of text.
     #[cold]
     pub(crate) fn field_text(&self, name: &str, number: u32, bytes: &[u8], cells: &mut Cells, depth: usize) -> Decoded {
-        let (Some(Found::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
+        let (Some(ResolvedType::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
             return Err(MISFIT);
         };
         self.budget.work(bytes.len() + message.fields.len())?;
@@ -60,7 +60,7 @@ impl Input<'_> {
         if depth > MAX_DEPTH {
             return Err(DEEP);
         }
-        let Some(Found::Message(message)) = self.schema.get(name) else { return Err(MISFIT) };
+        let Some(ResolvedType::Message(message)) = self.schema.get(name) else { return Err(MISFIT) };
         let merged = self.merged(name, message, bytes)?;
         let sent = sent(&merged)?;
         let of = |field: &Field| sent.get(&field.number.unsigned_abs());
@@ -118,7 +118,7 @@ impl Input<'_> {
         match kind {
             FieldType::Scalar(Scalar::String | Scalar::Bytes) => None,
             FieldType::Scalar(scalar) => Some(*scalar),
-            kind => matches!(self.schema.type_of(kind, scope)?, (_, Found::Enum(_))).then_some(Scalar::Int32),
+            kind => matches!(self.schema.type_of(kind, scope)?, (_, ResolvedType::Enum(_))).then_some(Scalar::Int32),
         }
     }
 
@@ -151,7 +151,7 @@ impl Input<'_> {
             return scalar_json(*kind, value, out, 1);
         }
         match (self.schema.type_of(kind, scope).ok_or(MISFIT)?, value) {
-            ((_, Found::Enum(of_values)), Value::Varint(number)) => {
+            ((_, ResolvedType::Enum(of_values)), Value::Varint(number)) => {
                 match of_values.values.iter().find(|value| value.number == number as i32) {
                     Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
                     None => scalar_json(Scalar::Int32, value, out, 1),

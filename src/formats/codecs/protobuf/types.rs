@@ -20,27 +20,32 @@
 use std::collections::HashSet;
 
 use arrow_schema::{DataType, Fields, TimeUnit};
-use strandline_registry::protobuf::{Field, FieldType, Found, Message, ProtoSchema, Scalar};
+use strandline_registry::protobuf::{Field, FieldType, Message, ProtoSchema, ResolvedType, Scalar};
 
 use crate::columns::fieldless;
 use crate::protobuf::placeholder::is_placeholder;
-use strandline_columns::types::{Around, field, list, map, names};
+use strandline_columns::types::{EnclosingTypes, field, list, map, names};
 
 const WRAPPERS: [&str; 9] = ["Double", "Float", "Int64", "UInt64", "Int32", "UInt32", "Bool", "String", "Bytes"];
 
 /// Returns the columns of a message.
 pub(crate) fn columns(schema: &ProtoSchema, name: &str, message: &Message) -> Fields {
     let mut fields = Fields::empty();
-    Around::new().column(name, 0, |around| {
+    EnclosingTypes::new().column(name, 0, |around| {
         fields = fields_of(schema, name, message, around);
         DataType::Null
     });
     fields
 }
 
-fn fields_of<'a>(schema: &'a ProtoSchema, name: &'a str, message: &'a Message, around: &mut Around<&'a str>) -> Fields {
+fn fields_of<'a>(
+    schema: &'a ProtoSchema,
+    name: &'a str,
+    message: &'a Message,
+    around: &mut EnclosingTypes<&'a str>,
+) -> Fields {
     let column = |one: &'a Field| {
-        let single = |around: &mut Around<&'a str>| match (is_placeholder(message, &one.name), &one.kind) {
+        let single = |around: &mut EnclosingTypes<&'a str>| match (is_placeholder(message, &one.name), &one.kind) {
             (true, FieldType::Map(key, value)) if **value == FieldType::Scalar(Scalar::String) => {
                 map(scalar_type(*key), DataType::Null)
             }
@@ -55,15 +60,20 @@ fn fields_of<'a>(schema: &'a ProtoSchema, name: &'a str, message: &'a Message, a
     schema.fields(name, message).filter(|field| names.insert(&field.name)).map(column).collect()
 }
 
-fn kind_of<'a>(schema: &'a ProtoSchema, kind: &'a FieldType, scope: &'a str, around: &mut Around<&'a str>) -> DataType {
+fn kind_of<'a>(
+    schema: &'a ProtoSchema,
+    kind: &'a FieldType,
+    scope: &'a str,
+    around: &mut EnclosingTypes<&'a str>,
+) -> DataType {
     match kind {
         FieldType::Scalar(scalar) => scalar_type(*scalar),
         FieldType::Map(key, value) => {
             around.inside(2, |around| map(scalar_type(*key), kind_of(schema, value, scope, around)))
         }
         FieldType::Named(_) | FieldType::Group(_) => match schema.type_of(kind, scope) {
-            Some((_, Found::Enum(_))) => names(),
-            Some((name, Found::Message(message))) => match special(name, message) {
+            Some((_, ResolvedType::Enum(_))) => names(),
+            Some((name, ResolvedType::Message(message))) => match special(name, message) {
                 Some(Special::Timestamp) => DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())),
                 Some(Special::Duration) => DataType::Duration(TimeUnit::Nanosecond),
                 Some(Special::Wrapper(scalar)) => scalar_type(scalar),

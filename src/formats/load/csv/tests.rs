@@ -84,7 +84,7 @@ fn rows_not_sent_and_columns_left_as_text_are_reported() {
             "column \"sum\" is sent as text: 1.234 may be 1.234 or 1234; use --decimal to parse it as a number",
         ]
     );
-    let comma = CsvOptions { decimal: Some(Decimal::Comma), ..CsvOptions::default() };
+    let comma = CsvOptions { decimal: Some(DecimalSeparator::Comma), ..CsvOptions::default() };
     assert_eq!(read(text, &comma).unwrap().0[1].1, r#"{"shop":"B","sum":5678,"note":"y"}"#);
 }
 

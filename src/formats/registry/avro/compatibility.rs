@@ -15,7 +15,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Named, Record, TypeId};
-use crate::difference::{Difference, Roles};
+use crate::difference::{Difference, SchemaPair};
 
 /// How many pairs of types are compared: unions of unions could have any number of them.
 const MAX_PAIRS: usize = 300_000;
@@ -23,7 +23,7 @@ const MAX_PAIRS: usize = 300_000;
 const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
-pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: Roles<'_>) -> Vec<Difference> {
+pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let (compared, order, found) = (HashSet::new(), Vec::new(), Vec::new());
     let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
     check.types(reader.root(), writer.root(), "");
@@ -42,7 +42,7 @@ pub fn is_same_name(reader: &Named, writer: &Named) -> bool {
 struct Check<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
-    roles: Roles<'a>,
+    roles: SchemaPair<'a>,
     /// Pairs that were compared already, or are being compared: a record may contain itself.
     compared: HashSet<(TypeId, TypeId)>,
     /// The same pairs, the latest one last.
@@ -258,14 +258,14 @@ mod tests {
     #[test]
     fn a_difference_names_what_to_change() {
         let (old, new) = (record(r#"{"name":"a","type":"int"}"#), record(r#"{"name":"b","type":"int"}"#));
-        let backward = differences(&new, &old, Roles { old: "version 3", new_reads: true });
+        let backward = differences(&new, &old, SchemaPair { old: "version 3", new_reads: true });
         assert_eq!(
             backward[0].sentence,
             "field \"b\" of R has no default in the new schema, and version 3 lacks the field: give it a default, as in \
              \"default\": null"
         );
         assert_eq!((backward.len(), backward[0].path.as_str()), (1, "/fields/0"));
-        let forward = differences(&old, &new, Roles { old: "version 3", new_reads: false });
+        let forward = differences(&old, &new, SchemaPair { old: "version 3", new_reads: false });
         assert!(forward[0].sentence.ends_with("and the new schema lacks the field: keep the field"));
     }
 
@@ -277,8 +277,8 @@ mod tests {
             AvroSchema::parse(&text, &[]).unwrap()
         };
         let (old, new) = (next(""), next(r#",{"name":"n","type":"int"}"#));
-        let found = differences(&new, &old, Roles { old: "version 1", new_reads: true });
+        let found = differences(&new, &old, SchemaPair { old: "version 1", new_reads: true });
         assert_eq!(found.iter().map(|found| found.path.as_str()).collect::<Vec<_>>(), ["/fields/1"]);
-        assert_eq!(differences(&new, &new, Roles { old: "version 1", new_reads: true }), []);
+        assert_eq!(differences(&new, &new, SchemaPair { old: "version 1", new_reads: true }), []);
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
 
-use super::definition::{Definition, Parsed, Reference, SchemaType, guid};
+use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
 use super::image::{RIVALS, ambiguous};
 use super::percent;
@@ -65,32 +65,32 @@ pub type Result<T> = std::result::Result<T, RegistryError>;
 
 /// A schema of the registry, parsed.
 #[derive(Debug, Clone)]
-pub struct Registered {
+pub struct RegisteredSchema {
     /// Its id; 0 if only its GUID is known.
     pub id: i32,
     /// The schema.
-    pub parsed: Arc<Parsed>,
+    pub parsed: Arc<ParsedSchema>,
 }
 
 /// The latest version of a subject, with what a new version needs.
 #[derive(Debug, Clone)]
-pub struct Latest {
+pub struct LatestVersion {
     /// Its id.
     pub id: i32,
     /// The schema.
-    pub parsed: Arc<Parsed>,
+    pub parsed: Arc<ParsedSchema>,
     definition: Definition,
     /// The schemas that it refers to.
     referenced: Vec<(String, Arc<Definition>)>,
 }
 
-impl Latest {
+impl LatestVersion {
     /// Returns the version with another text: it keeps the references, the metadata and the rules.
     ///
     /// # Errors
     /// Why the text is no schema.
-    pub fn changed(&self, text: String) -> std::result::Result<(Definition, Parsed), String> {
-        let parsed = Parsed::read(self.definition.kind, &text, &self.referenced)?;
+    pub fn changed(&self, text: String) -> std::result::Result<(Definition, ParsedSchema), String> {
+        let parsed = ParsedSchema::read(self.definition.kind, &text, &self.referenced)?;
         Ok((Definition { text, ..self.definition.clone() }, parsed))
     }
 }
@@ -101,7 +101,7 @@ pub struct RegistryClient {
     transport: SharedTransport,
     clock: SharedClock,
     /// The schemas by subject and id. Ids count in each context, and the subject decides which one is meant.
-    known: Mutex<HashMap<String, HashMap<SchemaKey, Registered>>>,
+    known: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
     /// The ids of registered schemas, by subject and hash.
     registered: Mutex<HashMap<(String, [u8; 16]), i32>>,
 }
@@ -124,7 +124,7 @@ impl RegistryClient {
     }
 
     /// Returns a schema that was requested before for this subject.
-    pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<Registered> {
+    pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<RegisteredSchema> {
         self.known.lock().get(subject)?.get(key).cloned()
     }
 
@@ -132,13 +132,13 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`RegistryError`], also if the subject has other schemas with this id in several contexts.
-    pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<Registered> {
+    pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<RegisteredSchema> {
         self.requested(key, subject, false).await
     }
 
     /// Returns a schema like [`RegistryClient::schema_of`]. If the id is that of a version of the subject, as `is_version`
     /// says, it is not ambiguous.
-    async fn requested(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<Registered> {
+    async fn requested(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<RegisteredSchema> {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
@@ -160,7 +160,7 @@ impl RegistryClient {
         if !rivals.is_empty() && !is_version {
             return Err(RegistryError::Schema(ambiguous(id, &rivals)));
         }
-        let registered = Registered { id, parsed: self.parse(id, &answer, key).await?.parsed };
+        let registered = RegisteredSchema { id, parsed: self.parse(id, &answer, key).await?.parsed };
         if rivals.is_empty() {
             self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }
@@ -171,7 +171,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`RegistryError`]
-    pub async fn history(&self, subject: &str) -> Result<Vec<Arc<Parsed>>> {
+    pub async fn history(&self, subject: &str) -> Result<Vec<Arc<ParsedSchema>>> {
         let path = format!("/subjects/{}/versions", percent::encode(subject));
         let numbers = self.send("GET", &format!("{path}?deleted=true"), None).await?;
         let numbers: Vec<i64> = numbers.as_array().into_iter().flatten().filter_map(Value::as_i64).collect();
@@ -224,7 +224,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`RegistryError`]
-    pub async fn latest(&self, subject: &str) -> Result<Option<Registered>> {
+    pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
         let Some((id, _)) = self.latest_answer(subject).await? else { return Ok(None) };
         self.requested(&SchemaKey::Id(id), subject, true).await.map(Some)
     }
@@ -233,7 +233,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`RegistryError`]
-    pub async fn latest_version(&self, subject: &str) -> Result<Option<Latest>> {
+    pub async fn latest_version(&self, subject: &str) -> Result<Option<LatestVersion>> {
         let Some((id, answer)) = self.latest_answer(subject).await? else { return Ok(None) };
         self.parse(id, &answer, &SchemaKey::Id(id)).await.map(Some)
     }
@@ -287,7 +287,7 @@ impl RegistryClient {
     }
 
     /// Parses the schema of a response with those that it refers to, which are requested.
-    async fn parse(&self, id: i32, answer: &Value, key: &SchemaKey) -> Result<Latest> {
+    async fn parse(&self, id: i32, answer: &Value, key: &SchemaKey) -> Result<LatestVersion> {
         let unusable = |problem: String| RegistryError::Schema(format!("{key} cannot be used: {problem}"));
         let definition = read(answer)?;
         let subject = answer.get("subject").and_then(Value::as_str).unwrap_or_default();
@@ -318,8 +318,8 @@ impl RegistryClient {
             waiting.push((name, Some(schema), reference));
             waiting.extend(inner);
         }
-        let parsed = Parsed::read(definition.kind, &definition.text, &found).map_err(unusable)?;
-        Ok(Latest { id, parsed: Arc::new(parsed), definition, referenced: found })
+        let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(unusable)?;
+        Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
     }
 }
 

@@ -68,7 +68,7 @@ const KEYS: [&str; 23] = [
 
 /// How a request is repeated after a failure that may pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retries {
+pub struct RetryPolicy {
     /// The time spent in failed attempts after which no retry starts.
     pub budget: Duration,
     /// How often.
@@ -141,7 +141,7 @@ pub struct Settings {
     /// How long a request may take.
     pub timeout: Duration,
     /// How requests are repeated.
-    pub retries: Retries,
+    pub retries: RetryPolicy,
     /// Sentences about keys that have no effect.
     pub notices: Vec<String>,
 }
@@ -216,7 +216,7 @@ impl Settings {
         // By default, a silent server is reported within a minute.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
-        let retries = Retries { budget, most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
+        let retries = RetryPolicy { budget, most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
         let tokens = match issuer {
             None => None,
             Some(url) => {

@@ -20,7 +20,7 @@ use super::limits::tightened;
 use super::parts::{Part, Plain, merged, parts};
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
-use crate::difference::{Difference, Roles};
+use crate::difference::{Difference, SchemaPair};
 use crate::sizes::clipped;
 
 /// How many pairs of parts are compared: choices in choices could have any number of them.
@@ -29,7 +29,12 @@ const MAX_PAIRS: usize = 200_000;
 const MAX_DEPTH: usize = 150;
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
-pub fn differences(reader: &JsonSchema, writer: &JsonSchema, roles: Roles<'_>, is_lenient: bool) -> Vec<Difference> {
+pub fn differences(
+    reader: &JsonSchema,
+    writer: &JsonSchema,
+    roles: SchemaPair<'_>,
+    is_lenient: bool,
+) -> Vec<Difference> {
     let (comparing, patterns) = (HashSet::new(), Patterns::new(MAX_PAIRS));
     let mut check = Check { reader, writer, roles, is_lenient, comparing, patterns, left: MAX_PAIRS, depth: 0 };
     let mut found = check.nodes(reader.root(), writer.root(), "#");
@@ -45,7 +50,7 @@ static ANYTHING: Value = Value::Bool(true);
 struct Check<'a> {
     reader: &'a JsonSchema,
     writer: &'a JsonSchema,
-    roles: Roles<'a>,
+    roles: SchemaPair<'a>,
     is_lenient: bool,
     /// Pairs that are being compared, by their addresses: a schema may refer to itself.
     comparing: HashSet<(usize, usize)>,

@@ -21,7 +21,7 @@ pub mod validate;
 use serde_json::Value;
 
 use self::anchors::Anchors;
-use crate::document::{Document, Edits};
+use crate::document::{Document, DocumentEdits};
 
 /// A schema with those that it refers to.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,11 +74,11 @@ impl JsonSchema {
 
     /// Returns the schema as compact text, with its keys in alphabetical order if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
-        self.documents[0].1.text(self.root().value, normalize, &Edits::new())
+        self.documents[0].1.text(self.root().value, normalize, &DocumentEdits::new())
     }
 
     /// Returns the schema as compact text with these edits.
-    pub fn edited(&self, edits: &Edits) -> String {
+    pub fn edited(&self, edits: &DocumentEdits) -> String {
         self.documents[0].1.text(self.root().value, false, edits)
     }
 

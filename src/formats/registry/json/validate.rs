@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
-use crate::document::{Document, Edits, address};
+use crate::document::{Document, DocumentEdits, address};
 
 /// How deep the check follows parts into each other, and how many of them it looks at for one value.
 const MAX_DEPTH: usize = 150;
@@ -92,8 +92,8 @@ impl<'a> Validator<'a> {
         let Err(Broken { path, value, condition }) = valid else { return Ok(()) };
         let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
         let Some((keyword, wanted)) = condition else { return Err(format!("{path}the schema allows no value here")) };
-        let value = document.text(value, false, &Edits::new());
-        let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &Edits::new());
+        let value = document.text(value, false, &DocumentEdits::new());
+        let wanted = self.schema.documents[wanted.document].1.text(wanted.value, false, &DocumentEdits::new());
         Err(format!("{path}{value:.80} does not satisfy {keyword:?}: {wanted:.200}"))
     }
 }
@@ -256,7 +256,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "required" => has_all(value, wanted),
             "uniqueItems" if wanted == true => {
                 let mut texts = HashSet::new();
-                value.as_array().into_iter().flatten().all(|it| texts.insert(document.text(it, true, &Edits::new())))
+                value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .all(|it| texts.insert(document.text(it, true, &DocumentEdits::new())))
             }
             _ => {
                 let size = match (keyword, value) {

@@ -12,11 +12,11 @@
 use std::collections::{HashMap, HashSet};
 
 use super::file::{Field, FieldType, Label, Message, Scalar};
-use super::names::{Found, ProtoSchema, full};
-use crate::difference::{Difference, Roles};
+use super::names::{ProtoSchema, ResolvedType, full};
+use crate::difference::{Difference, SchemaPair};
 
 /// Returns why `reader` cannot read records of `writer`; empty if it can.
-pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: Roles<'_>) -> Vec<Difference> {
+pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let mut check = Check { reader, writer, roles, compared: HashSet::new(), waiting: Vec::new(), found: Vec::new() };
     let (ours, theirs) = (&reader.file().package, &writer.file().package);
     if ours != theirs {
@@ -26,7 +26,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: Roles<'_>)
     let scopes = (ours.clone(), theirs.clone());
     check.messages(&reader.file().messages, &writer.file().messages, &scopes, "");
     while let Some((scopes, path)) = check.waiting.pop() {
-        if let (Some(Found::Message(ours)), Some(Found::Message(theirs))) =
+        if let (Some(ResolvedType::Message(ours)), Some(ResolvedType::Message(theirs))) =
             (reader.get(&scopes.0), writer.get(&scopes.1))
         {
             check.message(ours, theirs, &scopes, &path);
@@ -75,7 +75,7 @@ fn shape(schema: &ProtoSchema, kind: &FieldType, scope: &str) -> Shape {
         FieldType::Named(name) | FieldType::Group(name) => {
             let name = schema.resolve(name, scope).unwrap_or(name);
             match schema.get(name) {
-                Some(Found::Enum(_)) => Shape::Scalar(Set::Number),
+                Some(ResolvedType::Enum(_)) => Shape::Scalar(Set::Number),
                 _ => Shape::Message(name.to_owned()),
             }
         }
@@ -85,7 +85,7 @@ fn shape(schema: &ProtoSchema, kind: &FieldType, scope: &str) -> Shape {
 struct Check<'a> {
     reader: &'a ProtoSchema,
     writer: &'a ProtoSchema,
-    roles: Roles<'a>,
+    roles: SchemaPair<'a>,
     /// Messages of imported files that were compared already.
     compared: HashSet<(String, String)>,
     /// Those that are not compared yet, with their paths: they may refer to each other in a chain of any length.

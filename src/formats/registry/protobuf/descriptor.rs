@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::file::{Constant, Enum, Field, FieldType, ImportKind, Label, Message, ProtoOption, Scalar, Service, Syntax};
-use super::names::{Found, ProtoSchema, full};
+use super::names::{ProtoSchema, ResolvedType, full};
 use super::options::{self, Of};
 use super::wire::{put_bytes, put_number};
 
@@ -157,7 +157,7 @@ impl Writer<'_> {
             FieldType::Group(name) => (GROUP, Some(self.absolute(name, scope))),
             FieldType::Named(name) => {
                 let full = self.absolute(name, scope);
-                let is_enum = matches!(self.schema.get(&full[1..]), Some(Found::Enum(_)));
+                let is_enum = matches!(self.schema.get(&full[1..]), Some(ResolvedType::Enum(_)));
                 (if is_enum { ENUM } else { MESSAGE }, Some(full))
             }
         };

@@ -26,4 +26,4 @@ pub mod well_known;
 pub mod wire;
 
 pub use file::{Enum, Field, FieldType, Label, Message, ProtoFile, Scalar, Syntax};
-pub use names::{Found, ProtoSchema};
+pub use names::{ProtoSchema, ResolvedType};

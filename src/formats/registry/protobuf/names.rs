@@ -35,7 +35,7 @@ struct Location {
 
 /// A type that a name means.
 #[derive(Debug, Clone, Copy)]
-pub enum Found<'a> {
+pub enum ResolvedType<'a> {
     /// A message.
     Message(&'a Message),
     /// An enum.
@@ -206,7 +206,7 @@ impl ProtoSchema {
     }
 
     /// Returns the type with this full name.
-    pub fn get(&self, name: &str) -> Option<Found<'_>> {
+    pub fn get(&self, name: &str) -> Option<ResolvedType<'_>> {
         let place = self.types.get(name)?;
         let file = &self.files[place.file].1;
         let (last, around) = place.path.split_last()?;
@@ -215,7 +215,11 @@ impl ProtoSchema {
             let message = messages.get(*index)?;
             (messages, enums) = (&message.messages, &message.enums);
         }
-        if place.is_enum { enums.get(*last).map(Found::Enum) } else { messages.get(*last).map(Found::Message) }
+        if place.is_enum {
+            enums.get(*last).map(ResolvedType::Enum)
+        } else {
+            messages.get(*last).map(ResolvedType::Message)
+        }
     }
 
     /// Returns the package of the file that defines a type.
@@ -247,7 +251,7 @@ impl ProtoSchema {
     }
 
     /// Returns the message or enum that is the type of a field in `scope`, with its full name; `None` for a scalar or a map.
-    pub fn type_of(&self, kind: &FieldType, scope: &str) -> Option<(&str, Found<'_>)> {
+    pub fn type_of(&self, kind: &FieldType, scope: &str) -> Option<(&str, ResolvedType<'_>)> {
         let (FieldType::Named(name) | FieldType::Group(name)) = kind else { return None };
         let name = self.resolve(name, scope)?;
         Some((name, self.get(name)?))
@@ -361,7 +365,7 @@ mod tests {
         {
             assert_eq!(schema.resolve(name, "a.b.M.M"), Some(full), "{name}");
         }
-        assert!(matches!(schema.get("a.b.M.M.N"), Some(Found::Message(message)) if message.name == "N"));
+        assert!(matches!(schema.get("a.b.M.M.N"), Some(ResolvedType::Message(message)) if message.name == "N"));
         assert_eq!(schema.message_at(&[0, 0, 0]).unwrap().0, "a.b.M.M.N");
         assert!(schema.message_at(&[0, 1]).is_none() && schema.message_at(&[]).is_none());
     }

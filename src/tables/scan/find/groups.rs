@@ -59,8 +59,8 @@ impl GroupOffsetsByTopic {
     /// # Errors
     /// The errors of a scan.
     pub fn of_log(source: SharedScanSource) -> std::result::Result<GroupOffsetsByTopic, ScanError> {
-        let shape = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
-        let mut reader = TopicScan::new(source, ScanOptions { shape, ..ScanOptions::default() })?.reader();
+        let scan_schema = ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value]);
+        let mut reader = TopicScan::new(source, ScanOptions { scan_schema, ..ScanOptions::default() })?.reader();
         let mut last = HashMap::new();
         while let Some(batch) = reader.next_batch()? {
             for (key, value) in batch.column(0).as_binary_view().iter().zip(batch.column(1).as_binary_view()) {

@@ -11,10 +11,10 @@ use std::sync::{Arc, OnceLock};
 use memchr::memmem::{self, Finder};
 use parking_lot::Mutex;
 use regex::bytes::{Regex, RegexBuilder};
-use strandline_codecs::catalog::{Form, ValueSchemas};
+use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 use strandline_codecs::json_text;
 use strandline_record::RecordView;
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::framing::{self, SchemaKey};
 
 use super::escapes;
@@ -84,7 +84,7 @@ impl TextMatcher {
     #[inline]
     pub(super) fn matches_decoded(&self, record: &RecordView<'_>, decoder: &SchemaToJsonDecoder) -> bool {
         let has_text = |form| decoder.json(record, form).is_some_and(|json| self.is_in(json.as_bytes()));
-        self.number_of(record).is_some() || has_text(Form::Value) || has_text(Form::Key)
+        self.number_of(record).is_some() || has_text(ColumnForm::Value) || has_text(ColumnForm::Key)
     }
 
     /// Returns the text as a number, if that is the record's key.
@@ -108,7 +108,7 @@ pub struct SchemaToJsonDecoder {
 #[derive(Default)]
 struct SchemaCache {
     registry: Option<Arc<ValueSchemas>>,
-    schemas: HashMap<SchemaKey, Option<Arc<Parsed>>>,
+    schemas: HashMap<SchemaKey, Option<Arc<ParsedSchema>>>,
     /// The number of ids that the registry lacks; [`MAX_UNKNOWN`] if it cannot be asked.
     unknown: usize,
 }
@@ -132,12 +132,12 @@ impl SchemaToJsonDecoder {
 
     /// Returns the key or the value as JSON, if it has a schema.
     #[inline]
-    fn json(&self, record: &RecordView<'_>, form: Form) -> Option<String> {
-        let data = if form == Form::Key { record.key } else { record.value }?;
+    fn json(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
+        let data = if form == ColumnForm::Key { record.key } else { record.value }?;
         if data.first() != Some(&0) && record.headers.is_empty() { None } else { self.decode(record, form, data) }
     }
 
-    fn decode(&self, record: &RecordView<'_>, form: Form, data: &[u8]) -> Option<String> {
+    fn decode(&self, record: &RecordView<'_>, form: ColumnForm, data: &[u8]) -> Option<String> {
         let header = record.headers.into_iter().find(|header| header.key == form.header());
         let (id, framed) = framing::split(data, header.and_then(|header| header.value)).ok()?;
         let schema = self.schema(id, form)?;
@@ -146,8 +146,8 @@ impl SchemaToJsonDecoder {
             .ok()
     }
 
-    fn schema(&self, id: SchemaKey, form: Form) -> Option<Arc<Parsed>> {
-        let mut known = self.known[usize::from(form == Form::Key)].lock();
+    fn schema(&self, id: SchemaKey, form: ColumnForm) -> Option<Arc<ParsedSchema>> {
+        let mut known = self.known[usize::from(form == ColumnForm::Key)].lock();
         if known.unknown >= MAX_UNKNOWN || known.schemas.contains_key(&id) {
             return known.schemas.get(&id).cloned().flatten();
         }
@@ -159,7 +159,12 @@ impl SchemaToJsonDecoder {
         known.schemas.entry(id).or_insert(found.ok()).clone()
     }
 
-    fn request(&self, known: &mut SchemaCache, id: SchemaKey, form: Form) -> Result<Arc<Parsed>, ScanError> {
+    fn request(
+        &self,
+        known: &mut SchemaCache,
+        id: SchemaKey,
+        form: ColumnForm,
+    ) -> Result<Arc<ParsedSchema>, ScanError> {
         if known.registry.is_none() {
             known.registry = (self.catalog)(form)?;
         }
@@ -169,16 +174,16 @@ impl SchemaToJsonDecoder {
         Ok(registry.get(&id)?.parsed)
     }
 
-    fn note(&self, form: Form, reason: impl FnOnce() -> String) {
+    fn note(&self, form: ColumnForm, reason: impl FnOnce() -> String) {
         // Keys are often binary numbers, which only look as if they had schemas.
-        if form != Form::Key {
+        if form != ColumnForm::Key {
             self.problem.get_or_init(reason);
         }
     }
 
     /// Returns the key or the value for a person: as JSON if it has a schema, otherwise as in [`shown`].
-    pub(super) fn shown(&self, record: &RecordView<'_>, form: Form) -> Option<String> {
-        self.json(record, form).or_else(|| if form == Form::Key { record.key } else { record.value }.map(shown))
+    pub(super) fn shown(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
+        self.json(record, form).or_else(|| if form == ColumnForm::Key { record.key } else { record.value }.map(shown))
     }
 }
 

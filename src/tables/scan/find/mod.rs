@@ -18,7 +18,7 @@ mod table;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use strandline_codecs::catalog::Form;
+use strandline_codecs::catalog::ColumnForm;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
 use strandline_log::DECOMPRESSED_LIMIT;
 use strandline_protocol::ErrorCode;
@@ -295,8 +295,11 @@ impl TopicSearcher {
                 partition: name.clone(),
                 offset: record.offset,
                 timestamp: record.timestamp,
-                key: matcher.number_of(&record).map(|it| it.to_string()).or_else(|| decoder.shown(&record, Form::Key)),
-                value: decoder.shown(&record, Form::Value),
+                key: matcher
+                    .number_of(&record)
+                    .map(|it| it.to_string())
+                    .or_else(|| decoder.shown(&record, ColumnForm::Key)),
+                value: decoder.shown(&record, ColumnForm::Value),
                 headers: headers.collect(),
                 transaction: batch.is_transactional().then_some("open"),
             };

@@ -57,7 +57,7 @@ pub struct TopicTailReader {
     /// If it starts at a time: that time, and the partitions that have reached it or have another position.
     start: Option<Timestamp>,
     begun: BTreeSet<i32>,
-    shape: ScanSchema,
+    scan_schema: ScanSchema,
     schema: SchemaRef,
     limits: RowBatchLimits,
     /// Whether the offsets of returned rows are committed when the next batch is requested.
@@ -115,8 +115,8 @@ impl TopicTailReader {
             begins,
             start: parts.times.start,
             begun: BTreeSet::new(),
-            schema: parts.shape.schema(),
-            shape: parts.shape.clone(),
+            schema: parts.scan_schema.schema(),
+            scan_schema: parts.scan_schema.clone(),
             limits: RowBatchLimits { batch_rows: parts.batch_rows.max(1), max_wait },
             gathered: FetchedBatchBuffer::default(),
             given: HashMap::new(),
@@ -134,8 +134,8 @@ impl TopicTailReader {
     }
 
     /// Returns its columns.
-    pub fn shape(&self) -> &ScanSchema {
-        &self.shape
+    pub fn scan_schema(&self) -> &ScanSchema {
+        &self.scan_schema
     }
 
     /// Returns the offset after the returned rows of each partition. A member of a group has only the partitions of
@@ -190,8 +190,8 @@ impl TopicTailReader {
                 let left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let due = waits == Some(Duration::ZERO) || (waits.is_some() && !self.going.is_empty());
                 if due || (waits.is_some() && left == Some(Duration::ZERO)) {
-                    let of_keys = self.shape.key_schemas.as_ref().map(|(schemas, _)| schemas);
-                    for schemas in self.shape.schemas.iter().chain(of_keys) {
+                    let of_keys = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+                    for schemas in self.scan_schema.schemas.iter().chain(of_keys) {
                         schemas.set_topic(&self.topic);
                         schemas.load(self.gathered.batches.iter().flat_map(FetchedBatch::records)).await?;
                     }
@@ -383,8 +383,8 @@ impl TopicTailReader {
 
     /// Fixes the columns, if the collected rows have fields.
     fn infer(&mut self) -> Result<(), ScanError> {
-        let named = self.shape.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
-        let mut inference = Inference::new(named).parsing_dates(self.shape.date_fields.clone());
+        let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
+        let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
         for batch in &self.gathered.batches {
             batch.records().filter_map(|record| record.value).for_each(|value| inference.push(value));
         }
@@ -396,15 +396,16 @@ impl TopicTailReader {
         if json.fields().iter().any(|field| !field.data_type().is_null()) {
             self.infers = false;
         }
-        let has_headers = self.shape.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
-        self.shape = ScanSchema { json: Some(Arc::new(json)), ..self.shape.clone() }.choose(self.columns.as_deref())?;
-        self.shape.columns.retain(|(_, column)| has_headers || *column != ScanColumn::Headers);
-        self.schema = self.shape.schema();
+        let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
+        self.scan_schema =
+            ScanSchema { json: Some(Arc::new(json)), ..self.scan_schema.clone() }.choose(self.columns.as_deref())?;
+        self.scan_schema.columns.retain(|(_, column)| has_headers || *column != ScanColumn::Headers);
+        self.schema = self.scan_schema.schema();
         Ok(())
     }
 
     fn decode(&self) -> Result<DecodedArrowRows, ScanError> {
-        let mut rows = ArrowRowsBuilder::new(&self.shape, self.schema.clone(), usize::MAX, false);
+        let mut rows = ArrowRowsBuilder::new(&self.scan_schema, self.schema.clone(), usize::MAX, false);
         self.gathered.batches.iter().for_each(|batch| rows.add_fetched(batch));
         rows.finish()
     }

@@ -10,7 +10,7 @@ use arrow_schema::{DataType, FieldRef, Fields, Schema};
 use strandline_client::consumer::FetchedBatch;
 use strandline_codecs::KEY;
 use strandline_codecs::catalog::ValueSchemas;
-use strandline_codecs::infer::{Look, Sample};
+use strandline_codecs::infer::{Sample, SampleVisitor};
 use strandline_codecs::json_schema::{is_inferred, settles};
 use strandline_columns::join::joined;
 use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
@@ -22,33 +22,35 @@ use crate::schema::DecodeErrorPolicy;
 impl TopicTailReader {
     /// Widens the columns if the collected rows, which were `decoded`, need that. Returns whether a type has changed.
     pub(super) fn widen(&mut self, decoded: &DecodedArrowRows) -> bool {
-        let mut inferred = self.shape.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
+        let mut inferred = self.scan_schema.json.iter().flat_map(|json| json.fields()).filter(|it| is_inferred(it));
         let lacks_part = |it: &FieldRef| decoded.notices.left_out.keys().any(|path| path.starts_with(it.name()));
         if !decoded.misfits && !inferred.any(lacks_part) {
             return false;
         }
-        let mut shape = self.shape.clone();
-        if let (Some(schemas), Some(json)) = (&shape.schemas, &mut shape.json) {
+        let mut scan_schema = self.scan_schema.clone();
+        if let (Some(schemas), Some(json)) = (&scan_schema.schemas, &mut scan_schema.json) {
             let found = self.collected_fields(schemas);
             let wider = |known: &FieldRef| match found.find(known.name()) {
                 // In JSON a single value can need the wider type, and the reader has chosen what becomes of such a value.
-                Some((_, own)) if shape.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) => {
+                Some((_, own))
+                    if scan_schema.on_error == DecodeErrorPolicy::Raise || is_inferred(known) || !settles(own) =>
+                {
                     grown_field(known, own)
                 }
                 _ => known.clone(),
             };
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
-        if let Some((schemas, kind)) = &mut shape.key_schemas {
+        if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
             *kind = grown(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
         }
-        self.schema = shape.schema();
-        std::mem::replace(&mut self.shape, shape) != self.shape
+        self.schema = scan_schema.schema();
+        std::mem::replace(&mut self.scan_schema, scan_schema) != self.scan_schema
     }
 
     /// Returns the fields that a scan of the collected rows would infer. If that fails, decoding them reports why.
     fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
-        let each = |look: Look<'_>| {
+        let each = |look: SampleVisitor<'_>| {
             let records = self.gathered.batches.iter().flat_map(FetchedBatch::records);
             records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| look(data, header))
         };

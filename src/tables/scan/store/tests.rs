@@ -23,7 +23,7 @@ fn log(segment_bytes: u64) -> Log {
         partition: TopicPartition::new("flights", 0),
         dir: "/flights-0".into(),
         config: LogConfig { segment_bytes, max_message_bytes: 16 << 20, ..LogConfig::default() },
-        handles: FileCache::new(Arc::new(MemoryFs::new()), 64),
+        file_cache: FileCache::new(Arc::new(MemoryFs::new()), 64),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

@@ -100,8 +100,8 @@ proptest! {
             ..ArrowProduceOptions::default()
         };
         for binary in [Binary::View, Binary::Large, Binary::Small] {
-            let shape = ScanSchema { binary, ..ScanSchema::default() };
-            let scan = scan(&logs, ScanOptions { shape, batch_rows, ..ScanOptions::default() });
+            let scan_schema = ScanSchema { binary, ..ScanSchema::default() };
+            let scan = scan(&logs, ScanOptions { scan_schema, batch_rows, ..ScanOptions::default() });
             let whole = arrow_select::concat::concat_batches(&scan.schema(), &batches(&scan)).unwrap();
             let from = from.min(whole.num_rows());
             let sliced = whole.slice(from, whole.num_rows() - from);

@@ -1,6 +1,6 @@
 //! Reads several partitions as one list, ordered by time.
 //!
-//! Each partition is a [`Lane`]: the range of offsets that is still to be read, and the records at its front that are
+//! Each partition is a [`PartitionCopy`]: the range of offsets that is still to be read, and the records at its front that are
 //! loaded. The next record of the list is the oldest one at the front of a lane (or the newest one, if the list has
 //! falling offsets), so records of one partition stay in the order of their offsets. Of records that do not match the
 //! filter only offset and time are kept, which bounds the memory of a search.

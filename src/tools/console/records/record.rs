@@ -6,7 +6,7 @@ use serde::Serialize;
 use strandline_codecs::json_text;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
-use strandline_registry::Parsed;
+use strandline_registry::ParsedSchema;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 use strandline_scan::find::escapes::readable;
@@ -135,7 +135,7 @@ impl Encoded {
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
         let text =
             json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not match the data: {reason}"))?;
-        if matches!(*schema.parsed, Parsed::Json(_))
+        if matches!(*schema.parsed, ParsedSchema::Json(_))
             && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
         {
             return Err(format!("{key} does not match the data: {error}"));

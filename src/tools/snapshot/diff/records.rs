@@ -109,8 +109,8 @@ fn compare_keys(
 /// Returns the committed records of a partition, or of all.
 fn scan(admin: &Admin, topic: &str, partition: Option<i32>) -> Result<TopicScan, DiffError> {
     let source = KafkaFetchSource::new(admin.network().clone(), topic, admin.timeout());
-    let shape = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
-    let options = ScanOptions { partitions: partition.map(|index| vec![index]), shape, ..ScanOptions::default() };
+    let scan_schema = ScanSchema { binary: Binary::Large, ..ScanSchema::default() };
+    let options = ScanOptions { partitions: partition.map(|index| vec![index]), scan_schema, ..ScanOptions::default() };
     Ok(TopicScan::new(Arc::new(source), options)?)
 }
 

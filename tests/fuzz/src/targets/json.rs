@@ -32,11 +32,11 @@ pub fn run(bytes: &[u8]) {
         let reader = log.reader();
         let end = reader.log_end_offset();
         let source = Arc::new(LocalLogSource::new("t", BTreeMap::from([(0, LocalPartition { reader, end })])));
-        let scan = |shape, batch_rows| {
-            TopicScan::new(source.clone(), ScanOptions { shape, batch_rows, ..ScanOptions::default() })
+        let scan = |scan_schema, batch_rows| {
+            TopicScan::new(source.clone(), ScanOptions { scan_schema, batch_rows, ..ScanOptions::default() })
         };
         let Some(json) = schema_of(*schema, || scan(ScanSchema::default(), 100)?.infer_json(100)) else { return };
-        let shape = ScanSchema {
+        let scan_schema = ScanSchema {
             json: Some(json),
             key: [
                 PrimitiveSerdeFormat::Binary,
@@ -48,22 +48,24 @@ pub fn run(bytes: &[u8]) {
             on_error: DecodeErrorPolicy::Column,
             ..ScanSchema::default()
         };
-        let Ok(shape) = shape.choose(None) else { return };
-        let read =
-            |shape: &ScanSchema, batch_rows| read(&scan(shape.clone(), batch_rows).expect("the columns were chosen"));
-        let all = read(&shape, 1000).expect("what cannot be decoded stands in a column");
+        let Ok(scan_schema) = scan_schema.choose(None) else { return };
+        let read = |scan_schema: &ScanSchema, batch_rows| {
+            read(&scan(scan_schema.clone(), batch_rows).expect("the columns were chosen"))
+        };
+        let all = read(&scan_schema, 1000).expect("what cannot be decoded stands in a column");
         assert_eq!(all.num_rows(), values.len());
-        let few = read(&shape, 1 + usize::from(policy >> 2) % 5).expect("what cannot be decoded stands in a column");
+        let few =
+            read(&scan_schema, 1 + usize::from(policy >> 2) % 5).expect("what cannot be decoded stands in a column");
         assert_eq!(few, all, "a row hangs on the rows that it is read with");
         let bad = all.column_by_name("error").expect("it was asked for");
         let bad = bad.len() - bad.null_count();
         match policy % 2 {
             0 => {
-                let raised = read(&ScanSchema { on_error: DecodeErrorPolicy::Raise, ..shape }, 1000);
+                let raised = read(&ScanSchema { on_error: DecodeErrorPolicy::Raise, ..scan_schema }, 1000);
                 assert_eq!(matches!(raised, Err(ScanError::Decode { .. } | ScanError::Field { .. })), bad > 0);
             }
             _ => {
-                let nulls = read(&ScanSchema { on_error: DecodeErrorPolicy::Null, ..shape }, 1000)
+                let nulls = read(&ScanSchema { on_error: DecodeErrorPolicy::Null, ..scan_schema }, 1000)
                     .expect("nulls are no errors");
                 assert_eq!(nulls.columns(), &all.columns()[..nulls.num_columns()]);
             }
@@ -88,7 +90,7 @@ fn log_of(values: &[Option<&[u8]>], layout: u8) -> Log {
         partition: TopicPartition::new("t", 0),
         dir: "/t-0".into(),
         config: LogConfig::default(),
-        handles: FileCache::new(Arc::new(MemoryFs::new()), 16),
+        file_cache: FileCache::new(Arc::new(MemoryFs::new()), 16),
         recovery_point: 0,
         log_start_offset: 0,
         cleaned_to: 0,

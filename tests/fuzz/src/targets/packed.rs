@@ -2,13 +2,13 @@
 
 use std::io::{Read, Write};
 
-use strandline_load::Source;
+use strandline_load::InputFile;
 
 /// Checks one input: a file that can be read yields the same bytes twice.
 pub fn run(bytes: &[u8]) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(bytes).unwrap();
-    let Ok(mut source) = Source::new(file) else { return };
+    let Ok(mut source) = InputFile::new(file) else { return };
     let _ = source.check_text();
     let mut read = || {
         let mut unpacked = Vec::new();

@@ -5,8 +5,8 @@
 //! ```
 
 use strandline_codecs::{json_text, single};
-use strandline_registry::difference::Roles;
-use strandline_registry::{Parsed, SchemaType, framing};
+use strandline_registry::difference::SchemaPair;
+use strandline_registry::{ParsedSchema, SchemaType, framing};
 
 use crate::within;
 
@@ -26,18 +26,20 @@ fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {
 pub fn parse(bytes: &[u8]) {
     let Some((kind, text, other)) = parts(bytes) else { return };
     within((64 << 20) + 4096 * bytes.len(), || {
-        let Ok(schema) = Parsed::of(kind, text, &[]) else { return };
+        let Ok(schema) = ParsedSchema::of(kind, text, &[]) else { return };
         let stored = schema.text(false);
         // A descriptor may have names that no text can have. The registry refuses it then.
         let is_descriptor = kind == SchemaType::Protobuf && !text.contains([';', '{']);
-        match Parsed::of(kind, &stored, &[]) {
-            Ok(again) => assert!(is_descriptor || again.is_same(&Parsed::of(kind, &again.text(false), &[]).unwrap())),
+        match ParsedSchema::of(kind, &stored, &[]) {
+            Ok(again) => {
+                assert!(is_descriptor || again.is_same(&ParsedSchema::of(kind, &again.text(false), &[]).unwrap()))
+            }
             Err(problem) => assert!(is_descriptor, "{stored}: {problem}"),
         }
         let _ = (schema.text(true), schema.formatted("serialized"), schema.formatted("resolved"));
-        if let Some(other) = str::from_utf8(other).ok().and_then(|other| Parsed::read(kind, other, &[]).ok()) {
-            schema.differences(&other, Roles { old: "version 1", new_reads: true }, false);
-            other.differences(&schema, Roles { old: "version 1", new_reads: false }, true);
+        if let Some(other) = str::from_utf8(other).ok().and_then(|other| ParsedSchema::read(kind, other, &[]).ok()) {
+            schema.differences(&other, SchemaPair { old: "version 1", new_reads: true }, false);
+            other.differences(&schema, SchemaPair { old: "version 1", new_reads: false }, true);
         }
     });
 }
@@ -46,7 +48,7 @@ pub fn parse(bytes: &[u8]) {
 pub fn decode(bytes: &[u8]) {
     let Some((kind, text, data)) = parts(bytes).filter(|(kind, ..)| *kind != SchemaType::Json) else { return };
     within((64 << 20) + 4096 * bytes.len(), || {
-        let Ok(schema) = Parsed::read(kind, text, &[]) else { return };
+        let Ok(schema) = ParsedSchema::read(kind, text, &[]) else { return };
         let (_, framed) = framing::split(data, Some(b"\x01a GUID of 16 byt\0")).unwrap();
         if let Ok(Some(row)) = single(&schema, framed) {
             assert_eq!(row.len(), 1);

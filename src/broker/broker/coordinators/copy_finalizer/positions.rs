@@ -187,7 +187,7 @@ impl ClusterSnapshotRecovery<'_> {
     ) -> Result<(), SnapshotRecoveryError> {
         let partition = TopicPartition::new(topic.name, partition_for(key, self.count(topic)));
         let (dir, image) = (self.root.join(partition.to_string()), self.image);
-        self.handles.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
+        self.file_cache.fs().create_dir_all(&dir).map_err(StorageError::io("making", &dir))?;
         if let (Some(log), Some(topic)) = (self.log(&partition)?, image.topic(topic.name)) {
             log.set_topic_id(topic.id)?;
         }

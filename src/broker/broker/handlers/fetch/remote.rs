@@ -16,7 +16,7 @@ type RemoteReadResult = (usize, Result<RemoteRecords, ErrorCode>);
 
 /// Adds the records from the store to a fetch.
 pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
-    let (partitions, remote) = (fetch.pass.partitions, std::mem::take(&mut fetch.read.remote));
+    let (partitions, remote) = (fetch.read_params.partitions, std::mem::take(&mut fetch.read.remote));
     // The pass counted each as if it filled its limit.
     fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
     let read_one = |(index, wanted): (usize, RemoteFetch)| {
@@ -45,7 +45,7 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     }
     // The response is empty so far, so the partitions on this broker may use all of its limit. Each read ends by itself
     // after `remote.fetch.max.wait.ms`.
-    (fetch.pass.skips_remote, fetch.read.due) = (true, false);
+    (fetch.read_params.skips_remote, fetch.read.due) = (true, false);
     let found = tokio::select! {
         biased;
         found = reads.next() => found,
@@ -59,9 +59,9 @@ fn add(fetch: &mut ConsumerFetch<'_>, (index, found): RemoteReadResult) {
     match found {
         Ok(found) => {
             fetch.read.bytes += found.records.len();
-            data.aborted_transactions = fetch.pass.read_committed.then(|| aborted(&found.aborted));
+            data.aborted_transactions = fetch.read_params.read_committed.then(|| aborted(&found.aborted));
             data.records = Some(Records(found.records));
         }
-        Err(code) => *data = refuse(&fetch.step.targets[index], code),
+        Err(code) => *data = refuse(&fetch.fetch_context.targets[index], code),
     }
 }

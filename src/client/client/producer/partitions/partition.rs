@@ -213,11 +213,11 @@ impl PartitionProduceState {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
                 return PartitionSendAction::Later(None);
             }
-            if let Some(mut ready) = self.again.pop_front() {
-                ready.attempts += 1;
-                self.last_sent = self.last_sent.max(ready.order);
-                self.in_flight.insert(ready.order);
-                return PartitionSendAction::Batch(ready);
+            if let Some(mut sealed) = self.again.pop_front() {
+                sealed.attempts += 1;
+                self.last_sent = self.last_sent.max(sealed.order);
+                self.in_flight.insert(sealed.order);
+                return PartitionSendAction::Batch(sealed);
             }
         }
         if self.has_gap() {
@@ -284,8 +284,8 @@ impl PartitionProduceState {
     }
 
     /// Notes that the request of a batch has ended, whatever its result.
-    pub(super) fn landed(&mut self, ready: &SealedBatch) {
-        self.in_flight.remove(&ready.order);
+    pub(super) fn landed(&mut self, sealed: &SealedBatch) {
+        self.in_flight.remove(&sealed.order);
     }
 
     /// Notes that a batch is in the log. Returns the refused batches, which are older, each with whether the log has it.
@@ -293,14 +293,15 @@ impl PartitionProduceState {
     /// A broker that has forgotten the producer accepts a batch without those before it. So a refused batch counts as
     /// written only if no newer one has overtaken it, and if the offsets leave room for its records. If the broker forgets
     /// the producer while answers are lost, records of other producers in that room can hide the gap.
-    pub(super) fn written(&mut self, ready: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
-        if !ready.is_numbered() {
+    pub(super) fn written(&mut self, sealed: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
+        if !sealed.is_numbered() {
             return Vec::new();
         }
-        self.is_known |= ready.identity == self.identity;
-        self.gap = self.gap.filter(|gap| *gap > ready.order);
+        self.is_known |= sealed.identity == self.identity;
+        self.gap = self.gap.filter(|gap| *gap > sealed.order);
         let (newest, end) = self.newest.unzip();
-        self.newest = self.newest.max(Some((ready.order, base_offset.map(|it| it.saturating_add(ready.count.into())))));
+        self.newest =
+            self.newest.max(Some((sealed.order, base_offset.map(|it| it.saturating_add(sealed.count.into())))));
         let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
         let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
         let checked = |(older, error): RejectedBatch| {
@@ -311,27 +312,27 @@ impl PartitionProduceState {
     }
 
     /// Returns whether a batch is the oldest one that is still sent.
-    pub(super) fn is_oldest(&self, ready: &SealedBatch) -> bool {
-        let is_newer = |order: Option<&BatchOrderKey>| order.is_none_or(|order| *order > ready.order);
+    pub(super) fn is_oldest(&self, sealed: &SealedBatch) -> bool {
+        let is_newer = |order: Option<&BatchOrderKey>| order.is_none_or(|order| *order > sealed.order);
         is_newer(self.in_flight.first()) && is_newer(self.again.front().map(|first| &first.order))
     }
 
     /// Queues a batch to be sent again.
-    pub(super) fn repeat(&mut self, ready: SealedBatch) {
-        let at = self.again.partition_point(|other| other.order < ready.order);
-        self.again.insert(at, ready);
+    pub(super) fn repeat(&mut self, sealed: SealedBatch) {
+        let at = self.again.partition_point(|other| other.order < sealed.order);
+        self.again.insert(at, sealed);
         self.is_known = false;
     }
 
     /// Puts the oldest batch aside, because it is out of sequence.
-    pub(super) fn refuse(&mut self, ready: SealedBatch, error: ClientError) {
-        self.refused.push((ready, error));
+    pub(super) fn refuse(&mut self, sealed: SealedBatch, error: ClientError) {
+        self.refused.push((sealed, error));
     }
 
     /// Notes that a batch has failed: its number may be missing in the log.
-    pub(super) fn failed(&mut self, ready: &SealedBatch) {
-        if ready.is_numbered() {
-            self.gap = self.gap.max(Some(ready.order));
+    pub(super) fn failed(&mut self, sealed: &SealedBatch) {
+        if sealed.is_numbered() {
+            self.gap = self.gap.max(Some(sealed.order));
         }
     }
 
@@ -342,16 +343,16 @@ impl PartitionProduceState {
         (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
         self.hole = None;
         let newest = self.newest.map(|(order, _)| order);
-        let must_fail = |(ready, _): &RejectedBatch| ready.may_be_written || Some(ready.order) < newest;
+        let must_fail = |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest;
         let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
-        for (mut ready, _) in absent {
+        for (mut sealed, _) in absent {
             // The bytes were built here, so they are a valid batch.
-            if let Ok(batch) = Batch::parse(&ready.bytes) {
-                ready.bytes = batch.with_producer(identity.id, identity.epoch, self.next_sequence);
+            if let Ok(batch) = Batch::parse(&sealed.bytes) {
+                sealed.bytes = batch.with_producer(identity.id, identity.epoch, self.next_sequence);
             }
-            (ready.identity, ready.base_sequence) = (Some(identity), self.next_sequence);
-            self.next_sequence = increment_sequence(self.next_sequence, ready.count);
-            self.again.push_back(ready);
+            (sealed.identity, sealed.base_sequence) = (Some(identity), self.next_sequence);
+            self.next_sequence = increment_sequence(self.next_sequence, sealed.count);
+            self.again.push_back(sealed);
         }
         failed
     }
@@ -359,39 +360,39 @@ impl PartitionProduceState {
     /// Takes the batches that were sent, are not in flight, and were created before `oldest`.
     pub(super) fn take_older(&mut self, oldest: Duration) -> Vec<SealedBatch> {
         let mut old = Vec::new();
-        while self.refused.first().is_some_and(|(ready, _)| ready.created < oldest) {
+        while self.refused.first().is_some_and(|(sealed, _)| sealed.created < oldest) {
             old.push(self.refused.remove(0).0);
         }
-        while self.again.front().is_some_and(|ready| ready.created < oldest) {
+        while self.again.front().is_some_and(|sealed| sealed.created < oldest) {
             old.extend(self.again.pop_front());
         }
-        old.iter().for_each(|ready| self.failed(ready));
+        old.iter().for_each(|sealed| self.failed(sealed));
         old
     }
 
     /// Returns when the oldest batch that is not in flight was created.
     pub(super) fn oldest(&self) -> Option<Duration> {
-        let refused = self.refused.first().map(|(ready, _)| ready.created);
-        let again = self.again.front().map(|ready| ready.created);
+        let refused = self.refused.first().map(|(sealed, _)| sealed.created);
+        let again = self.again.front().map(|sealed| sealed.created);
         refused.into_iter().chain(again).chain(self.queue.oldest()).min()
     }
 
     /// Returns whether the valid records of a rejected batch can be resent without duplicating or reordering them.
-    pub(super) fn can_resend(&self, ready: &SealedBatch) -> bool {
-        !ready.may_be_written && (ready.is_numbered() || ready.order == self.last_sent)
+    pub(super) fn can_resend(&self, sealed: &SealedBatch) -> bool {
+        !sealed.may_be_written && (sealed.is_numbered() || sealed.order == self.last_sent)
     }
 
     /// Notes that this batch will not be resent with its sequence numbers, because it contains invalid records.
-    pub(super) fn note_hole(&mut self, ready: &SealedBatch, error: ClientError) {
-        if ready.is_numbered() && self.hole_before(ready).is_none() {
-            self.hole = Some((ready.order, error));
+    pub(super) fn note_hole(&mut self, sealed: &SealedBatch, error: ClientError) {
+        if sealed.is_numbered() && self.hole_before(sealed).is_none() {
+            self.hole = Some((sealed.order, error));
         }
     }
 
     /// Returns the reason for a hole in the sequence at or before this batch.
-    pub(super) fn hole_before(&self, ready: &SealedBatch) -> Option<&ClientError> {
+    pub(super) fn hole_before(&self, sealed: &SealedBatch) -> Option<&ClientError> {
         let (order, error) = self.hole.as_ref()?;
-        (*order <= ready.order).then_some(error)
+        (*order <= sealed.order).then_some(error)
     }
 
     /// Sets aside the batches behind a hole for the next epoch. Call this before [`PartitionProduceState::next`]: a broker that does not
@@ -401,9 +402,9 @@ impl PartitionProduceState {
             && !first.may_be_written
             && self.in_flight.first().is_none_or(|oldest| *oldest > first.order)
             && let Some(error) = self.hole_before(first).cloned()
-            && let Some(ready) = self.again.pop_front()
+            && let Some(sealed) = self.again.pop_front()
         {
-            self.refused.push((ready, error));
+            self.refused.push((sealed, error));
         }
     }
 }

@@ -29,21 +29,21 @@ use crate::{ClientError, Result};
 impl ProduceBatchScheduler {
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
-        for InFlightBatch { slot, at, ready, .. } in &sent {
-            self.all[*slot].landed(ready);
+        for InFlightBatch { slot, at, sealed, .. } in &sent {
+            self.all[*slot].landed(sealed);
             if let Ok(response) = &answer {
-                self.note_pace(*slot, ready, now.saturating_sub(*at), response.throttle_time_ms > 0);
+                self.note_pace(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }
         }
-        for InFlightBatch { slot, topic_id, ready, .. } in sent {
+        for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let response = match &answer {
                 Ok(_) if self.config.acks == 0 => {
-                    self.written(slot, ready, None, None);
+                    self.written(slot, sealed, None, None);
                     continue;
                 }
                 Ok(response) => response,
                 Err(error) => {
-                    self.unwritten(now, slot, ready, error.clone());
+                    self.unwritten(now, slot, sealed, error.clone());
                     continue;
                 }
             };
@@ -55,18 +55,18 @@ impl ProduceBatchScheduler {
             });
             let mut results = topics.flat_map(|topic| &topic.partition_responses);
             match results.find(|result| result.index == queue.partition) {
-                Some(result) => self.judge(now, slot, ready, result),
+                Some(result) => self.judge(now, slot, sealed, result),
                 None => {
                     let context = format!("{}: no answer", self.all[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
-                    self.unwritten(now, slot, ready, error);
+                    self.unwritten(now, slot, sealed, error);
                 }
             }
         }
     }
 
     /// Decides by the time of an answer how large the next batches may be.
-    fn note_pace(&mut self, slot: usize, ready: &SealedBatch, took: Duration, is_throttled: bool) {
+    fn note_pace(&mut self, slot: usize, sealed: &SealedBatch, took: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
         }
@@ -75,7 +75,7 @@ impl ProduceBatchScheduler {
         partition.joining.answered(took, is_throttled);
         // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records anyway.
         let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
-        if may_enlarge && ready.count > 1 && ready.bytes.len() > self.config.batch_size / 2 {
+        if may_enlarge && sealed.count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
             partition.joining.count_full_batch();
         }
         partition.queue.busy_batch_size.store(partition.joining.busy_size().min(memory_share), Ordering::Relaxed);
@@ -86,17 +86,17 @@ impl ProduceBatchScheduler {
         }
     }
 
-    fn judge(&mut self, now: Duration, slot: usize, ready: SealedBatch, result: &PartitionProduceResponse) {
+    fn judge(&mut self, now: Duration, slot: usize, sealed: SealedBatch, result: &PartitionProduceResponse) {
         let code = result.error_code;
         if code == ErrorCode::NONE || code == ErrorCode::DUPLICATE_SEQUENCE_NUMBER {
             // The offset of an old duplicate is not known.
             let base_offset = (result.base_offset >= 0).then_some(result.base_offset);
             let append_time = (result.log_append_time_ms >= 0).then_some(result.log_append_time_ms);
-            return self.written(slot, ready, base_offset, append_time);
+            return self.written(slot, sealed, base_offset, append_time);
         }
-        if code == ErrorCode::MESSAGE_TOO_LARGE && ready.count > 1 {
-            let half = BatchSplitPoint::Before(ready.count.unsigned_abs() / 2);
-            for part in self.split(slot, ready, half).into_iter().flatten() {
+        if code == ErrorCode::MESSAGE_TOO_LARGE && sealed.count > 1 {
+            let half = BatchSplitPoint::Before(sealed.count.unsigned_abs() / 2);
+            for part in self.split(slot, sealed, half).into_iter().flatten() {
                 self.all[slot].repeat(part);
             }
             return;
@@ -104,7 +104,7 @@ impl ProduceBatchScheduler {
         let context: Arc<str> = format!("produce to {}", self.all[slot].name()).into();
         let mut culprits = BTreeMap::new();
         for culprit in &result.record_errors {
-            if (0..ready.count).contains(&culprit.batch_index) {
+            if (0..sealed.count).contains(&culprit.batch_index) {
                 let message = culprit.batch_index_error_message.as_deref().or(result.error_message.as_deref());
                 culprits.insert(
                     culprit.batch_index.unsigned_abs(),
@@ -121,9 +121,9 @@ impl ProduceBatchScheduler {
             culprits.insert(0, error.clone());
         }
         if culprits.is_empty() || leaves_open(&error) {
-            self.unwritten(now, slot, ready, error);
+            self.unwritten(now, slot, sealed, error);
         } else {
-            self.remove_invalid(slot, ready, error.collateral(), culprits.into_iter().collect());
+            self.remove_invalid(slot, sealed, error.collateral(), culprits.into_iter().collect());
         }
     }
 
@@ -131,35 +131,35 @@ impl ProduceBatchScheduler {
     fn remove_invalid(
         &mut self,
         slot: usize,
-        ready: SealedBatch,
+        sealed: SealedBatch,
         collateral: ClientError,
         culprits: BatchRecordErrors,
     ) {
         if self.config.transactional.is_none() {
-            self.all[slot].note_hole(&ready, collateral.clone());
+            self.all[slot].note_hole(&sealed, collateral.clone());
         }
-        if self.config.transactional.is_some() || !self.all[slot].can_resend(&ready) {
-            let error = if ready.may_be_written { uncertain(&collateral) } else { collateral };
-            return self.give_up(slot, ready, error, culprits);
+        if self.config.transactional.is_some() || !self.all[slot].can_resend(&sealed) {
+            let error = if sealed.may_be_written { uncertain(&collateral) } else { collateral };
+            return self.give_up(slot, sealed, error, culprits);
         }
-        if culprits.len() == ready.count as usize {
-            return self.give_up(slot, ready, collateral, culprits);
+        if culprits.len() == sealed.count as usize {
+            return self.give_up(slot, sealed, collateral, culprits);
         }
         let (indexes, errors): (Vec<_>, Vec<_>) = culprits.iter().cloned().unzip();
-        if let Some([invalid, valid]) = self.split(slot, ready, BatchSplitPoint::Indexes(indexes)) {
+        if let Some([invalid, valid]) = self.split(slot, sealed, BatchSplitPoint::Indexes(indexes)) {
             self.give_up(slot, invalid, collateral, (0..).zip(errors).collect());
             self.resend(slot, valid);
         }
     }
 
     /// Queues a batch that was rejected because of other records. This needs no backoff and does not count as a retry.
-    fn resend(&mut self, slot: usize, mut ready: SealedBatch) {
-        ready.attempts = ready.attempts.saturating_sub(1);
-        self.all[slot].repeat(ready);
+    fn resend(&mut self, slot: usize, mut sealed: SealedBatch) {
+        sealed.attempts = sealed.attempts.saturating_sub(1);
+        self.all[slot].repeat(sealed);
     }
 
-    fn written(&mut self, slot: usize, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
-        for ((older, error), is_written) in self.all[slot].written(&ready, base_offset) {
+    fn written(&mut self, slot: usize, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
+        for ((older, error), is_written) in self.all[slot].written(&sealed, base_offset) {
             match is_written {
                 true => self.results.written(older, None, None),
                 false => self.fail_refused(older, error),
@@ -169,83 +169,83 @@ impl ProduceBatchScheduler {
         if partition.trouble.take().is_some() {
             self.results.troubles.push((partition.name(), None));
         }
-        self.results.written(ready, base_offset, append_time);
+        self.results.written(sealed, base_offset, append_time);
     }
 
     /// Splits a batch in two, or fails it if the parts cannot be built.
-    fn split(&mut self, slot: usize, ready: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
+    fn split(&mut self, slot: usize, sealed: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
             ..BatchOptions::default()
         };
-        match ready.split(cut, options) {
+        match sealed.split(cut, options) {
             Ok(parts) => {
                 let deliveries = parts.iter().map(|part| part.delivery.clone()).collect();
-                self.results.split.push((ready.delivery, deliveries));
+                self.results.split.push((sealed.delivery, deliveries));
                 Some(parts)
             }
             Err(cause) => {
                 let error = ClientError::invalid(format!("{}: {cause}", self.all[slot].name()));
-                self.give_up(slot, ready, error, Arc::new([]));
+                self.give_up(slot, sealed, error, Arc::new([]));
                 None
             }
         }
     }
 
     /// Handles an error: repeats the batch if that may help and there is time, and fails it otherwise.
-    fn unwritten(&mut self, now: Duration, slot: usize, mut ready: SealedBatch, mut error: ClientError) {
+    fn unwritten(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
-        ready.may_be_written |= leaves_open(&error);
-        let in_time = now < self.expires_at(ready.created);
+        sealed.may_be_written |= leaves_open(&error);
+        let in_time = now < self.expires_at(sealed.created);
         let partition = &mut self.all[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
-        if is_out_of_sequence && let Some(cause) = partition.hole_before(&ready) {
-            if !ready.may_be_written {
-                return self.resend(slot, ready);
+        if is_out_of_sequence && let Some(cause) = partition.hole_before(&sealed) {
+            if !sealed.may_be_written {
+                return self.resend(slot, sealed);
             }
             error = cause.clone();
         }
-        let is_oldest = partition.is_oldest(&ready);
+        let is_oldest = partition.is_oldest(&sealed);
         let may_repeat = match is_out_of_sequence {
             // Only the coordinator can raise the epoch of a transactional producer.
             true => !is_oldest || self.config.transactional.is_none(),
             false => error.retriable(),
         };
-        let has_attempts = i64::from(ready.attempts) <= i64::from(self.config.retries);
+        let has_attempts = i64::from(sealed.attempts) <= i64::from(self.config.retries);
         if !may_repeat || !in_time || !has_attempts {
-            return self.give_up(slot, ready, error, Arc::new([]));
+            return self.give_up(slot, sealed, error, Arc::new([]));
         }
-        tracing::debug!(%error, attempts = ready.attempts, "a batch was not written");
+        tracing::debug!(%error, attempts = sealed.attempts, "a batch was not written");
         if error.code().is_some() {
             self.results.troubles.push((partition.name(), Some(error.clone())));
         }
         partition.trouble = Some(error.clone());
         if is_out_of_sequence && is_oldest {
-            partition.refuse(ready, error);
+            partition.refuse(sealed, error);
             self.has_gaps = true;
             return;
         }
-        partition.not_before = now + self.config.retry.spread(ready.attempts, self.jitter.draw());
-        partition.repeat(ready);
+        partition.not_before = now + self.config.retry.spread(sealed.attempts, self.jitter.draw());
+        partition.repeat(sealed);
     }
 
-    fn give_up(&mut self, slot: usize, ready: SealedBatch, error: ClientError, culprits: BatchRecordErrors) {
-        self.all[slot].failed(&ready);
+    fn give_up(&mut self, slot: usize, sealed: SealedBatch, error: ClientError, culprits: BatchRecordErrors) {
+        self.all[slot].failed(&sealed);
         self.has_gaps = true;
         let outcome = BatchDeliveryOutcome::Failed { error, culprits };
         self.results.done.push(CompletedBatch {
-            delivery: ready.delivery,
-            reserved: ready.reserved,
+            delivery: sealed.delivery,
+            reserved: sealed.reserved,
             outcome,
             was_sent: true,
         });
     }
 
     /// Fails a batch that was set aside and cannot be renumbered.
-    pub(super) fn fail_refused(&mut self, ready: SealedBatch, error: ClientError) {
-        let error = if ready.may_be_written { uncertain(&error) } else { error };
-        self.results.fail(ready.delivery, ready.reserved, error, true);
+    pub(super) fn fail_refused(&mut self, sealed: SealedBatch, error: ClientError) {
+        let error = if sealed.may_be_written { uncertain(&error) } else { error };
+        self.results.fail(sealed.delivery, sealed.reserved, error, true);
     }
 }
 
@@ -264,9 +264,14 @@ fn uncertain(error: &ClientError) -> ClientError {
 }
 
 impl super::BatchSchedulerOutput {
-    fn written(&mut self, ready: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
+    fn written(&mut self, sealed: SealedBatch, base_offset: Option<i64>, append_time: Option<Timestamp>) {
         let outcome = BatchDeliveryOutcome::Written { base_offset, append_time };
-        self.done.push(CompletedBatch { delivery: ready.delivery, reserved: ready.reserved, outcome, was_sent: true });
+        self.done.push(CompletedBatch {
+            delivery: sealed.delivery,
+            reserved: sealed.reserved,
+            outcome,
+            was_sent: true,
+        });
     }
 }
 

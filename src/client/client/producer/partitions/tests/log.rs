@@ -125,7 +125,7 @@ impl Simulation {
     fn advance(&mut self, millis: u64) {
         self.bench.pass(millis);
         while let Some((node, sent)) = self.bench.next() {
-            self.messages.push_back(Message { node, batch: sent[0].ready.bytes.clone(), sent: Some(sent) });
+            self.messages.push_back(Message { node, batch: sent[0].sealed.bytes.clone(), sent: Some(sent) });
         }
     }
 

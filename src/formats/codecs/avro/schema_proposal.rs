@@ -21,17 +21,17 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Field, Fields};
 use strandline_columns::types::{children, flat};
 use strandline_registry::avro::{AvroSchema, Kind, Name};
-use strandline_registry::client::{Latest, RegistryClient, RegistryError};
-use strandline_registry::difference::Roles;
-use strandline_registry::{Definition, Parsed, SchemaType};
+use strandline_registry::client::{LatestVersion, RegistryClient, RegistryError};
+use strandline_registry::difference::SchemaPair;
+use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
 use crate::avro::compile::{Compiler, Misfit, takes_null};
 use crate::avro::evolve::{changed, made, widened};
 use crate::avro::types::branches;
+use crate::column_hints::{merged, merged_field};
 use crate::declared::view::View;
-use crate::declared::{Declared, DeclaredRows};
+use crate::declared::{DeclaredRows, DeclaredSchema};
 use crate::decoded::VALUE;
-use crate::given::{merged, merged_field};
 use crate::{Error, check_registers};
 
 /// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written. A
@@ -66,16 +66,16 @@ async fn find(
     let latest = registry.latest_version(&subject).await?;
     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
     // A scan has values that are no records in the column `value`.
-    let is_single = |latest: &Latest| matches!(&*latest.parsed, Parsed::Avro(schema) if is_single(schema));
+    let is_single = |latest: &LatestVersion| matches!(&*latest.parsed, ParsedSchema::Avro(schema) if is_single(schema));
     let alone = alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
     let kind = match (&fields[..], alone) {
         ([field], true) => field.data_type().clone(),
         _ => DataType::Struct(fields.iter().map(|field| (*field).clone()).collect::<Fields>()),
     };
-    let rows = |parsed: Arc<Parsed>, id: i32, view: View| -> Result<DeclaredRows, Error> {
-        let is_optional = matches!(&*parsed, Parsed::Avro(schema) if takes_null(schema, schema.root()));
+    let rows = |parsed: Arc<ParsedSchema>, id: i32, view: View| -> Result<DeclaredRows, Error> {
+        let is_optional = matches!(&*parsed, ParsedSchema::Avro(schema) if takes_null(schema, schema.root()));
         let writes_null = is_optional && !matches!(view, View::Kinds(_));
-        let declared = Declared::inferred(parsed, SchemaType::Avro, None)?;
+        let declared = DeclaredSchema::inferred(parsed, SchemaType::Avro, None)?;
         declared.set_id(id);
         Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, alone).writing_null(writes_null))
     };
@@ -84,7 +84,7 @@ async fn find(
     let new = |name: &Name| made(&merged_fields.iter().collect::<Vec<_>>(), name, alone).map_err(Error::Invalid);
     let mut replaces = None;
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
-        Some((latest, Parsed::Avro(schema))) => {
+        Some((latest, ParsedSchema::Avro(schema))) => {
             let mut compiler = Compiler::new(schema, converts_decimals);
             let text;
             (text, replaces) = match compiler.compile(schema.root(), &kind, &all) {
@@ -108,10 +108,10 @@ async fn find(
             check_registers(registry, &subject, "it does not exist")?;
             let text = new(&Name::new(&record_name(topic), ""))?.to_string();
             let schema = AvroSchema::parse(&text, &[]).map_err(Error::Invalid)?;
-            (Definition::new(SchemaType::Avro, schema.text()), Parsed::Avro(schema))
+            (Definition::new(SchemaType::Avro, schema.text()), ParsedSchema::Avro(schema))
         }
     };
-    let Parsed::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
+    let ParsedSchema::Avro(schema) = &parsed else { return Err(invalid("its schema is not Avro".to_owned())) };
     let mut compiler = Compiler::new(schema, converts_decimals);
     let view = compiler.compile(schema.root(), &kind, &all);
     let view = view.map_err(|(Misfit::Type(reason) | Misfit::Field(reason))| invalid(reason))?;
@@ -141,9 +141,13 @@ fn is_single(schema: &AvroSchema) -> bool {
 ///
 /// # Errors
 /// The registry would accept the other type, because it does not compare logical types: readers would misread the values.
-fn next_version(latest: &Latest, text: String, replaces: Option<&str>) -> Result<(Definition, Parsed), String> {
+fn next_version(
+    latest: &LatestVersion,
+    text: String,
+    replaces: Option<&str>,
+) -> Result<(Definition, ParsedSchema), String> {
     let (definition, parsed) = latest.changed(text)?;
-    let roles = Roles { old: "the latest version", new_reads: true };
+    let roles = SchemaPair { old: "the latest version", new_reads: true };
     match replaces.filter(|_| parsed.differences(&latest.parsed, roles, false).is_empty()) {
         Some(reason) => Err(format!("{reason}: cast the column, or register a new version")),
         None => Ok((definition, parsed)),

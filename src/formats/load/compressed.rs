@@ -13,7 +13,7 @@ const BEGINNING: usize = 512;
 
 /// A file that can be read several times.
 #[derive(Debug)]
-pub struct Source {
+pub struct InputFile {
     file: File,
     packing: Packing,
     /// The name of the file in the archive.
@@ -57,12 +57,12 @@ fn other(beginning: &[u8]) -> Option<&'static str> {
     OTHERS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, sentence)| *sentence)
 }
 
-impl Source {
+impl InputFile {
     /// Looks at the beginning of a file.
     ///
     /// # Errors
     /// A sentence about an archive that cannot be read as one file, and what to do.
-    pub fn new(mut file: File) -> Result<Source, String> {
+    pub fn new(mut file: File) -> Result<InputFile, String> {
         let plain = |error: io::Error| error.to_string();
         let beginning = beginning(&mut file).map_err(plain)?;
         let (packing, inner_name) = match &beginning[..] {
@@ -88,7 +88,7 @@ impl Source {
             }
             _ => (Packing::None, None),
         };
-        Ok(Source { file, packing, inner_name })
+        Ok(InputFile { file, packing, inner_name })
     }
 
     /// Returns the name of the file before it was packed, if it is known.
@@ -244,7 +244,7 @@ mod tests {
     }
 
     fn read(bytes: &[u8]) -> Result<String, String> {
-        let mut source = Source::new(file(bytes))?;
+        let mut source = InputFile::new(file(bytes))?;
         source.check_text()?;
         let mut texts = Vec::new();
         for _ in 0..2 {
@@ -317,7 +317,7 @@ mod tests {
         ] {
             assert_eq!(read(&packed), Ok(text.clone()));
         }
-        assert_eq!(Source::new(file(&gzip(b"a"))).unwrap().inner_name(), Some("people.csv"));
+        assert_eq!(InputFile::new(file(&gzip(b"a"))).unwrap().inner_name(), Some("people.csv"));
         assert_eq!(read(b""), Ok(String::new()));
     }
 

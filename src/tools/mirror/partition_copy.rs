@@ -76,7 +76,7 @@ struct Position {
 
 /// The copy of one partition.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct PartitionCopy {
     pub(super) spec: LaneSpec,
     /// The source's log start, or a later start that the user chose.
     wanted_start: Offset,
@@ -95,10 +95,10 @@ pub(super) struct Lane {
     pub(super) failure: Option<String>,
 }
 
-impl Lane {
+impl PartitionCopy {
     /// Creates a lane. `start` is the offset at which the user wants an empty copy to begin.
-    pub(super) fn new(spec: LaneSpec, start: Offset, generation: u64) -> Lane {
-        Lane {
+    pub(super) fn new(spec: LaneSpec, start: Offset, generation: u64) -> PartitionCopy {
+        PartitionCopy {
             spec,
             wanted_start: start,
             position: None,

@@ -26,7 +26,7 @@ use strandline_metadata::{MetadataImage, ResourceType};
 use strandline_tiered::topics::RemoteStorageTopic;
 use strandline_tiered::{RemoteLogState, RemotePartitionDir};
 
-use super::assemble::{Assembled, CopyError};
+use super::assemble::{AssembledLogDir, CopyError};
 
 /// How a new life relates to its origin.
 #[derive(Debug, Clone, Copy, Default)]
@@ -92,7 +92,7 @@ pub fn origin_in_store(name: &str, topic: &RemoteStorageTopic) -> TopicOrigin {
     }
 }
 
-impl Assembled {
+impl AssembledLogDir {
     /// Returns the offsets of each partition that are only in the object store.
     ///
     /// # Errors

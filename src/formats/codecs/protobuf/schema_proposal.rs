@@ -20,18 +20,18 @@ use arrow_schema::{DataType, Field, FieldRef, Fields};
 use futures_util::future::BoxFuture;
 use strandline_registry::client::RegistryClient;
 use strandline_registry::framing::SchemaKey;
-use strandline_registry::protobuf::{self, FieldType, Found, Label, Message, ProtoSchema, Scalar};
-use strandline_registry::{Definition, Parsed, SchemaType};
+use strandline_registry::protobuf::{self, FieldType, Label, Message, ProtoSchema, ResolvedType, Scalar};
+use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
 use crate::Error;
-use crate::avro::recipe::record_name;
+use crate::avro::schema_proposal::record_name;
 use crate::check_registers;
-use crate::declared::view::{Member, View};
-use crate::declared::{Declared, DeclaredRows};
-use crate::given::{
+use crate::column_hints::{
     NAN, PLACEHOLDER, has_mixed_numbers, has_nan_as_null, has_objects, is_empty, is_result, may_be_text, merged,
     merged_field, merged_for_field, merged_part, written_as,
 };
+use crate::declared::view::{Member, View};
+use crate::declared::{DeclaredRows, DeclaredSchema};
 use crate::protobuf::evolve::{extended, named};
 use crate::protobuf::message::choose;
 use crate::protobuf::placeholder::{is_placeholder, values_of};
@@ -41,7 +41,7 @@ use crate::write_cells::may_be_whole;
 use strandline_columns::types::{flat, item_of};
 
 /// Returns the schemas of a topic's newest records, each with the indexes of its message.
-pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
+pub type RecentSchemas<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
 
 /// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written.
 ///
@@ -49,7 +49,7 @@ pub type Newest<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, 
 /// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
 pub async fn protobuf_rows<E: From<Error>>(
     registry: &RegistryClient,
-    (topic, newest): (&str, Newest<'_, E>),
+    (topic, newest): (&str, RecentSchemas<'_, E>),
     columns: &[(usize, &Field)],
 ) -> Result<DeclaredRows, E> {
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
@@ -65,18 +65,18 @@ pub async fn protobuf_rows<E: From<Error>>(
         let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
         compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
     };
-    let rows = |parsed: Arc<Parsed>, id: i32, path: &[usize], view: View| -> Result<DeclaredRows, Error> {
+    let rows = |parsed: Arc<ParsedSchema>, id: i32, path: &[usize], view: View| -> Result<DeclaredRows, Error> {
         let message = match &*parsed {
-            Parsed::Protobuf(schema) => schema.message_at(path).map(|(name, _)| name),
+            ParsedSchema::Protobuf(schema) => schema.message_at(path).map(|(name, _)| name),
             _ => None,
         };
-        let declared = Declared::inferred(parsed, SchemaType::Protobuf, message)?;
+        let declared = DeclaredSchema::inferred(parsed, SchemaType::Protobuf, message)?;
         declared.set_id(id);
         Ok(DeclaredRows::viewed(Arc::new(declared), columns, view, false))
     };
     let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
     let (path, (definition, parsed)) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
-        Some((latest, Parsed::Protobuf(schema))) => {
+        Some((latest, ParsedSchema::Protobuf(schema))) => {
             let fits = |path: &[usize]| compile_at(schema, path).is_ok();
             let path = choose(schema, &named, fits, (registry, &subject, newest)).await?;
             match compile_at(schema, &path) {
@@ -104,10 +104,10 @@ pub async fn protobuf_rows<E: From<Error>>(
             let text =
                 empty.and_then(|empty| extended(&empty, &[0], &named, &[], of_result)).map_err(Error::Invalid)?;
             let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
-            (vec![0], (Definition::new(SchemaType::Protobuf, text), Parsed::Protobuf(schema)))
+            (vec![0], (Definition::new(SchemaType::Protobuf, text), ParsedSchema::Protobuf(schema)))
         }
     };
-    let Parsed::Protobuf(schema) = &parsed else {
+    let ParsedSchema::Protobuf(schema) = &parsed else {
         return Err(Error::Invalid("its schema is not Protobuf".into()).into());
     };
     let view = compile_at(schema, &path).map_err(Error::Invalid)?;
@@ -145,7 +145,7 @@ fn compile_message(
         if is_placeholder(message, name) && !values_of(&merged_part(all, Some(name), &kind)).is_null() {
             return Err(format!("field {name:?} of message {scope} has no type yet"));
         }
-        let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, Found::Enum(_))));
+        let is_enum = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Enum(_))));
         let is_scalar = is_enum || matches!(field.kind, FieldType::Scalar(_));
         let is_plain = is_required(field) || is_scalar && !field.is_repeated() && !schema.has_presence(scope, field);
         let is_text = matches!(field.kind, FieldType::Scalar(Scalar::String)) && !field.is_repeated();
@@ -200,7 +200,7 @@ impl Place<'_> {
     fn takes_nan(&self) -> bool {
         let scalar = match (&self.field.kind, self.schema.type_of(&self.field.kind, self.scope)) {
             (FieldType::Scalar(scalar), _) => Some(*scalar),
-            (_, Some((name, Found::Message(message)))) => match special(name, message) {
+            (_, Some((name, ResolvedType::Message(message)))) => match special(name, message) {
                 Some(Special::Wrapper(scalar)) => Some(scalar),
                 _ => None,
             },
@@ -267,9 +267,9 @@ impl Place<'_> {
             || !matches!(field.kind, FieldType::Map(..))
                 && schema.feature(scope, field, "message_encoding") == Some("DELIMITED");
         Ok(match (found, column) {
-            (Found::Enum(_), Utf8 | LargeUtf8 | Utf8View) => Some(single()),
-            (Found::Enum(_), _) => column.is_integer().then_some(View::Constant),
-            (Found::Message(message), _) => match (special(name, message), column) {
+            (ResolvedType::Enum(_), Utf8 | LargeUtf8 | Utf8View) => Some(single()),
+            (ResolvedType::Enum(_), _) => column.is_integer().then_some(View::Constant),
+            (ResolvedType::Message(message), _) => match (special(name, message), column) {
                 (Some(_), _) if is_group => None,
                 (Some(Special::Timestamp), Timestamp(..)) | (Some(Special::Duration), Duration(_)) => Some(single()),
                 (Some(Special::Wrapper(scalar)), _) => fits(scalar, column).then(single),

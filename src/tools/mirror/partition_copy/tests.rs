@@ -84,7 +84,7 @@ struct Target {
 
 impl Target {
     /// Carries out the lane's next append. With `is_lost`, the lane gets no response.
-    fn serve(&mut self, lane: &mut Lane, is_lost: bool) {
+    fn serve(&mut self, lane: &mut PartitionCopy, is_lost: bool) {
         let Some(append) = lane.take_append(LEADER, false) else { return };
         if append.expected_end != self.end {
             return lane.continue_at((self.start, self.end), -1, 0);
@@ -106,7 +106,7 @@ impl Target {
     }
 }
 
-fn fetch(lane: &mut Lane, source: &Source, count: usize) {
+fn fetch(lane: &mut PartitionCopy, source: &Source, count: usize) {
     if lane.epoch_to_verify(LEADER).is_some() {
         lane.verified(&id(), LEADER.1, (LEADER.1, source.end));
     }
@@ -123,7 +123,7 @@ proptest! {
     ) {
         let (mut source, mut target) = (Source::default(), Target::default());
         source.write(None, 3);
-        let mut lanes = [0, 1].map(|_| Lane::new(SPEC, start, 0));
+        let mut lanes = [0, 1].map(|_| PartitionCopy::new(SPEC, start, 0));
         let expected = |source: &Source, end| {
             let mut offsets: Vec<Offset> = source.committed.iter().copied().filter(|it| (start..end).contains(it)).collect();
             offsets.sort_unstable();
@@ -137,7 +137,7 @@ proptest! {
                 2 => source.end_transaction(who, count > 1),
                 3 | 4 => fetch(lane, &source, count as usize),
                 5 | 6 => target.serve(lane, count == 1),
-                _ => *lane = Lane::new(SPEC, start, 0),
+                _ => *lane = PartitionCopy::new(SPEC, start, 0),
             }
             prop_assert!(target.end <= source.stable());
             prop_assert_eq!(&target.offsets, &expected(&source, target.end));
@@ -157,7 +157,7 @@ fn a_source_without_the_last_batch_of_the_copy_fails_it() {
     for (answer, lost_from) in
         [((2, 8), None), ((2, 30), None), ((2, 5), Some(5)), ((1, 30), Some(7)), ((-1, -1), Some(0))]
     {
-        let mut lane = Lane::new(SPEC, 0, 0);
+        let mut lane = PartitionCopy::new(SPEC, 0, 0);
         lane.continue_at((0, 8), 2, 0);
         assert_eq!(lane.epoch_to_verify(LEADER), Some(2));
         assert!(lane.take_append(LEADER, false).is_none(), "nothing is appended before the answer");
@@ -174,7 +174,7 @@ fn a_batch_of_an_old_format_names_its_offset() {
     source.write(None, 1);
     let mut old = source.batches[0].to_vec();
     old[16] = 1;
-    let mut lane = Lane::new(SPEC, 0, 0);
+    let mut lane = PartitionCopy::new(SPEC, 0, 0);
     lane.continue_at((0, 0), -1, 0);
     lane.fetched(&id(), PartitionData { records: Some(Bytes::from(old).into()), ..source.fetch(0, 1) }, 0);
     assert!(lane.failure.is_some_and(|it| it.contains("older than Kafka 0.11 at offset 0") && it.contains("--start")));
