@@ -49,7 +49,7 @@ fn simulation() {
         println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
         return;
     }
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 200);
     let mut seen = Seen::default();
     (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
@@ -84,7 +84,7 @@ fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
     }
 
     let mut seen = Seen::default();
-    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 20) {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 20) {
         seen += run_with(seed, Wrong::Nothing, false, faults);
     }
     println!("{seen:?}");

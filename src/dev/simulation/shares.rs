@@ -39,8 +39,8 @@ use strandline_log::fs::memory::choices;
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
+use super::NOW;
 use super::cluster::{Broker, Running, coordinator, image, topic_id};
-use super::{NOW, number};
 
 const TOPIC: &str = "emails";
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -499,7 +499,7 @@ fn run(seed: u64, answers_early: bool) -> usize {
 
 #[test]
 fn each_record_is_processed_whatever_is_killed() {
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 60);
     let accepted: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(accepted as u64 >= seeds * 50, "only {accepted} records were accepted in {seeds} seeds");

@@ -39,8 +39,8 @@ use strandline_tiered::{
     TieringTaskOutcome,
 };
 
+use super::NOW;
 use super::cluster::{Broker, topic_id};
-use super::{NOW, number};
 
 const TOPIC: &str = "flights";
 /// A segment has about five records, and its upload several parts.
@@ -388,7 +388,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
 
 #[test]
 fn no_acknowledged_record_is_lost_between_the_disks_and_the_store() {
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 25);
     let copied: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(copied as u64 >= seeds * 20, "only {copied} segments were copied in {seeds} seeds");

@@ -359,9 +359,10 @@ fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
 
 #[test]
 fn no_confirmed_round_is_lost_or_changed() {
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", SEEDS);
     let rounds: usize =
-        (0..seeds).map(|seed| run(seed, None).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"))).sum();
+        (first..first + seeds).map(|seed| run(seed, None).unwrap_or_else(|rule| panic!("seed {seed}: {rule}"))).sum();
     assert!(rounds as u64 > 10 * seeds, "{rounds} rounds");
 }
 

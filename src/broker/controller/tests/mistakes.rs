@@ -156,7 +156,7 @@ impl Operator {
 #[test]
 fn no_mistake_leaves_two_clusters_or_loses_a_change() {
     let mut superseded = 0;
-    for seed in 0..strandline_common::soak::seeds("STRANDLINE_MISTAKES", 8) {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_MISTAKES", 8) {
         println!("seed {seed}");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         superseded += runtime.block_on(async {

@@ -339,7 +339,7 @@ fn acknowledged_changes_survive_random_failures() {
         println!("storm {seed}: {} answered", play(seed, true));
         return;
     }
-    let first = number("STRANDLINE_FIRST_STORM").unwrap_or(0);
+    let first = number("STRANDLINE_FIRST_STORM").unwrap_or_else(strandline_common::soak::first_seed);
     let storms = strandline_common::soak::seeds("STRANDLINE_STORMS", 50);
     let answered: usize = (first..first + storms).map(|seed| play(seed, false)).sum();
     println!("{storms} storms from {first} on: {answered} proposals answered");

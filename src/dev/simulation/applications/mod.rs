@@ -394,7 +394,7 @@ fn applications_get_what_their_client_promises() {
         println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
         return;
     }
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 6);
     let mut seen = Seen::default();
     (first..first + seeds).for_each(|seed| seen += run(seed, Wrong::Nothing, false));
@@ -403,7 +403,7 @@ fn applications_get_what_their_client_promises() {
 
 #[test]
 fn invalid_records_break_no_promise_and_fail_alone_on_a_healthy_cluster() {
-    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 4) {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 4) {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed, Wrong::Nothing, false);
         simulation.programs.sends_invalid = true;
@@ -430,10 +430,12 @@ fn invalid_records_break_no_promise_and_fail_alone_on_a_healthy_cluster() {
 
 /// Checks that some seed from `first` on fails if a rule is broken, and passes otherwise.
 fn some_seed_notices(wrong: Wrong, first: u64) {
-    let fails = |seed, wrong| std::panic::catch_unwind(|| run(seed, wrong, false)).is_err();
-    let seen = (first..first + 40).find(|seed| fails(*seed, wrong) && !fails(*seed, Wrong::Nothing));
-    println!("{wrong:?} is noticed by seed {seen:?}");
-    assert!(seen.is_some(), "no seed notices that the client {wrong:?}");
+    let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed, wrong, false)).is_err();
+    let seed = (first..first + 40).find(fails).unwrap_or_else(|| panic!("no seed notices that the client {wrong:?}"));
+    println!("{wrong:?} is noticed by seed {seed}");
+
+    // If the unmodified code fails too, this seed has found a real bug.
+    run(seed, Wrong::Nothing, false);
 }
 
 #[test]

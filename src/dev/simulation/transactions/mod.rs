@@ -33,7 +33,6 @@ use strandline_replica::PartitionReadParams;
 
 use self::programs::{Late, Outcome, Program, Written};
 use super::cluster::{Broker, Cluster};
-use super::number;
 
 /// The transactional ids. Each program also has a group of this name.
 const PROGRAMS: [&str; 2] = ["billing", "shipping"];
@@ -192,7 +191,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
 
 #[test]
 fn transactions_are_whole_or_absent_whatever_is_killed() {
-    let first = number("STRANDLINE_FIRST_SEED").unwrap_or(0);
+    let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 100);
     let committed: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
     assert!(committed as u64 >= seeds * 10, "only {committed} transactions were committed in {seeds} seeds");

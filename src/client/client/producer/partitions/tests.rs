@@ -138,7 +138,7 @@ impl Bench {
 }
 
 fn seen(sent: &[InFlightBatch]) -> Seen {
-    let batch = Batch::parse(&sent[0].ready.bytes).unwrap();
+    let batch = Batch::parse(&sent[0].sealed.bytes).unwrap();
     let body = batch.body(1 << 20).unwrap();
     let value = body.iter().next().unwrap().unwrap().value.unwrap().to_vec();
     (batch.producer_epoch(), batch.base_sequence(), String::from_utf8(value).unwrap())
@@ -169,9 +169,9 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
     while let Some((_, sent)) = bench.next() {
         assert_eq!(seen(&sent), (0, end, format!("{end:1000}")));
         bench.pass(millis);
-        sizes.push(sent[0].ready.bytes.len());
+        sizes.push(sent[0].sealed.bytes.len());
         let result = if sizes.len() == too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
-        end += if result.is_ok() { sent[0].ready.count } else { 0 };
+        end += if result.is_ok() { sent[0].sealed.count } else { 0 };
         bench.answer(sent, result);
     }
     assert!(deliveries.iter().map(offset).eq((0..3000).map(Some)));
@@ -410,7 +410,7 @@ fn invalid_records_fail_alone() {
 
 #[test]
 fn invalid_records_and_faults_cause_no_loss_duplication_or_reordering() {
-    for seed in 0..strandline_common::soak::seeds("STRANDLINE_SEEDS", 500) {
+    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 500) {
         log::run(seed, log::Scenario::Both);
     }
 }
@@ -424,7 +424,7 @@ fn batches_of_a_busy_partition_grow_unless_their_size_is_set() {
         for number in 0..1500 {
             bench.send(&format!("{number:1000}"));
             for sent in bench.all() {
-                largest = largest.max(sent[0].ready.bytes.len());
+                largest = largest.max(sent[0].sealed.bytes.len());
                 bench.answer(sent, Ok(0));
             }
         }

@@ -498,8 +498,8 @@ impl<M: GroupMembership> GroupMembership for Odd<M> {
     }
 }
 
-fn seeds() -> u64 {
-    strandline_common::soak::seeds("STRANDLINE_SEEDS", SEEDS)
+fn seeds() -> std::ops::Range<u64> {
+    strandline_common::soak::seed_range("STRANDLINE_SEEDS", SEEDS)
 }
 
 fn run_classic(seed: u64, wrong: Wrong) {
@@ -516,12 +516,12 @@ fn run_consumer(seed: u64, wrong: Wrong) {
 
 #[test]
 fn classic_members_survive_random_failures() {
-    (0..seeds()).for_each(|seed| run_classic(seed, Wrong::Nothing));
+    seeds().for_each(|seed| run_classic(seed, Wrong::Nothing));
 }
 
 #[test]
 fn members_of_consumer_groups_survive_random_failures() {
-    (0..seeds()).for_each(|seed| run_consumer(seed, Wrong::Nothing));
+    seeds().for_each(|seed| run_consumer(seed, Wrong::Nothing));
 }
 
 #[test]
