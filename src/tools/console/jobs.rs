@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use strandline_admin::jobs::StreamingJobDescription;
+use strandline_common::job_names;
 
 use super::answer::{Page, Params, Problem};
 use super::{Console, PATIENCE, SOON};
@@ -69,7 +70,7 @@ pub(super) async fn available(console: &Console) -> Vec<StreamingJobDescription>
 /// Returns `Running` or `Stopped` if a group has the name of a job. All topics' metadata must be loaded.
 pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'static str> {
     let admin = console.admin();
-    if !admin.network().view().topics.contains_key(format!("{group}-state").as_str()) {
+    if !admin.network().view().topics.contains_key(job_names::state_topic(group).as_str()) {
         return None;
     }
     let job = admin.list_jobs(Some(&[group.to_owned()]), SOON).await.ok()?.jobs.pop()?;

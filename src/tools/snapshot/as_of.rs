@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_broker::PointInTimeRestore;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_common::job_names;
 use strandline_log::LogReader;
 use strandline_log::TruncateToTimeError;
 use strandline_log::fs::SharedFs;
@@ -197,7 +198,7 @@ impl AssembledLogDir {
     /// Returns the offset up to which pipelines have read a partition. A pipeline has its positions in the topic `NAME-state`,
     /// where they cannot be limited to the end of the log, and commits them for the group `NAME` too.
     fn read_by_pipelines(&self, as_of: &PointInTimeRestore, id: &TopicPartition) -> Offset {
-        let is_pipeline = |group: &str| self.image.topic(&format!("{group}-state")).is_some();
+        let is_pipeline = |group: &str| self.image.topic(&job_names::state_topic(group)).is_some();
         let read = as_of.highest.iter().filter(|((group, read), _)| read == id && is_pipeline(group));
         read.map(|(_, offset)| *offset).max().unwrap_or(0)
     }

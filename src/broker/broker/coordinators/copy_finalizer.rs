@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp, TopicPartition};
+use strandline_common::job_names;
 use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::records::GroupRecord;
@@ -115,7 +116,7 @@ impl PointInTimeRestore {
 
     /// Returns whether a job wrote its first state after the restored time.
     fn precedes_job(&self, name: &str) -> bool {
-        self.cuts.get(&TopicPartition::new(format!("{name}-state"), 0)) == Some(&0)
+        self.cuts.get(&TopicPartition::new(job_names::state_topic(name), 0)) == Some(&0)
     }
 
     /// Adds the offsets in a log of the offsets topic, before those from `cut` on are removed.

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition};
+use strandline_common::job_names::STATE_SUFFIX;
 use strandline_connection::{ClientError, ConnectionFactory, Result};
 use strandline_connection::{ConnectStage, Connection};
 use strandline_network::config::NetworkConfig;
@@ -30,7 +31,7 @@ use super::topics::similar;
 use crate::Admin;
 use crate::configs::ConfigResource;
 use crate::health::ClusterHealth;
-use crate::jobs::{STATE_SUFFIX, StreamingJobListing};
+use crate::jobs::StreamingJobListing;
 use crate::record_counts::OffsetRange;
 use crate::transactions::HangingTransaction;
 

@@ -4,6 +4,7 @@
 //! metadata `strandline-KIND`. A group with a member or with any other commit belongs to someone else.
 
 use futures_util::future::BoxFuture;
+use strandline_common::job_names;
 use strandline_connection::Result;
 use strandline_protocol::ErrorCode;
 
@@ -25,7 +26,7 @@ impl Admin {
             if !group.members.is_empty() || group.is_share_group() {
                 return Ok(false);
             }
-            let tag = format!("strandline-{kind}");
+            let tag = job_names::offset_tag(kind);
             let allows_untagged = is_legacy && group.protocol_type.is_empty();
             let offsets = self.group_offsets(name, None).await?;
             Ok(offsets.values().all(|offset| offset.metadata == tag || (allows_untagged && offset.metadata.is_empty())))

@@ -30,6 +30,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use strandline_common::ids::Offset;
+use strandline_common::job_names::{STATE_SUFFIX, state_topic};
 use strandline_connection::{ClientError, Result};
 
 pub use delete::{StreamingJobDeletionError, StreamingJobDeletionPlan};
@@ -42,12 +43,6 @@ use crate::Admin;
 
 /// The offsets before which a job's output reflects every record, by topic and partition.
 pub type JobSourceOffsets = BTreeMap<String, BTreeMap<i32, Offset>>;
-
-pub(crate) const STATE_SUFFIX: &str = "-state";
-
-fn state_topic(name: &str) -> String {
-    format!("{name}{STATE_SUFFIX}")
-}
 
 impl Admin {
     /// Returns the result of `work`, or a timeout error after `within`.

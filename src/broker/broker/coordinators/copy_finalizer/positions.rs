@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::job_names;
 use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::groups::share::records::{ShareGroupRecord, ShareStatePartitionMetadata};
@@ -27,8 +28,6 @@ use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInpu
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
-/// The prefix of the offset metadata by which a job recognizes its own group.
-const JOB_TAG_PREFIX: &str = "strandline-";
 
 /// The positions of the groups of a cluster.
 #[derive(Debug, Default)]
@@ -105,7 +104,7 @@ impl ClusterSnapshotRecovery<'_> {
             for (key, committed) in known.iter().map(|(key, committed)| (key, *committed)).chain(later) {
                 let (group, id) = key;
                 let end = self.end(copy, id);
-                let is_job = committed.metadata.starts_with(JOB_TAG_PREFIX);
+                let is_job = job_names::is_offset_tag(&committed.metadata);
 
                 if is_job && copy.as_of.is_some_and(|as_of| as_of.precedes_job(group)) {
                     changed.push(offset_tombstone(group, id));
