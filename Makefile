@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-fast test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres soak setup peers verify doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the steps of a release work: `make wheel binary` in Git's bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -29,6 +29,10 @@ INSTALLED := $(VENV)/.installed
 EDITABLE := $(VENV)/.editable
 DUCKDB := $(VENV)/.duckdb/.complete
 OLD_PYTEST := $(VENV)/.oldest-pytest/.complete
+PYTEST_ASYNCIO := $(VENV)/.pytest-asyncio/.complete
+CONSTRAINTS := packaging/constraints
+# pip's options for the versions in one constraints file, including those in isolated build environments.
+pinned = --constraint $(CONSTRAINTS)/$(1).txt --build-constraint $(CONSTRAINTS)/venv.txt
 # All crates, with the features that let the tests and their wheel share what is compiled.
 ALL := --workspace --features test-util
 RUST_SOURCES := Cargo.toml Cargo.lock pyproject.toml $(shell find src -type f)
@@ -41,9 +45,10 @@ EXAMPLES := --line-length 88 README.md docs
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release, whose binary the rolling upgrade starts from.
-RELEASE := 65697ea
+RELEASE := 71847e5
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
+OLD_KAFKA := .peers/old-kafka/.complete
 RUST_REPORT := $(CARGO_TARGET_DIR)/test-rust.log
 WHOLE_REPORT := $(CARGO_TARGET_DIR)/test-rust-whole.log
 
@@ -73,10 +78,12 @@ test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every fe
 	$(call pytest,not peer and not long) @tests/fast.txt
 
 # Python's tests often wait, so Rust's run meanwhile, and report at the end. The trap lets Ctrl-C end a background job.
-test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) test-binaries ## run the tests that need only Rust and Python
-	(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
-	status=0; $(MAKE) --no-print-directory test-python || status=1; \
-	wait $$! || { grep -v ' ok$$' $(RUST_REPORT); exit 1; }; echo "Rust's tests passed: see $(RUST_REPORT)"; exit $$status
+test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) test-binaries ## run the tests that need only Rust and Python
+	@(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
+	python=passed; $(MAKE) --no-print-directory --silent test-python || python=FAILED; \
+	rust=passed; wait $$! || { rust=FAILED; sed '/ ok$$/d' $(RUST_REPORT); }; \
+	echo "make test: Python tests $$python, Rust tests $$rust in $$((SECONDS / 60)) min $$((SECONDS % 60)) s (Rust log: $(RUST_REPORT))"; \
+	[ $$python = passed ] && [ $$rust = passed ]
 
 # The seed is fixed, so that a failure can be repeated. The tests of whole behaviours mostly wait, so the others run meanwhile.
 # Their report comes last, so that the lines of the two runs are not mixed. The trap lets Ctrl-C end the background job.
@@ -84,15 +91,15 @@ test-rust: export RUST_TEST_THREADS ?= 3
 test-rust: export PROPTEST_RNG_SEED ?= 1
 test-rust: export STRANDLINE_PANIC_LOG = $(abspath $(CARGO_TARGET_DIR))/test-rust-panics.log
 test-rust: test-binaries ## run the Rust tests
-	: >$$STRANDLINE_PANIC_LOG
-	(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
+	@: >$$STRANDLINE_PANIC_LOG
+	@(trap - INT; exec cargo test $(LOCKED) $(ALL) --test '*' --no-fail-fast -- $(SKIP)) >$(WHOLE_REPORT) 2>&1 & \
 	status=0; cargo test $(LOCKED) $(ALL) --exclude strandline --no-fail-fast || status=1; \
 	wait $$! || status=1; cat $(WHOLE_REPORT); if grep . $$STRANDLINE_PANIC_LOG; then status=1; fi; exit $$status
 
 test-binaries:
-	$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
+	@$(FAST_RUSTC) cargo test $(LOCKED) $(ALL) --no-run
 
-test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) ## run the Python tests, and compare the broker with Kafka's stored transcripts
+test-python: $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) ## run the Python tests, and compare the broker with Kafka's stored transcripts
 	$(call pytest,not peer and not long and not docs)
 
 test-docs: $(TOOLS) $(INSTALLED) ## check the built site, the notebooks, the type stub and the types of the examples
@@ -117,11 +124,14 @@ test-postgres: $(INSTALLED) peers ## run the capture and sink tests with the old
 
 # TIMES is the factor for seeds and cases. A step that fails ends no other.
 TIMES ?= 5
+# Each run explores new seeds.
+soak: export STRANDLINE_FIRST_SEED := $(or $(STRANDLINE_FIRST_SEED),$(shell echo $$((RANDOM * 32768 + RANDOM))))
 soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
-soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
+soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
+	@echo "soak: to repeat these seeds, run make soak TIMES=$(TIMES) STRANDLINE_FIRST_SEED=$$STRANDLINE_FIRST_SEED"
 	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
-	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$(date +%s) || status=1; \
+	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$STRANDLINE_FIRST_SEED || status=1; \
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 
 setup: ## install the system packages for test-peers with apt-get, as root; WINE=1 adds those for wheel-windows
@@ -159,6 +169,10 @@ fix: $(TOOLS) ## format the code, and apply lint fixes
 	$(BIN)/ruff check --fix $(PY) && $(BIN)/ruff format $(PY)
 	$(BIN)/ruff format $(EXAMPLES)
 
+UPGRADE ?= --upgrade
+lock: $(VENV)/.uv ## update the pinned Python packages in packaging/constraints; UPGRADE= keeps the versions that still apply
+	UV=$(BIN)/uv packaging/lock.sh $(UPGRADE)
+
 # The optimized wheel replaces the test build until the tests run again. PATHWAY and QUIX are the interpreters for
 # those peers; an empty value omits the peer's rows.
 PATHWAY ?= .peers/pathway/bin/python
@@ -167,7 +181,7 @@ BENCH ?= views floor broker failover scaling clients frames embeddings questions
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/development/benchmarks.md, in about an hour; BENCH=frames selects one
-	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q '.[frames,demo]'
+	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q $(call pinned,venv) '.[frames,demo]'
 	for name in $(BENCH); do \
 	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \
 	  $(BIN)/python tests/bench/$$name.py --write $$peer; done
@@ -198,29 +212,37 @@ clean: ## delete everything that these targets created
 
 include packaging/release.mk
 
-$(BUILDER): pyproject.toml
-	PYTHON=$(PYTHON) packaging/install.sh venv && touch $@
+$(BUILDER): pyproject.toml $(wildcard $(CONSTRAINTS)/*.txt)
+	@echo "Preparing the virtual environment in $(VENV)"
+	@PYTHON=$(PYTHON) packaging/install.sh venv && touch $@
 
 # Each of these files stands for the dependency group of its name in pyproject.toml.
 $(addprefix $(VENV)/.,spark big-data notebooks docs): $(TOOLS)
-$(addprefix $(VENV)/.,dev spark big-data notebooks docs cross): $(VENV)/.%: $(BUILDER)
-	$(BIN)/python -m pip install -q --no-compile --group $* && touch $@
+$(addprefix $(VENV)/.,dev spark big-data notebooks docs cross uv): $(VENV)/.%: $(BUILDER)
+	@echo "Installing the dependency group $*"
+	@$(BIN)/python -m pip install -q --no-compile $(call pinned,venv) --group $* && touch $@
 
 $(DUCKDB): $(BUILDER)
-	$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --target $(@D) --group duckdb-iceberg && touch $@
+	@echo "Installing the dependency group duckdb-iceberg"
+	@$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts $(call pinned,duckdb-iceberg) --target $(@D) --group duckdb-iceberg && touch $@
 
 # These groups have other versions of packages in the virtual environment, so each has a folder of its own.
 $(OLD_PYTEST) $(VENV)/.oldest/.complete: $(VENV)/.%/.complete: $(BUILDER)
-	$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --no-compile --target $(@D) --group $* && touch $@
+	@echo "Installing the dependency group $*"
+	@$(BIN)/python -m pip install -q --upgrade --no-warn-conflicts --no-compile $(call pinned,$*) --target $(@D) --group $* && touch $@
+
+# pytest loads every installed plugin, so this one has a separate directory that only its own test uses.
+$(PYTEST_ASYNCIO): $(BUILDER)
+	@$(BIN)/python -m pip install -q --upgrade --no-deps --no-compile $(call pinned,venv) --target $(@D) --group pytest-asyncio && touch $@
 
 # This is README's `pip install`, for the tests and the demo. Without optimization, it shares what is compiled with the Rust
 # tests. WHEEL=pip tests the optimized wheel. It is installed at once, so compressing it would only take time.
 $(INSTALLED): BUILD_ARGS := $(LOCKED) --compression-method stored --profile $(or $(WHEEL),dev --features test-util)
 $(INSTALLED): PACKAGE := $(if $(wildcard $(EDITABLE)),--editable) '.[frames,demo]'
 $(INSTALLED): $(BUILDER) $(RUST_SOURCES) $(if $(wildcard $(EDITABLE)),,$(PYTHON_SOURCES)) | prerequisites
-	@$(FAST_RUSTC) packaging/install.sh package $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
+	@$(FAST_RUSTC) packaging/install.sh package $(call pinned,venv) $(PACKAGE) duckdb -C build-args='$(BUILD_ARGS)' && touch $@
 
-$(MIRROR_MAKER): tests/peers/mirror-maker.xml
+$(MIRROR_MAKER) $(OLD_KAFKA): .peers/%/.complete: tests/peers/%.xml
 	mvn -q -B -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$(@D) && touch $@
 
 $(RELEASED):

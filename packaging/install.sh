@@ -16,8 +16,8 @@ has() { command -v "$1" >/dev/null; }
 
 venv() {
   [ -x $bin/pip ] || "${PYTHON:-python3}" -m venv .venv
-  $bin/python -m pip install -q 'pip>=25.1'
-  $bin/python -m pip install -q --group build
+  $bin/python -m pip install -q --constraint packaging/constraints/venv.txt pip
+  $bin/python -m pip install -q --constraint packaging/constraints/venv.txt --group build
 }
 
 package() {

@@ -26,6 +26,8 @@ jobs:
             command: make test-python WHEEL=pip && .venv/bin/python tests/bench/instructions.py
           - name: oldest libraries
             command: make test-oldest
+          - name: newest libraries
+            command: make lock && git --no-pager diff packaging/constraints && make test-python test-docs
           - name: newest Python
             command: >-
               micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
