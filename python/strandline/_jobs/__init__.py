@@ -11,7 +11,8 @@ A module uses only those above it.
 | `watchdog` | detects a job that is blocked or stalled |
 | `registry` | reads, publishes and deletes job status in a cluster |
 | `group` | the consumer group that shows a job's lag |
-| `topics` | asks whether a topic exists, for its configs and its ends, and waits for a new one |
+| `topics` | asks whether a topic exists and where it ends, and waits for a new one |
+| `topic_configs` | creates topics with required and optional configs, and reads configs for safety checks |
 | `origins` | decides whether a topic is the one that a saved position belongs to, also after a move |
 | `cursor` | a position in an input; detects recreated topics, failovers, and lost offsets or tombstones |
 | `display` | shows rows in a message or a notebook |

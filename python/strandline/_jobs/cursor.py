@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of, topic_id
+from strandline._jobs.topic_configs import configs_for_check
 from strandline.scan import _ends as scan_ends, _latest as latest
 
 if TYPE_CHECKING:
@@ -166,7 +167,9 @@ class InputCursor:
 
     def check_tombstones(self, unread: Ranges, unread_since: float) -> None:
         """Raise if compaction may have removed a tombstone in `unread`, whose records are newer than `unread_since`."""
-        configs = topics.configs_of(self._client, self.topic.name)
+        configs = configs_for_check(
+            self._client, self.topic.name, "whether compaction has removed unprocessed tombstones"
+        )
         if "compact" not in configs.get("cleanup.policy", ""):
             return
         retention = (int(configs["min.compaction.lag.ms"]) + int(configs["delete.retention.ms"])) / 1000

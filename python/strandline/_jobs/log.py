@@ -18,14 +18,15 @@ from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
-from strandline._jobs import topics
+from strandline._jobs import topic_configs, topics
 from strandline._jobs.display import printable
 from strandline._jobs.group import tag_legacy_offsets
 from strandline._jobs.health import RETRY
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.registry import STATUS_KEY, by_partition, by_topic
 from strandline._jobs.runner import OF_PRODUCER
-from strandline._jobs.topics import SETTLING, STATE_CONFIGS
+from strandline._jobs.topic_configs import DEFAULT_CONFIGS, STATE_CONFIGS, TopicConfigs
+from strandline._jobs.topics import SETTLING
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
@@ -182,7 +183,7 @@ class StateLog(Generic[StateT]):
         self._committed_at = monotonic()
         # The run whose positions are committed; a reset has none.
         self.runner: BaseRunner[Any] | None = None
-        self.create(job.state_topic, partitions=1, config=STATE_CONFIGS)
+        self.create(job.state_topic, partitions=1, configs=STATE_CONFIGS)
         self.state_topic_id = topic_id(self._offsets_of(job.state_topic))
         # Checked before the producer fences whichever job has this name.
         checkpoint = _checkpoint_of(job, client)
@@ -210,15 +211,18 @@ class StateLog(Generic[StateT]):
 
     def check_compacted(self, topic: str) -> None:
         """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
-        with suppress(errors.TopicAuthorizationFailedError):
+        try:
             policy = topics.once_known(self.client.topic(topic).configs, self.pause)["cleanup.policy"].value
-            if policy != "compact":
-                sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
-                advice = "If the topic serves another purpose, rename the job instead"
-                raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there. {advice}")
+        except errors.TopicAuthorizationFailedError:
+            topic_configs.warn_once(self.client.bootstrap_servers, topic, topic_configs.STATE_CHECK)
+            return
+        if policy != "compact":
+            sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"
+            advice = "If the topic serves another purpose, rename the job instead"
+            raise self.job.error(f"{sentence}, because {self.job.title} keeps its state there. {advice}")
 
-    def create(self, topic: str, **options: Any) -> None:
-        """Create a topic with these options of `create_topic`, unless it exists.
+    def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
+        """Create a topic unless it exists.
 
         If an input is replicated, the topic gets as many replicas.
         """
@@ -227,7 +231,7 @@ class StateLog(Generic[StateT]):
         is_new = not topics.exists(self.client, topic)
         if is_new:
             factor = topics.replicas_like(self.client, self._inputs)
-            self.client.create_topic(topic, replication_factor=factor, exist_ok=True, **options)
+            topic_configs.create_topic(self.client, topic, partitions, factor, configs)
             topics.once_known(lambda: self.client.topic(topic).partitions, self.pause)
         if topic != self.job.state_topic:
             self._record_use(topic, is_new=is_new)

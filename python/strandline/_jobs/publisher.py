@@ -15,6 +15,7 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import registry, topics
 from strandline._jobs.identity import AFTER_RENAME
+from strandline._jobs.topic_configs import STATE_CHECK, STATE_CONFIGS, configs_for_check, create_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -145,8 +146,9 @@ class Publisher:
         topic = self._job.state_topic
         # This request has a short timeout, unlike the following ones.
         if not registry.read(self._client, [self._job.name], timeout=_TIMEOUT).jobs:
-            policy = topics.configs_of(self._client, topic).get("cleanup.policy", "compact")
             exists = topics.exists(self._client, topic)
+            configs = configs_for_check(self._client, topic, STATE_CHECK) if exists else {}
+            policy = configs.get("cleanup.policy", "compact")
             if topic in inputs or policy != "compact" or (exists and self._has_other_partitions_in_use()):
                 self._warn_of_foreign_topic()
                 return False
@@ -154,7 +156,7 @@ class Publisher:
                 return False
             if not exists:
                 factor = self._replication_factor(inputs)
-                self._client.create_topic(topic, 1, factor, config=topics.STATE_CONFIGS, exist_ok=True)
+                create_topic(self._client, topic, 1, factor, STATE_CONFIGS)
                 topics.once_known(lambda: self._client.topic(topic).partitions, time.sleep)
         self._has_checked_topic = True
         return True

@@ -29,8 +29,6 @@ MARKERS = 0.002
 SPREADING = 10.0
 # The longest wait for the markers of a committed transaction, in seconds.
 SETTLING = 10.0
-# Small segments, because only closed ones are compacted.
-STATE_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 16 << 20}
 # The largest backlog in a partition whose records are counted. Beyond it, every offset counts as a record.
 _MAX_COUNTED = 100_000
 
@@ -46,15 +44,6 @@ def exists(client: Connected, topic: str) -> bool:
         return bool(client.topic(topic).partitions)
     except errors.UnknownTopicOrPartitionError:
         return False
-
-
-def configs_of(client: Connected, topic: str) -> dict[str, str]:
-    """Return the configs of a topic; none if the client may not read them, or its broker does not know it yet."""
-    try:
-        entries = client.topic(topic).configs()
-        return {name: entry.value for name, entry in entries.items() if entry.value is not None}
-    except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError):
-        return {}
 
 
 def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:

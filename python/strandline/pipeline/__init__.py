@@ -560,7 +560,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         start : position, optional
             The offset or time at which the next run starts. The default is the pipeline's `start`.
         clear : bool, default False
-            Also delete every record in the output topics, including those from other producers.
+            Also delete every record in the output topics, including those from other producers. If the cluster's
+            topic policy prevents that for a compacted topic, each key gets a tombstone instead.
 
         Raises
         ------
@@ -568,6 +569,7 @@ class Pipeline(BaseJob[PipelineStatus]):
             If the name belongs to another kind of job.
         """
         from strandline.pipeline import _topics as topics
+        from strandline.pipeline._clearing import clear_outputs, delete_records
         from strandline.pipeline._starts import fixed
         from strandline.pipeline._writer import MicroBatchWriter
 
@@ -580,16 +582,15 @@ class Pipeline(BaseJob[PipelineStatus]):
             outputs = {*self._spec.named_outputs(), *saved.get("outputs", {}), *saved.get("written", ())}
             for output in saved.get("outputs", {}):
                 writer.retire(output)
-            for output in sorted(outputs) if clear else ():
-                topics.clear(writer, output)
-                writer.note_cleared(output)
+            if clear:
+                clear_outputs(writer, sorted(outputs))
             # A later reset can still clear the topics that only the function names.
             state["written"] = sorted(outputs)
             writer.write_micro_batch([], [], state, {}, {})
             # These records count for nothing after the commit, so it is no failure if they stay.
             for topic in saved.get("changelogs", {}):
                 with suppress(errors.KafkaError):
-                    topics.clear(writer, topic)
+                    delete_records(writer, topic)
         topics.warn_of_rows_counted_twice(self._spec, self._client, outputs, is_cleared=clear)
 
     def __repr__(self) -> str:

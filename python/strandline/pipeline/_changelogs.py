@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import as_table
 from strandline._jobs.origins import lineage_of, topic_id
-from strandline._jobs.topics import STATE_CONFIGS
+from strandline._jobs.topic_configs import COMPACTED, STATE_CONFIGS, TopicConfigs
 from strandline._schemas import to_arrow
 from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
 from strandline.pipeline._topics import retention_of
@@ -28,7 +28,7 @@ _SINCE = "strandline.time"
 # The names of the types whose values JSON keeps exactly.
 _KEPT = r"bool|u?int\d+|float|double|decimal128|(large_)?(string|binary|list)|date32|timestamp|struct"
 # Retention is off, because a reset allows deletion for a moment.
-_CONFIGS = {**STATE_CONFIGS, "retention.ms": -1, "retention.bytes": -1}
+_CONFIGS = TopicConfigs(COMPACTED, tuning={**STATE_CONFIGS.tuning, "retention.ms": "-1", "retention.bytes": "-1"})
 
 
 def checked_schema(schema: Any) -> pa.Schema:
@@ -56,7 +56,7 @@ class Changelog:
         """Load the committed rows. `key` describes their identity, and `saved` is from `state()`."""
         spec, self.topic, self.rows, self.key = writer.spec, writer.client.topic(topic), rows, key
         self.writer = writer
-        writer.create(topic, partitions=1, config=_CONFIGS)
+        writer.create(topic, partitions=1, configs=_CONFIGS)
         if retention_of(writer.client, topic) is not None:
             writer.check_compacted(topic)
         writer.once_known(lambda: writer.settle(topic))

@@ -500,14 +500,17 @@ class WatermarkReader:
         except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
             pass
         except errors.TopicAuthorizationFailedError:
-            # The broker does not say whether the topic exists, unless the client may describe it.
+            # The broker does not say whether the topic exists, unless the client may describe it. Most inputs have
+            # no watermarks, so the warning otherwise comes with the first late row.
             level, self._is_denied = logging.WARNING if self.exists else logging.INFO, True
             sentence = (
                 "pipeline %r is not authorized to read topic %s, so it receives no watermarks from pipelines that "
                 "write %s"
             )
             LOG.log(level, sentence, self.reader.spec.name, self.topic.name, self.reader.input.topic)
-        self.upstream, self.exists, self.next = Upstream(self.upstream.column), False, 0
+        self.upstream = Upstream(self.upstream.column, self.topic.name if self._is_denied else None)
+        self.exists = False
+        self.next = 0
         return True
 
 

@@ -9,11 +9,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
-from strandline._jobs import topics
 from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import lineage_of
-from strandline._jobs.topics import configs_of, exists
+from strandline._jobs.topic_configs import COMPACTED, TopicConfigs, configs_for_check
+from strandline._jobs.topics import exists
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._watermarks import Mark, topic_of
 
@@ -24,10 +24,7 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 # Small segments, because only closed ones are compacted, and a reader of the output reads all watermarks at its start.
-_WATERMARK_CONFIGS = {"cleanup.policy": "compact", "segment.bytes": 1 << 20}
-# A crash may leave these configs in place, so they must not let retention delete the last value of a key.
-_WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "retention.bytes": "-1"}
-_POLICY_ATTEMPTS = 100
+_WATERMARK_CONFIGS = TopicConfigs(COMPACTED, tuning={"segment.bytes": str(1 << 20)})
 
 
 def has_records(client: Connected, topic: str) -> bool:
@@ -37,7 +34,7 @@ def has_records(client: Connected, topic: str) -> bool:
 
 def retention_of(client: Connected, topic: str) -> int | None:
     """Return the milliseconds after which a topic deletes records, if it is known to do so."""
-    configs = configs_of(client, topic)
+    configs = configs_for_check(client, topic, "that retention keeps the records that a pipeline needs")
     retention = int(configs["retention.ms"]) if "delete" in configs.get("cleanup.policy", "") else -1
     return retention if retention >= 0 else None
 
@@ -65,30 +62,6 @@ def check_tables(spec: Spec, client: Connected) -> None:
                 f"retention.ms for topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
             )
             warnings.warn(f"{sentence} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
-
-
-def clear(writer: MicroBatchWriter, topic: str) -> None:
-    """Delete the records of a topic, if it exists. Kafka refuses that while its policy is only `compact`."""
-    if not exists(writer.client, topic):
-        return
-    admin, is_compacted = writer.client.admin(), configs_of(writer.client, topic).get("cleanup.policy") == "compact"
-    ends = {(topic, partition): -1 for partition in topics.ends(writer.client.topic(topic))}
-    if not is_compacted:
-        admin.delete_records(ends)
-        return
-    entries = [it for it in writer.client.topic(topic).configs().values() if it.name in _WHILE_CLEARING]
-    earlier = {it.name: it.value for it in entries if it.source == "DYNAMIC_TOPIC_CONFIG"}
-    admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
-    try:
-        # The leaders learn of the new policy a moment later.
-        for _ in range(_POLICY_ATTEMPTS):
-            with suppress(errors.PolicyViolationError):
-                admin.delete_records(ends)
-                return
-            writer.pause(0.1)
-        admin.delete_records(ends)
-    finally:
-        admin.alter_configs(topic=topic, set=earlier, delete=[it for it in _WHILE_CLEARING if it not in earlier])
 
 
 def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str], *, is_cleared: bool) -> None:
@@ -132,13 +105,17 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
     spec, client, marks = writer.spec, writer.client, topic_of(topic)
     writer.create(topic)
     problem = _problem_of_writing(writer, topic)
-    if problem is None and not spec.keys_of(topic) and "compact" in configs_of(client, topic).get("cleanup.policy", ""):
-        problem = f"has no key= for topic {topic}, which is compacted"
+    if problem is None and not spec.keys_of(topic):
+        configs = configs_for_check(client, topic, "that a pipeline's output accepts records without keys")
+        if "compact" in configs.get("cleanup.policy", ""):
+            problem = f"has no key= for topic {topic}, which is compacted"
     if problem is not None:
         warnings.warn(f"pipeline {spec.name!r} {problem}, so its first result will stop it", stacklevel=1)
-    problem = _problem_of_writing(writer, marks, partitions=1, config=_WATERMARK_CONFIGS)
-    if problem is None and configs_of(client, marks).get("cleanup.policy", "compact") != "compact":
-        problem = f"needs cleanup.policy=compact for topic {marks}"
+    problem = _problem_of_writing(writer, marks, partitions=1, configs=_WATERMARK_CONFIGS)
+    if problem is None:
+        configs = configs_for_check(client, marks, "that retention will not delete a pipeline's watermarks")
+        if configs.get("cleanup.policy", "compact") != "compact":
+            problem = f"needs cleanup.policy=compact for topic {marks}"
     if problem is not None:
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None

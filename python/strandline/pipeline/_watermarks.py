@@ -105,9 +105,10 @@ def _fits(record: dict[str, Any], output: Lineage | None) -> bool:
 class Upstream:
     """The watermarks of the pipelines that write the topic of one input."""
 
-    def __init__(self, column: str) -> None:
-        """Create it for the input's time column."""
+    def __init__(self, column: str, denied_topic: str | None = None) -> None:
+        """Create it for the input's time column. `denied_topic` is the watermark topic, if access to it is denied."""
         self.column = column
+        self._denied_topic = denied_topic
         self._marks: dict[str, list[Mark]] = {}
         # The offset of each writer's last record.
         self._seen: dict[str, int] = {}
@@ -151,7 +152,10 @@ class Upstream:
         return bool(verdicts) and all(verdicts)
 
     def cause_of_late_rows(self) -> str:
-        """Return a clause for a message if a writer does not order its output by the time column, otherwise ""."""
+        """Return a clause for a message if the watermarks are unavailable or follow another time, otherwise ""."""
+        if self._denied_topic is not None:
+            cause = "if another pipeline writes this input, rows can be late because access to its watermarks is denied"
+            return f"; {cause}: grant READ on topic {self._denied_topic}"
         names = sorted(name for name, mark in self.writers.items() if mark.rows and self.column not in mark.columns)
         if not names:
             return ""

@@ -14,6 +14,7 @@ from strandline import errors
 from strandline._base.arrow import FALSE, integers, text
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
+from strandline._jobs.topic_configs import COMPACTED, DEFAULT_CONFIGS, TopicConfigs
 from strandline.pipeline._outputs import for_schema, warn_of_float_keys
 from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, TEXT, visible
 from strandline.pipeline._watermarks import retirement, topic_of
@@ -95,12 +96,12 @@ class MicroBatchWriter(StateLog[PipelineState]):
         """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
         return topics.once_known(ask, self.pause)
 
-    def create(self, topic: str, **options: Any) -> None:
+    def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
         """Create a topic unless it exists."""
         if any(table.topic == topic for table in self.spec.tables.values()):
             # A table keeps each key for ever, and compaction needs records with keys.
-            options["config"] = {"cleanup.policy": "compact"} if self.spec.keys_of(topic) else {"retention.ms": -1}
-        super().create(topic, **options)
+            configs = TopicConfigs(COMPACTED if self.spec.keys_of(topic) else {"retention.ms": "-1"})
+        super().create(topic, partitions, configs)
 
     def retire(self, output: str) -> None:
         """Publish with the next commit that the pipeline has stopped writing a topic, if it still may."""

@@ -13,6 +13,7 @@ import psycopg
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of_topic, topic_id
+from strandline._jobs.topic_configs import COMPACTED, TopicConfigs
 from strandline._jobs.watchdog import Obstacle
 from strandline._sql.capture_state import SavedTable, columns_of
 from strandline.postgres import _catalog as catalog, _replication as replication, _source as source
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 # is compared and an LSN without changes is saved.
 MICRO_BATCH_SECONDS, CHORES = 0.2, 10.0
 # Compaction leaves a week of changes alone, so that a reader which lags gets each of them.
-_TOPIC_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": 7 * 86_400_000}
+_TOPIC_CONFIGS = TopicConfigs(COMPACTED, tuning={"min.compaction.lag.ms": str(7 * 86_400_000)})
 
 
 class Session:
@@ -216,7 +217,7 @@ class Session:
         client = self.runner.client
         if not topics.exists(client, table.topic):
             self.writer.log.forget(table.topic)
-        self.writer.log.create(table.topic, partitions=1, config=_TOPIC_CONFIGS)
+        self.writer.log.create(table.topic, partitions=1, configs=_TOPIC_CONFIGS)
         if (saved := self.writer.tables.get(table.title)) is None:
             return False
         scan = topics.once_known(lambda: client.topic(table.topic).scan(columns=["offset"]), self.runner.pause)

@@ -70,6 +70,7 @@ class MicroBatchLoop:
         while True:
             try:
                 self.take()
+                self._output.check_readable()
                 runner.note_success()
             except LacksRecords as missing:
                 self._lacks_records = True

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 
 from strandline import errors
-from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of_topic, topic_id
+from strandline._jobs.topic_configs import COMPACTED, STATE_CHECK, TopicConfigs, configs_for_check
 from strandline._sql import view_tables
-from strandline.scan import _latest as latest
+from strandline.scan import Scan, _latest as latest
 from strandline.view._results import KeptResult, json_of
 
 if TYPE_CHECKING:
@@ -25,12 +25,9 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # The compaction lag gives a reader time to read the result as of one checkpoint. Segments are small and short-lived
 # because only closed segments are compacted, and a reader scans every key written after the oldest live row.
-CONFIGS = {
-    "cleanup.policy": "compact",
-    "min.compaction.lag.ms": "300000",
-    "segment.ms": "300000",
-    "segment.bytes": str(16 << 20),
-}
+CONFIGS = TopicConfigs(
+    COMPACTED, tuning={"min.compaction.lag.ms": "300000", "segment.ms": "300000", "segment.bytes": str(16 << 20)}
+)
 # The configs with which earlier releases created the topic.
 EARLIER_CONFIGS = {"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000", "segment.bytes": str(64 << 20)}
 _KEY = "\x1fkey"
@@ -44,7 +41,7 @@ class ResultTopic:
         self._spec = spec
         self._log = log
         log.forget(spec.name)
-        log.create(spec.name, partitions=1, config=CONFIGS)
+        log.create(spec.name, partitions=1, configs=CONFIGS)
         log.check_compacted(spec.name)
         log.settle(spec.name)
         self._upgrade_configs()
@@ -55,14 +52,32 @@ class ResultTopic:
         self.kept = KeptResult(rows["key"], rows["value"], rows["offset"])
         # The loaded records, while their values in `kept` are not JSON yet.
         self._undecoded: NativeScan | None = None if spec.value_format == "json" else records
+        # Loading an empty topic sends no fetch request, so it does not prove the READ permission.
+        self._has_fetched = any(first < end for _, first, end in records.ranges)
 
     def _upgrade_configs(self) -> None:
         name = self._spec.name
-        if EARLIER_CONFIGS.items() <= topics.configs_of(self._log.client, name).items():
+        if EARLIER_CONFIGS.items() <= configs_for_check(self._log.client, name, STATE_CHECK).items():
+            tuning = dict(CONFIGS.tuning)
             try:
-                self._log.client.admin().alter_configs(topic=name, set=CONFIGS)
+                self._log.client.admin().alter_configs(topic=name, set=tuning)
             except errors.KafkaError as error:
-                LOG.warning("view %r could not set %s on its topic, so reads may be slower: %s", name, CONFIGS, error)
+                LOG.warning("view %r could not set %s on its topic, so reads may be slower: %s", name, tuning, error)
+
+    def check_readable(self) -> None:
+        """Warn after the first write if the next run will not be authorized to load the result."""
+        name = self._spec.name
+        ends = self._log.written_ends(name)
+        if self._has_fetched or not any(ends.values()):
+            return
+        partition = max(ends, key=ends.__getitem__)
+        scan = self._topic.scan(columns=["key"], isolation_level="read_uncommitted")
+        last_record = scan._native.within([(partition, ends[partition] - 1, ends[partition])])
+        try:
+            Scan(last_record).to_pyarrow()
+        except errors.TopicAuthorizationFailedError:
+            LOG.warning("view %r lacks READ permission on topic %s, so it will fail when it restarts", name, name)
+        self._has_fetched = True
 
     def was_deleted(self) -> bool:
         """Return whether the topic was deleted since it was loaded."""

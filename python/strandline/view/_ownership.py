@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of_topic
+from strandline._jobs.topic_configs import configs_for_check
 from strandline.view._output import CONFIGS, EARLIER_CONFIGS
 
 if TYPE_CHECKING:
@@ -31,6 +32,6 @@ def may_overwrite(client: Connected, name: str, saved_id: str | None) -> bool:
     if saved_id is not None and lineage.is_hidden:
         # Without permission to read the configs, only the keys can identify a migrated result.
         return has_view_keys
-    configs = topics.configs_of(client, name)
-    has_view_configs = any(expected.items() <= configs.items() for expected in (CONFIGS, EARLIER_CONFIGS))
+    configs = configs_for_check(client, name, "whether a topic stores the result of a deleted view")
+    has_view_configs = any(expected.items() <= configs.items() for expected in (CONFIGS.preferred, EARLIER_CONFIGS))
     return has_view_configs and topic.num_partitions == 1 and has_view_keys

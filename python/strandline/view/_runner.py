@@ -97,7 +97,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
         state = stored.FORMAT.last(self.job, self.client) or {}
         if not may_overwrite(self.client, self.name, state.get("id")):
             problem = f"topic {self.name} has records that no view has written, and {self.title} would delete them"
-            raise errors.JobError(f"{problem}: give the view another name")
+            raise errors.JobError(f"{problem}: give the view another name, or delete the topic if you do not need it")
 
     def saved_status(self) -> ViewStatus:
         """Return the lag and the refresh mode of the last checkpoint."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +10,7 @@ import pyarrow as pa
 
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
+from strandline._jobs.topic_configs import warn_of_skipped_check
 from strandline._schemas import for_scan
 from strandline.errors import TopicAuthorizationFailedError
 from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
@@ -41,6 +41,7 @@ class Source(ABC):
         self.partitions: list[int] | None = None
         # Whether no record has a value yet, so that the columns are not known.
         self.lacks_values = False
+        self._has_warned_of_configs = False
 
     @abstractmethod
     def log(self) -> NativeScan:
@@ -80,9 +81,13 @@ class Source(ABC):
 
     def is_compacted(self) -> bool:
         """Return whether the topic is known to be compacted."""
-        with suppress(TopicAuthorizationFailedError):
+        try:
             return "compact" in (self.topic.configs()["cleanup.policy"].value or "")
-        return False
+        except TopicAuthorizationFailedError:
+            if not self._has_warned_of_configs:
+                self._has_warned_of_configs = True
+                warn_of_skipped_check(self.topic.name, "whether compaction removes records from a view's input")
+            return False
 
 
 class TopicSource(Source):

@@ -1,0 +1,89 @@
+"""Removes the rows of a pipeline's topics during a reset."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import pyarrow as pa
+
+from strandline import errors
+from strandline._jobs import topics
+from strandline._jobs.topic_configs import REJECTIONS
+
+if TYPE_CHECKING:
+    from strandline.pipeline._writer import MicroBatchWriter
+
+LOG = logging.getLogger("strandline")
+# A crash may leave these configs in place, so they must not let retention delete the last value of a key.
+_WHILE_CLEARING = {"cleanup.policy": "compact,delete", "retention.ms": "-1", "retention.bytes": "-1"}
+_POLICY_ATTEMPTS = 100
+
+
+def clear_outputs(writer: MicroBatchWriter, outputs: list[str]) -> None:
+    """Delete the records of these topics. Where a topic policy prevents that, the next commit deletes each key."""
+    restricted = []
+    for topic in outputs:
+        if delete_records(writer, topic):
+            writer.note_cleared(topic)
+        else:
+            restricted.append(topic)
+
+    for topic in restricted:
+        _send_tombstones(writer, topic)
+        LOG.warning(
+            "%s clears topic %s with tombstones, because the cluster rejects a change of its cleanup.policy: consumers "
+            "and scans see the old records until compaction removes them, so read it with latest()",
+            writer.job.title,
+            topic,
+        )
+
+
+def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
+    """Delete the records of a topic, if it exists. Return `False` if the cluster's topic policy prevents that."""
+    client = writer.client
+    if not topics.exists(client, topic):
+        return True
+    admin = client.admin()
+    ends = {(topic, partition): -1 for partition in topics.ends(client.topic(topic))}
+    try:
+        configs = client.topic(topic).configs()
+    except errors.TopicAuthorizationFailedError:
+        # The missing permission matters only if the topic turns out to be compacted.
+        with suppress(errors.PolicyViolationError):
+            admin.delete_records(ends)
+            return True
+        raise
+    if configs["cleanup.policy"].value != "compact":
+        admin.delete_records(ends)
+        return True
+
+    # Kafka rejects DeleteRecords while the cleanup policy is only `compact`.
+    entries = [entry for entry in configs.values() if entry.name in _WHILE_CLEARING]
+    earlier = {entry.name: entry.value for entry in entries if entry.source == "DYNAMIC_TOPIC_CONFIG"}
+    try:
+        admin.alter_configs(topic=topic, set=_WHILE_CLEARING)
+    except REJECTIONS:
+        return False
+    try:
+        # The leaders learn of the new policy a moment later.
+        for _ in range(_POLICY_ATTEMPTS):
+            with suppress(errors.PolicyViolationError):
+                admin.delete_records(ends)
+                return True
+            writer.pause(0.1)
+        admin.delete_records(ends)
+        return True
+    finally:
+        admin.alter_configs(topic=topic, set=earlier, delete=[name for name in _WHILE_CLEARING if name not in earlier])
+
+
+def _send_tombstones(writer: MicroBatchWriter, topic: str) -> None:
+    columns = ["partition", "key"]
+    # The markers of the last commit may not be written yet, and a tombstone for an aborted key is harmless.
+    records = writer.client.topic(topic).scan(columns=columns, isolation_level="read_uncommitted").to_pyarrow()
+    keys = records.drop_null().group_by(columns).aggregate([])
+    if keys.num_rows:
+        tombstones = keys.append_column("value", pa.nulls(keys.num_rows, pa.binary()))
+        writer.send(topic, tombstones, key="key", value="value", partition="partition")
