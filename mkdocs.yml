@@ -53,6 +53,7 @@ nav:
       - python-client/dask-ray-spark.md
   - Testing:
       - testing/pytest.md
+      - testing/async-services.md
       - testing/existing-test-suites.md
       - testing/fault-injection.md
       - testing/crash-testing.md
@@ -99,6 +100,7 @@ nav:
       - reference/glossary.md
       - By feature:
           - reference/clients.md
+          - reference/external-clusters.md
           - reference/queues.md
           - reference/jobs.md
           - reference/views.md

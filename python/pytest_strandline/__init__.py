@@ -11,6 +11,7 @@ test uses one of these fixtures:
 | `kafka_topic` | function | A new topic, as a `strandline.testing.KafkaTopic` (a `str` subclass) |
 | `kafka_topic_factory` | function | Creates more topics: `kafka_topic_factory("dead-letters", num_partitions=2)` |
 | `kafka_producer` | function | A `strandline.Producer` that sends immediately (`linger.ms=0`) |
+| `kafka_async_producer` | function | A `strandline.AsyncProducer` that sends immediately, for async tests |
 | `kafka_consumer` | function | A `strandline.Consumer` that reads `kafka_topic` from beginning to end |
 | `kafka_explore` | function | Runs `strandline.explore.explore`, and fails the test on any finding |
 | `kafka_replay` | function | Runs `strandline.explore.replay` to compare two versions of a program |
@@ -18,7 +19,7 @@ test uses one of these fixtures:
 Every fixture is also available with a `strandline_` prefix, for projects that define their own
 `kafka_` fixtures.
 
-Set project-wide options under `[tool.pytest.ini_options]` in pyproject.toml:
+Set project-wide options under `[tool.pytest]` or `[tool.pytest.ini_options]` in pyproject.toml:
 
 - `strandline_config`: broker configs, as a list of `KEY=VALUE` strings.
 - `strandline_topic_config`: configs for fixture topics, in the same format.
@@ -126,7 +127,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Declare the options of pyproject.toml."""
     parser.addini("strandline_config", "Broker configs for kafka_cluster, one KEY=VALUE per line", type="linelist")
     parser.addini("strandline_topic_config", "Topic configs for kafka_topic, one KEY=VALUE per line", type="linelist")
-    parser.addini("strandline_topic_partitions", "Number of partitions in kafka_topic (default: 1)", default="1")
+    parser.addini(
+        "strandline_topic_partitions",
+        "Number of partitions in kafka_topic (default: 1)",
+        type=_options.INT_OR_STRING,
+        default="1",
+    )
     parser.addini("strandline_fresh", "Give every test its own empty cluster", type="bool", default=False)
     parser.addini("strandline_listen", "Start a session-wide broker at this HOST:PORT before test collection")
 

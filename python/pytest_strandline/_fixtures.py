@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from contextlib import ExitStack
 
     from pytest_strandline import _Run
-    from strandline import Cluster, Consumer, Producer
+    from strandline import AsyncProducer, Cluster, Consumer, Producer
     from strandline.testing import KafkaTopic, TopicFactory
 
-_NAMES = ("bootstrap", "schema_registry", "topic_factory", "topic", "producer", "consumer")
+_NAMES = ("bootstrap", "schema_registry", "topic_factory", "topic", "producer", "async_producer", "consumer")
 __all__ = [f"{prefix}_{name}" for prefix in ("kafka", "strandline") for name in _NAMES]
 __all__ += ["_kafka_topics"]
 
@@ -77,7 +77,9 @@ def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> Topi
     if known := next((factory for factory in factories if factory.cluster is cluster), None):
         return known
     requested = _options.requested(node)
-    config = {**_options.pairs(node.config, "strandline_topic_config"), **requested["topic_config"]}
+    config = _options.topic_defaults(node)
+    config |= _options.pairs(node.config, "strandline_topic_config")
+    config |= requested["topic_config"]
     partitions = requested["num_partitions"] or _options.partitions(node.config)
     factories.append(factory := TopicFactory(cluster, node.name, partitions, config))
     cleanup.callback(_delete_topics, factory)
@@ -128,6 +130,40 @@ def strandline_producer(
 ) -> Producer:
     """A producer for `strandline_cluster` that sends immediately and is closed after the test."""
     return _kafka_cleanup.enter_context(strandline_cluster.producer(linger_ms=0))
+
+
+@pytest.fixture
+def kafka_async_producer(
+    kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
+) -> AsyncProducer:
+    """An asyncio producer that sends immediately (`linger.ms=0`) and is closed after the test."""
+    return _async_producer(kafka_cluster, _kafka_cleanup)
+
+
+@pytest.fixture
+def strandline_async_producer(
+    strandline_cluster: Cluster, strandline_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
+) -> AsyncProducer:
+    """An asyncio producer for `strandline_cluster` that sends immediately and is closed after the test."""
+    return _async_producer(strandline_cluster, _kafka_cleanup)
+
+
+def _async_producer(cluster: Cluster, cleanup: ExitStack) -> AsyncProducer:
+    producer = cluster.async_producer(linger_ms=0)
+    cleanup.callback(_close_async_producer, producer)
+    return producer
+
+
+def _close_async_producer(producer: AsyncProducer) -> None:
+    """Close a producer in a separate thread, because this thread's event loop belongs to the test's async plugin."""
+    import asyncio
+    from concurrent.futures import ThreadPoolExecutor
+
+    async def close() -> None:
+        await producer.close()
+
+    with ThreadPoolExecutor(1) as executor:
+        executor.submit(asyncio.run, close()).result()
 
 
 @pytest.fixture

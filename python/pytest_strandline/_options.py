@@ -11,6 +11,10 @@ if TYPE_CHECKING:
 
 # The marker's values that the nearest marker sets alone. The dicts of all markers are merged.
 _SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed", "brokers")
+_PYTEST_VERSION = getattr(pytest, "version_tuple", (6, 0))[:2]
+# pytest 9 checks the types of native TOML values, and accepts union types from 9.2 on.
+INT_OR_STRING: Any = int | str if _PYTEST_VERSION >= (9, 2) else None
+_RETENTION_KEYS = {"log.retention.ms", "log.retention.minutes", "log.retention.hours"}
 
 
 def requested(node: pytest.Item) -> dict[str, Any]:
@@ -67,6 +71,16 @@ def spec(item: pytest.Item) -> ClusterSpec:
     return marked.but(given) if isinstance(given, dict) else given if isinstance(given, ClusterSpec) else marked
 
 
+def topic_defaults(item: pytest.Item) -> dict[str, Any]:
+    """Disable retention in fixture topics, so that fixed dates never expire, unless the test may be about retention."""
+    if "strandline_cluster" not in getattr(item, "fixturenames", ()):
+        # The project has configured its own `kafka_cluster`.
+        return {}
+    wanted = spec(item)
+    has_retention = any(name.replace("_", ".") in _RETENTION_KEYS for name, _ in wanted.config)
+    return {} if has_retention or wanted.clock == "manual" else {"retention.ms": -1}
+
+
 def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:
     """Return the first test with the seed of a spec. That names the seed alike in all workers of pytest-xdist."""
     for item in session.items:
@@ -89,7 +103,13 @@ def pairs(config: pytest.Config, option: str) -> dict[str, str]:
 
 def partitions(config: pytest.Config) -> int:
     """Read the number of partitions of the fixtures' topics."""
-    text = str(config.getini("strandline_topic_partitions"))
+    option = "strandline_topic_partitions"
+    try:
+        text = str(config.getini(option))
+    except TypeError:
+        # pytest 9.0 and 9.1 have no public way to accept both 4 and "4".
+        settings = vars(config).get("_inicfg") or vars(config)["inicfg"]
+        text = str(settings[option].value)
     if not text.isdecimal() or int(text) < 1:
         pytest.fail(f"strandline_topic_partitions is {text!r}: it must be a positive integer", pytrace=False)
     return int(text)

@@ -23,7 +23,6 @@ import itertools
 import logging
 import operator
 import re
-import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -37,6 +36,7 @@ from strandline._strandline import Client, Cluster, Message, Topic
 from strandline.errors import ClosedError, KafkaError, TopicAlreadyExistsError
 from strandline.testing._container import KafkaContainer, RedpandaContainer
 from strandline.testing._seeds import fill
+from strandline.testing._waiting import POLL_INTERVAL, Wait
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -53,8 +53,8 @@ _PATIENCE = 5.0
 _RECORDS = 20
 _TOPICS = 10
 _WIDTH = 80
-# How often to check whether a topic has been created, in seconds.
-_POLL_INTERVAL = 0.02
+# How long one health check may take, in seconds. A wait can be cancelled only between checks.
+_HEALTH_CHECK = 1.0
 
 
 @dataclass(frozen=True)
@@ -156,6 +156,16 @@ def _is_open(cluster: Cluster) -> bool:
 def _is_down(cluster: Cluster | Client) -> bool:
     """Return whether no broker runs. Only a cluster in this process can know that without waiting."""
     return isinstance(cluster, Cluster) and all(broker.state != "running" for broker in cluster.brokers)
+
+
+def _is_healthy(cluster: Cluster) -> bool:
+    if _is_down(cluster):
+        return False
+    try:
+        cluster.wait_healthy(_HEALTH_CHECK)
+    except TimeoutError:
+        return False
+    return True
 
 
 class Clusters:
@@ -374,26 +384,160 @@ class KafkaTopic(str):
         [b'tea']
         """
         __tracebackhide__ = True
-        timeout = convert.seconds("timeout", timeout)
-        wanted, until = operator.index(count or 0), monotonic() + timeout
+        return self._messages(count, isolation_level, Wait("messages", timeout))
+
+    async def async_messages(
+        self,
+        count: int | None = None,
+        timeout: Duration = 10.0,
+        isolation_level: Literal["read_committed", "read_uncommitted"] | None = None,
+    ) -> list[Message]:
+        """Read all messages like `messages`, without blocking the event loop.
+
+        Parameters
+        ----------
+        count : int, optional
+            Wait until the topic contains at least this many messages. By default, returns without waiting.
+        timeout : float, str or timedelta, default 10.0
+            Maximum time to wait, in seconds.
+        isolation_level : {"read_committed", "read_uncommitted"}, optional
+            Transaction isolation level. By default, messages from open and aborted transactions are
+            included, and a warning is logged if there are any.
+
+        Returns
+        -------
+        list of Message
+            The messages, ordered by partition and offset.
+
+        Raises
+        ------
+        AssertionError
+            If fewer than `count` messages arrive in time. The error shows the messages that did arrive.
+
+        Examples
+        --------
+        >>> import asyncio
+        >>> import strandline as sl
+        >>> from strandline.testing import KafkaTopic
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", "tea").result()
+        ...     [message] = asyncio.run(KafkaTopic("orders", cluster).async_messages(1))
+        >>> message.value
+        b'tea'
+        """
+        __tracebackhide__ = True
+        wait = Wait("messages", timeout)
+        return await wait.in_thread(lambda: self._messages(count, isolation_level, wait))
+
+    def wait_for_group(self, group_id: str, timeout: Duration = 30.0) -> None:
+        """Wait until a group has committed every record that the topic contains at the time of the call.
+
+        Records that a producer has not delivered yet do not count, so flush the producer first.
+
+        Parameters
+        ----------
+        group_id : str
+            Consumer group or share group. It does not need to exist yet.
+        timeout : float, str or timedelta, default 30.0
+            Maximum time to wait, in seconds.
+
+        Raises
+        ------
+        AssertionError
+            If the group does not catch up in time. The error shows the lag of each partition.
+
+        Examples
+        --------
+        >>> import strandline as sl
+        >>> from strandline.testing import KafkaTopic
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", "tea").result()
+        ...     with cluster.consumer("orders", group_id="billing", start="earliest", stop_at_end=True) as consumer:
+        ...         orders = list(consumer)
+        ...     KafkaTopic("orders", cluster).wait_for_group("billing")
+        """
+        __tracebackhide__ = True
+        self._wait_for_group(group_id, Wait("wait_for_group", timeout))
+
+    async def async_wait_for_group(self, group_id: str, timeout: Duration = 30.0) -> None:
+        """Wait for a group like `wait_for_group`, without blocking the event loop.
+
+        Parameters
+        ----------
+        group_id : str
+            Consumer group or share group. It does not need to exist yet.
+        timeout : float, str or timedelta, default 30.0
+            Maximum time to wait, in seconds.
+
+        Raises
+        ------
+        AssertionError
+            If the group does not catch up in time. The error shows the lag of each partition.
+
+        Examples
+        --------
+        >>> import asyncio
+        >>> import strandline as sl
+        >>> from strandline.testing import KafkaTopic
+        >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+        ...     _ = producer.send("orders", "tea").result()
+        ...     with cluster.consumer("orders", group_id="billing", start="earliest", stop_at_end=True) as consumer:
+        ...         orders = list(consumer)
+        ...     asyncio.run(KafkaTopic("orders", cluster).async_wait_for_group("billing"))
+        """
+        __tracebackhide__ = True
+        wait = Wait("wait_for_group", timeout)
+        await wait.in_thread(lambda: self._wait_for_group(group_id, wait))
+
+    def _wait_for_broker(self, wait: Wait) -> None:
+        __tracebackhide__ = True
+        if _is_down(self.cluster) and not wait.until(lambda: _is_healthy(self.cluster)):
+            raise wait.failure(f"no broker started within {wait.timeout} s, so {self.name} cannot be read")
+
+    def _wait_for_topic(self, wait: Wait) -> None:
+        __tracebackhide__ = True
+        if not wait.until(lambda: self.name in self.cluster.admin().list_topics(internal=True)):
+            raise wait.failure(f"topic {self.name!r} was not created within {wait.timeout} s")
+
+    def _wait_for_group(self, group_id: str, wait: Wait) -> None:
+        __tracebackhide__ = True
+        self._wait_for_broker(wait)
+        self._wait_for_topic(wait)
+        ends = self.topic.latest_offsets()
+        if wait.until(lambda: not self._lag(group_id, ends)):
+            return
+        if lag := self._lag(group_id, ends):
+            lines = "".join(f"\n  partition {index}: {count:,} record(s) behind" for index, count in lag.items())
+            raise wait.failure(f"group {group_id!r} did not catch up with {self.name} within {wait.timeout} s{lines}")
+
+    def _lag(self, group_id: str, ends: list[int]) -> dict[int, int]:
+        """Count the records before `ends` that a group has not committed, in the partitions that have any."""
+        progress = self.cluster.group(group_id).lag()
+        committed = {name.partition: lag.committed for name, lag in progress.items() if name.topic == self.name}
+        starts = self.topic.earliest_offsets()
+        ranges = {}
+        for partition, end in enumerate(ends):
+            position = max(starts[partition], committed.get(partition, 0))
+            if position < end:
+                ranges[self.name, partition] = (position, end)
+        counts = self.cluster.admin().count_records(ranges) if ranges else {}
+        return {name.partition: count for name, count in counts.items() if count}
+
+    def _messages(self, count: int | None, isolation_level: str | None, wait: Wait) -> list[Message]:
+        __tracebackhide__ = True
+        wanted = operator.index(count or 0)
         if wanted < 0:
             raise ValueError(f"count is {wanted}: it must be at least 0")
-        if _is_down(self.cluster):
-            try:
-                self.cluster.wait_healthy(timeout)
-            except TimeoutError:
-                raise AssertionError(f"no broker started within {timeout} s, so {self.name} cannot be read") from None
-        while wanted and self.name not in self.cluster.admin().list_topics(internal=True):
-            if monotonic() >= until:
-                raise AssertionError(f"topic {self.name!r} was not created within {timeout} s")
-            time.sleep(_POLL_INTERVAL)
+        self._wait_for_broker(wait)
+        if wanted:
+            self._wait_for_topic(wait)
         found = self._read(isolation_level)
         if len(found) < wanted:
             level = isolation_level or "read_uncommitted"
             with self.cluster.consumer(self.name, start="earliest", isolation_level=level) as consumer:
                 arrived = 0
-                while arrived < wanted and (left := until - monotonic()) > 0:
-                    arrived += len(consumer.poll(timeout=left))
+                while arrived < wanted and not wait.is_over:
+                    arrived += len(consumer.poll(timeout=POLL_INTERVAL))
             found = self._read(isolation_level)
         if isolation_level is None and found and self.cluster.admin().list_transactions():
             committed = {(message.partition, message.offset) for message in self._read("read_committed")}
@@ -406,7 +550,8 @@ class KafkaTopic(str):
                 )
         if len(found) < wanted:
             lines = "".join(f"\n  partition {message.partition}  {_line(message)}" for message in found[-_RECORDS:])
-            raise AssertionError(f"{len(found)} of {wanted} records arrived in {self.name} within {timeout} s{lines}")
+            problem = f"{len(found)} of {wanted} records arrived in {self.name} within {wait.timeout} s"
+            raise wait.failure(problem + lines)
         return found
 
     def _read(self, isolation_level: str | None) -> list[Message]:

@@ -490,3 +490,23 @@ def test_waiting_for_messages_ends_if_no_broker_runs(fault: str) -> None:
         getattr(cluster.brokers[0], fault)()
         with pytest.raises(AssertionError, match="no broker started"):
             KafkaTopic("t", cluster).messages(1, timeout=0.1)
+
+
+@pytest.mark.parametrize("partitions", ["4", '"4"'])
+def test_options_in_the_native_toml_table(pytester: pytest.Pytester, partitions: str) -> None:
+    pytester.makepyprojecttoml(
+        f"""
+        [tool.pytest]
+        strandline_fresh = true
+        strandline_config = ["log.retention.hours=1"]
+        strandline_topic_partitions = {partitions}
+        """
+    )
+    pytester.makepyfile(
+        """
+        def test_it(kafka_topic):
+            assert kafka_topic.topic.num_partitions == 4
+            assert kafka_topic.topic.configs()["retention.ms"].value == "3600000"
+        """
+    )
+    pytester.runpytest_subprocess().assert_outcomes(passed=1)
