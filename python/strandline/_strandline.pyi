@@ -76,10 +76,12 @@ from strandline.typing import (
     Configs,
     ConfigValue,
     Dataclass,
+    Dataset,
     Duration,
     Headers,
     Input,
     KeyReading,
+    LazyFrame,
     Mask,
     Model,
     Moment,
@@ -2857,6 +2859,8 @@ class Producer(_Producers):
         topic: TopicName,
         data: ArrowStream
         | ArrowArray
+        | LazyFrame
+        | Dataset
         | NDArray[Any]
         | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
@@ -2888,6 +2892,7 @@ class Producer(_Producers):
         data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+            A polars LazyFrame or a pyarrow dataset is streamed in batches, which requires pyarrow.
 
             A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
             null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
@@ -3146,7 +3151,7 @@ class AsyncProducer(_Producers):
         >>> import asyncio
         >>> import strandline as sl
         >>> async def main():
-        ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
+        ...     async with sl.Cluster(log_retention_ms=-1) as cluster, cluster.async_producer() as producer:
         ...         return await producer.send("flights", b"EWR-IAH", key="UA", timestamp="2013-01-01T10:00Z")
         >>> asyncio.run(main())
         RecordMetadata(topic='flights', partition=0, offset=0, timestamp=1357034400000)
@@ -3156,6 +3161,8 @@ class AsyncProducer(_Producers):
         topic: TopicName,
         data: ArrowStream
         | ArrowArray
+        | LazyFrame
+        | Dataset
         | NDArray[Any]
         | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
@@ -3186,6 +3193,7 @@ class AsyncProducer(_Producers):
         data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
             Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
             and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+            A polars LazyFrame or a pyarrow dataset is streamed in batches, which requires pyarrow.
 
             A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
             null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
@@ -5174,7 +5182,7 @@ class Topic(_Scannable):
         --------
         >>> import strandline as sl
         >>> with sl.Cluster() as cluster:
-        ...     topic = cluster.create_topic("flights")
+        ...     topic = cluster.create_topic("flights", retention_ms=-1)
         ...     with cluster.producer() as producer:
         ...         for hour in (0, 0, 1, 3, 3, 3):
         ...             _ = producer.send("flights", "v", timestamp=f"2013-01-01T0{hour}:00")

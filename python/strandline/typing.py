@@ -234,6 +234,20 @@ class ArrowStream(Protocol):
         """Export the table through the Arrow PyCapsule interface."""
 
 
+class LazyFrame(Protocol):
+    """A `polars.LazyFrame`."""
+
+    def collect_batches(self) -> object:
+        """Run the query, and yield its result in batches."""
+
+
+class Dataset(Protocol):
+    """A `pyarrow.dataset.Dataset`."""
+
+    def scanner(self) -> object:
+        """Prepare a scan of the dataset."""
+
+
 class ArrowArray(Protocol):
     """An Arrow-compatible batch of rows, such as a `pyarrow.RecordBatch`."""
 
@@ -341,6 +355,7 @@ __all__ = [
     "ConfigValue",
     "Configs",
     "Dataclass",
+    "Dataset",
     "Duration",
     "ExportOptions",
     "Format",
@@ -348,6 +363,7 @@ __all__ = [
     "Headers",
     "Input",
     "KeyReading",
+    "LazyFrame",
     "Mask",
     "MirrorOptions",
     "Model",

@@ -10,7 +10,7 @@ import datetime as dt
 import json
 import math
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -340,7 +340,9 @@ def _of_frame(data: object, columns: _Columns) -> object:
                 warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
-        raise TypeError("data is a LazyFrame, which has no rows yet: call collect() and send the result")
+        return _of_lazy_frame(data)
+    elif (datasets := imported("pyarrow.dataset")) is not None and isinstance(data, datasets.Dataset):
+        return _of_dataset(data)
     elif (duckdb := imported("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
         for sentence in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
             warnings.warn(sentence, stacklevel=3)
@@ -451,7 +453,31 @@ def _plain(series: pandas.Series) -> pyarrow.Array:
     return array.combine_chunks() if isinstance(array, pa.ChunkedArray) else array
 
 
-def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+def _of_dataset(dataset: pyarrow.dataset.Dataset) -> pyarrow.RecordBatchReader:
+    """Stream a dataset. The default readahead buffers far more batches than a producer can use."""
+    return dataset.scanner(batch_readahead=1, fragment_readahead=1).to_reader()
+
+
+def _of_lazy_frame(query: polars.LazyFrame) -> pyarrow.RecordBatchReader:
+    """Stream the result of a query, which starts when the first batch is requested."""
+    import polars as pl
+
+    pa = needs("pyarrow", "send_table of a LazyFrame")
+    empty = pl.DataFrame(schema=query.collect_schema())
+    check_names(empty, None)
+    for name in _special_columns(empty.schema):
+        problem = f"column {name!r} is {empty.schema[name]}, which cannot be streamed"
+        raise TypeError(f"{problem}: cast it, or call collect() and send the result")
+
+    def batches() -> Iterator[pyarrow.RecordBatch]:
+        for frame in query.collect_batches():
+            yield from frame.to_arrow().to_batches()
+
+    return pa.RecordBatchReader.from_batches(empty.to_arrow().schema, batches())
+
+
+def _special_columns(schema: polars.Schema) -> list[str]:
+    """Return the columns whose polars types have no Arrow equivalent."""
     import polars as pl
 
     wide = {getattr(pl, name) for name in ("Int128", "UInt128") if hasattr(pl, name)}
@@ -460,7 +486,13 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         inner = [field.dtype for field in getattr(dtype, "fields", ())] + [getattr(dtype, "inner", None)]
         return dtype == pl.Object or dtype in wide or any(is_special(known) for known in inner if known is not None)
 
-    special = [name for name, dtype in frame.schema.items() if is_special(dtype)]
+    return [name for name, dtype in schema.items() if is_special(dtype)]
+
+
+def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+    import polars as pl
+
+    special = _special_columns(frame.schema)
     for name in {*special} & {*columns.whole}:
         raise ValueError(
             f"column {name!r} is {frame[name].dtype}: convert it to text, bytes or numbers of up to 64 bits"

@@ -227,9 +227,9 @@ def test_a_column_that_cannot_be_sent_is_named(
     assert topic.record_count == 0
 
 
-def test_a_frame_that_was_not_collected_says_so(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_a_lazy_frame_that_cannot_be_streamed_says_so(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer, pytest.raises(TypeError, match=r"call collect\(\) and send the result"):
-        producer.send_table(topic.name, pl.LazyFrame({"a": [1]}))
+        producer.send_table(topic.name, pl.LazyFrame({"a": [1]}, schema={"a": pl.Int128}))
 
 
 def test_a_wide_frame_comes_back_with_all_its_columns(cluster: sl.Cluster, topic: sl.Topic) -> None:

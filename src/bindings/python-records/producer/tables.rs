@@ -24,6 +24,7 @@ impl Producer {
     /// data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+    ///     A polars LazyFrame or a pyarrow dataset is streamed in batches, which requires pyarrow.
     ///
     ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
     ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
@@ -159,6 +160,7 @@ impl AsyncProducer {
     /// data : DataFrame, Arrow-compatible object, list of dict or numpy.ndarray
     ///     Rows to send. Accepts any object that implements the Arrow PyCapsule interface, including pandas
     ///     and polars DataFrames, pyarrow tables, batches and readers, DuckDB relations and scans.
+    ///     A polars LazyFrame or a pyarrow dataset is streamed in batches, which requires pyarrow.
     ///
     ///     A list of dicts requires pyarrow. Fields missing from a dict are set to their default or to
     ///     null. With `schema`, the list can also contain models, dataclasses or Protobuf messages.
