@@ -42,8 +42,8 @@ def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pyte
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[sl.Cluster]:
     """A broker for all tests that do not disturb others."""
-    # Retention would delete the records with old timestamps of whichever test runs in its fifth minute.
-    with sl.Cluster(log_retention_check_interval_ms=86_400_000) as cluster:
+    # Many tests use fixed timestamps. A topic with its own retention must not lose records in the middle of a test.
+    with sl.Cluster(log_retention_ms=-1, log_retention_check_interval_ms=86_400_000) as cluster:
         yield cluster
 
 

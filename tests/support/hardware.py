@@ -35,17 +35,36 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return result;
 }
 """
+SHIFTED_CLOCK = """
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (clock == CLOCK_REALTIME) time->tv_sec += SECONDS;
+    return result;
+}
+"""
+
+
+def _compile(source: str, definition: str, library: Path) -> Path:
+    """Compile a shared library. Rust links with `cc`, so every machine that builds the wheel has it."""
+    command = ["cc", "-shared", "-fPIC", f"-D{definition}", "-x", "c", "-", "-o", str(library)]
+    subprocess.run(command, input=source, text=True, check=True)
+    return library
+
+
+def shifted_clock(folder: Path, seconds: int) -> Path:
+    """Return a library for LD_PRELOAD that moves the wall clock of a process and its children ahead."""
+    return _compile(SHIFTED_CLOCK, f"SECONDS={seconds}", folder / "clock.so")
 
 
 class FaultyHardware:
     """Controls the processes that were started with `library` in LD_PRELOAD."""
 
     def __init__(self, folder: Path) -> None:
-        """Compile the library. Rust links with `cc`, so every machine that builds the wheel has it."""
         self.folder = folder
-        self.library = folder / "hardware.so"
-        command = ["cc", "-shared", "-fPIC", f'-DFOLDER="{folder}"', "-x", "c", "-", "-o", str(self.library)]
-        subprocess.run(command, input=SOURCE, text=True, check=True)
+        self.library = _compile(SOURCE, f'FOLDER="{folder}"', folder / "hardware.so")
 
     @contextmanager
     def fault(self, name: Literal["hung", "slow", "ahead", "behind"], pid: int | None) -> Iterator[None]:

@@ -19,6 +19,7 @@ import copy
 import itertools
 import json
 import random
+import warnings
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -179,7 +180,11 @@ class World:
             for _ in range(1 if name == "events" else self.chance.randrange(1, 5)):
                 (key, value), partition = self.content(life, name), self.chance.randrange(PARTITIONS[name])
                 self.sent_at[value] = now
-                delivery = producer.send(name, value, key=key, partition=partition, timestamp=timestamp)
+                with warnings.catch_warnings(record=True) as caught:
+                    warnings.filterwarnings("always", "a record for topic sales .* retention may delete it")
+                    delivery = producer.send(name, value, key=key, partition=partition, timestamp=timestamp)
+                # A producer warns only at its first expired record.
+                assert timestamp < now - WEEK or not any(warning.category is UserWarning for warning in caught)
                 sent.append((name, delivery, timestamp, key, value))
         done = [(name, delivery.result(), rest) for name, delivery, *rest in sent]
         return [(name, Record(at.partition, at.offset, *rest)) for name, at, rest in done]

@@ -111,6 +111,9 @@ def test_what_has_expired_is_named(tmp_path: Path) -> None:
     with sl.Cluster(log_retention_hours=24, clock="manual") as cluster, cluster.producer() as producer:
         for name, config in configs.items():
             cluster.create_topic(name, config=config)
+        with pytest.warns(UserWarning, match="retention may delete it"):
+            producer.send("short", "old", key="k", timestamp=old).result()
+        for name in ("long", "compacted"):
             producer.send(name, "old", key="k", timestamp=old).result()
         cluster.snapshot(tmp_path / "backup")
     notes = run("restore", tmp_path / "backup", tmp_path / "data").stderr

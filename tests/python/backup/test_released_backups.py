@@ -14,7 +14,7 @@ import pytest
 
 import strandline as sl
 from support.backups import run, segments, settings, tier, work
-from support.released import EXPECTED, unpack, versions_with
+from support.released import EXPECTED, NO_EXPIRY, unpack, versions_with
 
 
 def read(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
@@ -32,11 +32,11 @@ def test_remote_segments_are_read_and_restored(version: str, tmp_path: Path) -> 
     unpack(version, "more", tmp_path)
     store, expected = tmp_path / "store", EXPECTED[version]["more"]
     assert sl.open_log(store).topic("old").record_count == expected["old"][0]
-    with sl.Cluster(tmp_path / "data", **settings(store)) as cluster:
+    with sl.Cluster(tmp_path / "data", **settings(store), **NO_EXPIRY) as cluster:
         assert digest(cluster, "old") == expected["old"]
         assert [offset for offset, _ in work(cluster, "jobs", len(expected["jobs left"]))] == expected["jobs left"]
         cluster.clock.advance("31s")
-    with sl.Cluster(**settings(store)) as cluster:
+    with sl.Cluster(**settings(store), **NO_EXPIRY) as cluster:
         run("topics", "restore", "--store", store, "-b", cluster.bootstrap_servers)
         assert digest(cluster, "old") == expected["old"]
 
@@ -45,7 +45,7 @@ def test_remote_segments_are_read_and_restored(version: str, tmp_path: Path) -> 
 def test_a_snapshot_is_verified_and_restored(version: str, tmp_path: Path) -> None:
     unpack(version, "more", tmp_path)
     assert "is complete:" in run("verify", tmp_path / "snapshot.tar.zst").stdout
-    with sl.Cluster(from_snapshot=tmp_path / "snapshot.tar.zst") as cluster:
+    with sl.Cluster(from_snapshot=tmp_path / "snapshot.tar.zst", **NO_EXPIRY) as cluster:
         assert digest(cluster, "jobs") == EXPECTED[version]["snapshot"]
 
 
@@ -57,11 +57,12 @@ def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path
     assert "complete" not in verified.stdout
     assert "is complete together with the store" in run("verify", snapshot, "--store", store).stdout
     assert (
-        "only in the object store" in run("restore", snapshot, tmp_path / "no", "--as-of", "9000d", check=False).stderr
+        "only in the object store"
+        in run("restore", snapshot, tmp_path / "no", "--as-of", "2002-01-01T00:00:00Z", check=False).stderr
     )
     assert not list((tmp_path / "no").iterdir())
     run("restore", snapshot, tmp_path / "data")
-    with sl.Cluster(tmp_path / "data", **settings(store)) as cluster, cluster.fork() as fork:
+    with sl.Cluster(tmp_path / "data", **settings(store), **NO_EXPIRY) as cluster, cluster.fork() as fork:
         for one in (fork, cluster):
             with one.producer() as producer:
                 producer.send("orders", "x", key="new")
@@ -74,7 +75,7 @@ def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path
 
 def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Path) -> None:
     unpack("format-1-tiered", "backups", tmp_path)
-    with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst") as cluster:
+    with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst", **NO_EXPIRY) as cluster:
         assert [at.offset for at in cluster.admin().committed_offsets("ahead").values()] == [3]
         for _ in range(3):
             with cluster.producer() as producer:
@@ -87,7 +88,7 @@ def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Pat
 def test_transactions_users_and_groups_are_kept(version: str, tmp_path: Path, is_forked: bool) -> None:
     unpack(version, "rights", tmp_path)
     expected = EXPECTED[version]["rights"]
-    with sl.Cluster(tmp_path / "rights") as cluster, cluster.fork() as fork:
+    with sl.Cluster(tmp_path / "rights", **NO_EXPIRY) as cluster, cluster.fork() as fork:
         one = fork if is_forked else cluster
         for isolation, (count, _) in expected["ledger"].items():
             assert one.topic("ledger").scan(isolation_level=isolation).to_pyarrow().num_rows == count

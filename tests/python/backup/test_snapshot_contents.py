@@ -96,6 +96,7 @@ def test_a_share_group_is_restored_as_of_a_moment(origin: sl.Cluster, tmp_path: 
 
 
 def test_an_aborted_transaction_with_old_timestamps_stays_aborted(origin: sl.Cluster, tmp_path: Path) -> None:
+    origin.create_topic("orders", retention_ms=-1)
     with origin.producer(transactional_id="t") as producer:
         with producer.transaction():
             producer.send("orders", "committed", timestamp=1_000)

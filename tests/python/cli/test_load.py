@@ -259,7 +259,8 @@ Command = Callable[..., subprocess.CompletedProcess[bytes]]
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
-def test_a_column_can_be_the_timestamp(command: Command, topic: sl.Topic, form: str) -> None:
+def test_a_column_can_be_the_timestamp(cluster: sl.Cluster, command: Command, topic: sl.Topic, form: str) -> None:
+    cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": 604_800_000})
     row = {"at": "1970-01-02", "rate": 0.144, "name": "gull"}
     parquet = io.BytesIO()
     pq.write_table(pa.Table.from_pylist([row]), parquet)

@@ -4,7 +4,7 @@ import datetime
 import subprocess
 import sys
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -115,9 +115,10 @@ def test_what_would_change_the_result_is_refused(settings: dict[str, Any], sente
         (None, "604800000"),
     ],
 )
-def test_a_duration_may_have_any_form(new_topic: Callable[..., sl.Topic], value: Any, expected: str) -> None:
-    topic = new_topic(retention_ms=value)
-    assert topic.configs()["retention.ms"].value == expected
+def test_a_duration_may_have_any_form(value: Any, expected: str) -> None:
+    with sl.Cluster() as cluster:
+        topic = cluster.create_topic("durations", retention_ms=value)
+        assert topic.configs()["retention.ms"].value == expected
 
 
 FILE = r"""

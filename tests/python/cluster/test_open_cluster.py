@@ -111,8 +111,11 @@ def test_startup_names_the_topics_that_default_retention_deletes(tmp_path: Path)
     with start() as cluster, cluster.producer() as producer:
         cluster.create_topic("configured", retention_ms=604_800_000)
         cluster.create_topic("compacted", cleanup_policy="compact")
-        for topic in ("old-labels", "configured", "compacted"):
-            producer.send(topic, "gull", key="bird", timestamp=int(time.time() - 8 * 86_400) * 1000)
+        last_week = int(time.time() - 8 * 86_400) * 1000
+        for topic in ("old-labels", "configured"):
+            with pytest.warns(UserWarning, match="retention may delete it"):
+                producer.send(topic, "gull", key="bird", timestamp=last_week)
+        producer.send("compacted", "gull", key="bird", timestamp=last_week)
         producer.send("recent", "gull")
 
     warnings.simplefilter("error", UserWarning)

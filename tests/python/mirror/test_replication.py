@@ -37,6 +37,7 @@ def test_markers_and_aborted_records_become_gaps(old: sl.Cluster, new: sl.Cluste
 
 
 def test_a_copy_that_begins_inside_an_aborted_transaction_leaves_it_out(old: sl.Cluster, new: sl.Cluster) -> None:
+    old.create_topic("orders", retention_ms=-1)
     with old.producer(transactional_id="one") as producer, producer.transaction() as transaction:
         for time in (1000, 2000):
             producer.send("orders", "never", timestamp=time * 10**9 // 2000).result()

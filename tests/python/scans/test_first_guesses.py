@@ -74,7 +74,10 @@ def test_timestamps_can_be_iso_strings(producer: sl.Producer, topic: sl.Topic) -
         producer.send_table(topic, [{"at": "soon", "n": 3}], timestamp="at")
 
 
-def test_an_expired_row_warns_before_the_next_batch_is_read(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_an_expired_row_warns_before_the_next_batch_is_read(
+    producer: sl.Producer, new_topic: Callable[..., sl.Topic]
+) -> None:
+    topic = new_topic(retention_ms="7d")
     batch = pa.record_batch({"at": [None, -5, 1000], "n": [1, 2, 3]})
     seen: list[str] = []
 

@@ -130,11 +130,11 @@ def test_records_that_retention_deletes_cause_one_warning(
     with cluster.producer() as producer:
         for send in sends:
             with pytest.warns(UserWarning, match="days old.*retention_ms=-1") as warned:
-                send(producer, new_topic().name)
+                send(producer, new_topic(retention_ms="7d").name)
             assert len(warned) == 1
         for configs in keeping:
-            producer.send(new_topic(**configs).name, "v", key="k", timestamp=START)
-        name, now = new_topic().name, dt.datetime.now(dt.timezone.utc)
+            producer.send(new_topic(**{"retention_ms": "7d", **configs}).name, "v", key="k", timestamp=START)
+        name, now = new_topic(retention_ms="7d").name, dt.datetime.now(dt.timezone.utc)
         producer.send(name, "v", timestamp=now - dt.timedelta(days=6))
         with pytest.warns(UserWarning, match="8 days old"):
             producer.send(name, "v", timestamp=now - dt.timedelta(days=8))

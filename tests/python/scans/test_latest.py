@@ -76,6 +76,7 @@ def test_it_is_a_scan_like_any_other(cluster: sl.Cluster, new_topic: Callable[..
 
 
 def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+    cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": 604_800_000})
     put("1", "2", key="a")
     cluster.admin().delete_records({(topic.name, 0): 1})
     with pytest.warns(UserWarning, match="before offset 1, so keys may be missing"):
@@ -86,6 +87,7 @@ def test_it_warns_of_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callab
 def test_it_does_not_warn_after_a_reset(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
     put({"id": "a"})
     output = f"{topic.name}-out"
+    cluster.create_topic(output, retention_ms="7d")
     pipeline = cluster.pipeline(topic.name, "SELECT id FROM t", inputs={"t": topic}, output=output, key="id")
     pipeline.run(until="latest")
     pipeline.reset(clear=True)

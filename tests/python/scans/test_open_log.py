@@ -30,7 +30,7 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
 
 def fill(client: sl.Cluster | sl.Client, count: int = 300) -> None:
     """Fill three partitions, with each codec in turn."""
-    client.create_topic("flights", num_partitions=3)
+    client.create_topic("flights", num_partitions=3, retention_ms=-1)
     for turn, codec in enumerate(("none", "gzip", "snappy", "lz4", "zstd")):
         with client.producer(compression_type=codec, linger_ms=5) as producer:
             for n in range(turn * count // 5, (turn + 1) * count // 5):

@@ -21,6 +21,7 @@ import strandline as sl
 from support import ROOT
 from support.duckdb_iceberg import duckdb
 from support.random_json import plain, random_object
+from support.released import NO_EXPIRY
 from support.schemas import OWN_COLUMNS, Subject, logical, record, seeds
 
 RELEASED = ROOT / "tests" / "released" / "format-1"
@@ -297,7 +298,7 @@ def test_tables_of_a_released_version_are_read_and_written_on(tmp_path: Path) ->
         file.write_bytes(file.read_bytes().replace(old, bytes(root)))
     expected = json.loads((RELEASED / "tables.json").read_text())
     options = {"iceberg": True, "schema_registry": True, "clock": "manual", "object_store_url": str(root / "store")}
-    with sl.Cluster(root / "data", **options) as cluster, cluster.producer() as producer:
+    with sl.Cluster(root / "data", **options, **NO_EXPIRY) as cluster, cluster.producer() as producer:
 
         def read(name: str) -> list[Any]:
             table = load(cluster, name).scan().to_arrow().sort_by("offset")

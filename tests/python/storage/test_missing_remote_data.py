@@ -140,8 +140,9 @@ def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
     with sl.Cluster(brokers=2, iceberg=True, clock="manual", log_retention_check_interval_ms=1000) as cluster:
         topic = cluster.create_topic("orders", num_partitions=2, replication_factor=1, config=TABLE)
         with cluster.producer() as producer:
-            for partition in (0, 1):
-                producer.send("orders", "old", partition=partition, timestamp=1_600_000_000_000)
+            with pytest.warns(UserWarning, match="retention may delete it"):
+                producer.send("orders", "old", partition=0, timestamp=1_600_000_000_000)
+            producer.send("orders", "old", partition=1, timestamp=1_600_000_000_000)
 
         def is_deleted() -> bool:
             cluster.clock.advance("2s")

@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from support.backups import settings
-from support.released import EXPECTED, unpack, versions_with
+from support.released import EXPECTED, NO_EXPIRY, unpack, versions_with
 
 
 def digest(messages: list[sl.Message]) -> list[Any]:
@@ -56,7 +56,7 @@ def test_data_dirs_of_released_versions_are_read_completely(
     unpack(version, name, tmp_path)
     # The second start reads files that the first one has written.
     for _ in range(2):
-        with sl.Cluster(brokers=brokers, data_dir=tmp_path / name) as cluster:
+        with sl.Cluster(brokers=brokers, data_dir=tmp_path / name, **NO_EXPIRY) as cluster:
             assert content(cluster) == EXPECTED[version][name]
             with cluster.producer() as producer:
                 assert producer.send("after", "still writable").result().offset >= 0
@@ -70,7 +70,7 @@ def test_a_data_dir_in_a_bucket_of_a_released_version_is_read_completely(version
     assert sl.open_log(url).topic("last").scan().to_pyarrow()["value"].to_pylist() == [b"before the kill"]
     assert sl.open_log(url).topic("large").scan().to_pyarrow()["value"].to_pylist() == [b"chunk" * (1 << 18)]
     for _ in range(2):
-        with sl.Cluster(url) as cluster:
+        with sl.Cluster(url, **NO_EXPIRY) as cluster:
             assert content(cluster) == EXPECTED[version]["one"]
 
 
@@ -80,7 +80,10 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
     unpack(version, "later", tmp_path)
     orders = [{"ts": 1_700_000_040_000 + 7000 * n, "user": f"u{n % 3}", "amount": n} for n in range(50, 100)]
     query = "SELECT window_start, user, sum(amount)::BIGINT AS total FROM orders GROUP BY ALL"
-    with sl.Cluster(tmp_path / "data", **settings(tmp_path / "store")) as cluster, cluster.producer() as producer:
+    with (
+        sl.Cluster(tmp_path / "data", **settings(tmp_path / "store"), **NO_EXPIRY) as cluster,
+        cluster.producer() as producer,
+    ):
         producer.send_table("orders", orders)
         inputs = {"orders": sl.rows("orders", time="ts")}
         sums = cluster.pipeline("sums", query, inputs=inputs, window="1m", lateness="5s", output="sums", idle=None)
@@ -113,7 +116,7 @@ def test_the_jobs_of_a_released_version_continue(version: str, moves: bool, tmp_
         rows = cluster.topic(topic).to_pyarrow(value_format="json", columns=columns).to_pylist()
         return sorted([str(value) for value in row.values()] for row in rows)
 
-    with sl.Cluster(tmp_path / "source") as source, sl.Cluster(tmp_path / "copy") as copy:
+    with sl.Cluster(tmp_path / "source", **NO_EXPIRY) as source, sl.Cluster(tmp_path / "copy", **NO_EXPIRY) as copy:
         with source.producer() as producer:
             producer.send_table("orders", orders)
         copy.mirror(source, topics=None if moves else "orders").run(until="latest")
@@ -145,7 +148,7 @@ def test_views_and_exports_of_a_released_version_resume(version: str, tmp_path: 
         rows = cluster.sql(f"FROM {table}").fetchall()
         return sorted([str(value) for value in row] for row in rows)
 
-    with sl.Cluster((tmp_path / "bucket").as_uri(), log_retention_ms=-1) as cluster:
+    with sl.Cluster((tmp_path / "bucket").as_uri(), **NO_EXPIRY) as cluster:
         assert rows_of("views.revenue") == expected["before"]
         assert rows_of("shop.items") == expected["items"]
         jobs = [

@@ -1,6 +1,7 @@
 """Background work of brokers that stop before their periodic tasks are due."""
 
 import os
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -10,26 +11,32 @@ from pyiceberg.table import StaticTable
 
 import strandline as sl
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*retention")
-
 
 def load_history(cluster: sl.Cluster, size: int = 10) -> None:
     """Send ten records that are older than the default retention."""
     last_month = datetime.now(UTC) - timedelta(days=30)
     with cluster.producer() as producer:
-        for number in range(10):
+        with pytest.warns(UserWarning, match="retention may delete it"):
+            producer.send("visits", os.urandom(size), key="0", timestamp=last_month)
+        for number in range(1, 10):
             producer.send("visits", os.urandom(size), key=str(number), timestamp=last_month)
+
+
+def start(data_dir: Path | str, *, warns: bool, **configs: Any) -> sl.Cluster:
+    """Start a broker with a manual clock. `warns` says whether it finds expired records in a local directory."""
+    with pytest.warns(UserWarning, match="about to delete older records") if warns else nullcontext():
+        return sl.Cluster(data_dir, clock="manual", **configs)
 
 
 @pytest.mark.parametrize("in_bucket", [False, True])
 def test_the_first_retention_check_deletes_only_records_of_earlier_runs(tmp_path: Path, in_bucket: bool) -> None:
     data_dir = tmp_path.as_uri() if in_bucket else tmp_path
     for run in range(3):
-        with sl.Cluster(data_dir, clock="manual") as cluster:
+        with start(data_dir, warns=run > 0 and not in_bucket) as cluster:
             load_history(cluster)
             cluster.clock.advance("31s")
         assert sl.open_log(data_dir).topic("visits").ranges == {0: (10 * run, 10 * run + 10)}
-    with sl.Cluster(data_dir, clock="manual", log_initial_task_delay_ms=1000) as cluster:
+    with start(data_dir, warns=not in_bucket, log_initial_task_delay_ms=1000) as cluster:
         cluster.clock.advance("2s")
     assert sl.open_log(data_dir).topic("visits").size == 0
 
@@ -38,7 +45,9 @@ def test_restored_records_stay_until_the_first_regular_check(tmp_path: Path) -> 
     with sl.Cluster() as origin:
         load_history(origin)
         origin.snapshot(tmp_path / "backup")
-    with sl.Cluster(from_snapshot=tmp_path / "backup", clock="manual") as cluster:
+    with pytest.warns(UserWarning, match="topic visits has records older than its retention"):
+        cluster = sl.Cluster(from_snapshot=tmp_path / "backup", clock="manual")
+    with cluster:
         cluster.clock.advance("299s")
         assert cluster.topic("visits").record_count == 10
         cluster.clock.advance("2s")
@@ -68,6 +77,6 @@ def test_shutdown_drops_local_copies_of_segments_from_earlier_runs(tmp_path: Pat
         cluster.create_topic("visits", remote_storage_enable=True, segment_bytes="1MiB")
         load_history(cluster, 600_000)
     assert sl.open_log(tmp_path / "data").topic("visits").ranges == {0: (0, 10)}
-    sl.Cluster(tmp_path / "data", clock="manual", **tiering).close()
+    start(tmp_path / "data", warns=True, **tiering).close()
     assert sl.open_log(tmp_path / "data").topic("visits").ranges == {0: (9, 10)}
     assert sl.open_log(tmp_path / "store").topic("visits").ranges == {0: (0, 9)}
