@@ -35,7 +35,6 @@ use strandline_log::{FlushJob, FlushResult};
 use strandline_log::{Log, LogConfig, LogDir, ReadError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
-use strandline_record::batches as batches_in;
 
 use super::batches::{self, parse};
 use super::committed::{self, RaftCommitPosition};
@@ -265,22 +264,19 @@ impl MetadataLog {
         let reader = self.log.reader();
         // Only Kafka writes control batches into a log without entry indexes, and records that have no effect here.
         let mut is_kafkas = false;
-        while end < reader.log_end_offset() {
-            let read = reader.read(end, READ, Offset::MAX, true)?;
-            for batch in batches_in(&read.records) {
-                let batch = batch.map_err(|source| ControllerError::Batch { offset: end, source })?;
-                batch.verify_crc().map_err(|source| ControllerError::Batch { offset: end, source })?;
-                let body = batch.body(batches::MAX_BATCH);
-                let body = body.map_err(|source| ControllerError::Batch { offset: end, source })?;
-                for record in body.iter().filter(|_| !batch.is_control()) {
-                    let record = record.map_err(|source| ControllerError::Batch { offset: end, source })?;
-                    if let Some(value) = record.value.filter(|_| record.offset >= end) {
-                        snapshot::apply(&mut image, value, record.offset)?;
-                    }
+        let mut cursor = reader.batches(end..Offset::MAX);
+        while let Some(batch) = cursor.next_batch()? {
+            batch.verify_crc().map_err(|source| ControllerError::Batch { offset: end, source })?;
+            let body = batch.body(batches::MAX_BATCH);
+            let body = body.map_err(|source| ControllerError::Batch { offset: end, source })?;
+            for record in body.iter().filter(|_| !batch.is_control()) {
+                let record = record.map_err(|source| ControllerError::Batch { offset: end, source })?;
+                if let Some(value) = record.value.filter(|_| record.offset >= end) {
+                    snapshot::apply(&mut image, value, record.offset)?;
                 }
-                end = batch.next_offset();
-                is_kafkas |= batch.is_control();
             }
+            end = batch.next_offset();
+            is_kafkas |= batch.is_control();
         }
         let epoch = self.log.leader_epochs().latest().unwrap_or(0).max(id.epoch);
         is_kafkas |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
@@ -310,24 +306,17 @@ impl MetadataLog {
 
     /// Records the term and offset of each batch from `offset` on.
     fn scan(&mut self, mut offset: Offset) -> Result<(), ControllerError> {
-        let reader = self.log.reader();
-        while offset < reader.log_end_offset() {
-            let read = reader.read(offset, READ, Offset::MAX, true)?.records;
-            let mut at = 0;
-            while at < read.len() {
-                let size = parse(&read[at..], offset)?.size_in_bytes();
-                let bytes = read.slice(at..at + size);
-                let batch = parse(&bytes, offset)?;
-                if batch.base_offset() != offset {
-                    let problem = format!("the batch here begins at offset {}", batch.base_offset());
-                    return Err(ControllerError::Mismatch { offset, problem });
-                }
-                let (term, next) = (batch.partition_leader_epoch(), batch.next_offset());
-                // Copied, so that later damage to the mapped file cannot change a cached entry.
-                let entry = batches::entry(Bytes::copy_from_slice(&bytes), self.next_index())?;
-                self.note(RaftEntryPosition { offset, term }, entry);
-                (offset, at) = (next, at + size);
+        let mut cursor = self.log.reader().batches(offset..Offset::MAX);
+        while let Some(batch) = cursor.next_batch()? {
+            if batch.base_offset() != offset {
+                let problem = format!("the batch here begins at offset {}", batch.base_offset());
+                return Err(ControllerError::Mismatch { offset, problem });
             }
+            let term = batch.partition_leader_epoch();
+            // Copied, so that later damage to the mapped file cannot change a cached entry.
+            let entry = batches::entry(Bytes::copy_from_slice(batch.as_bytes()), self.next_index())?;
+            self.note(RaftEntryPosition { offset, term }, entry);
+            offset = batch.next_offset();
         }
         Ok(())
     }

@@ -28,6 +28,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod append;
+mod batch_cursor;
 pub mod checkpoint;
 mod compact;
 mod config;
@@ -75,6 +76,7 @@ mod truncate;
 mod verification;
 
 pub use append::{AppendInfo, AppendOptions, AppendOrigin, DECOMPRESSED_LIMIT};
+pub use batch_cursor::LogBatchCursor;
 pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewriter};
 pub use config::{LogConfig, TieringConfig};
 pub use damage::CorruptSegmentRange;

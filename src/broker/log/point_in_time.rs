@@ -5,14 +5,11 @@
 //! then would lose records.
 
 use strandline_common::ids::{Offset, Timestamp};
-use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, RecordView, batches};
+use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, RecordView};
 
 use super::append::DECOMPRESSED_LIMIT;
 use super::error::AppendError;
 use super::log::{Log, LogReader};
-
-/// How much of a log is read at a time.
-const READ: usize = 4 << 20;
 
 /// Why a log cannot be cut.
 #[derive(Debug, thiserror::Error)]
@@ -38,20 +35,16 @@ impl LogReader {
     /// The log cannot be read.
     pub fn end_at(&self, timestamp: Timestamp) -> Result<Option<Offset>, TruncateToTimeError> {
         let Some(first) = self.offset_for_timestamp(timestamp)? else { return Ok(None) };
-        let (mut found, mut offset) = (Some(first.offset), first.offset);
-        while offset < self.log_end_offset() {
-            let records = self.read(offset, READ, Offset::MAX, true)?.records;
-            for batch in batches(&records) {
-                let batch = batch?;
-                offset = batch.next_offset();
-                if batch.is_control() && batch.max_timestamp() < timestamp {
-                    found = None;
-                } else if found.is_none() && batch.max_timestamp() >= timestamp {
-                    let body = batch.body(DECOMPRESSED_LIMIT)?;
-                    let is_older = |record: &RecordView<'_>| record.timestamp < timestamp;
-                    let later = body.iter().find(|record| !record.as_ref().is_ok_and(is_older));
-                    found = Some(later.transpose()?.map_or(batch.base_offset(), |record| record.offset));
-                }
+        let mut found = Some(first.offset);
+        let mut batches = self.batches(first.offset..Offset::MAX);
+        while let Some(batch) = batches.next_batch()? {
+            if batch.is_control() && batch.max_timestamp() < timestamp {
+                found = None;
+            } else if found.is_none() && batch.max_timestamp() >= timestamp {
+                let body = batch.body(DECOMPRESSED_LIMIT)?;
+                let is_older = |record: &RecordView<'_>| record.timestamp < timestamp;
+                let later = body.iter().find(|record| !record.as_ref().is_ok_and(is_older));
+                found = Some(later.transpose()?.map_or(batch.base_offset(), |record| record.offset));
             }
         }
         Ok(found)

@@ -9,30 +9,21 @@ use strandline_common::job_names;
 use strandline_log::LogReader;
 use strandline_log::TruncateToTimeError;
 use strandline_log::fs::SharedFs;
-use strandline_record::{Batch, EndTxnMarker, RecordView, batches};
+use strandline_record::{Batch, EndTxnMarker, RecordView};
 
 use super::assemble::{AssembledLogDir, CopyError, open_log};
 use super::later_schemas;
 
 /// How long before the moment the markers of a transaction may have been written that reaches over it.
 const LONGEST_TRANSACTION: i64 = 15 * 60 * 1000;
-/// How much of a log is read at a time.
-const READ: usize = 4 << 20;
 /// The maximum size of a decompressed batch.
 const LIMIT: usize = 256 << 20;
 
 /// Calls `visit` for each batch from `offset` on.
-fn walk(reader: &LogReader, mut offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), TruncateToTimeError> {
-    while offset < reader.log_end_offset() {
-        let records = reader.read(offset, READ, Offset::MAX, true)?.records;
-        if records.is_empty() {
-            break;
-        }
-        for batch in batches(&records) {
-            let batch = batch?;
-            offset = batch.next_offset();
-            visit(&batch);
-        }
+fn walk(reader: &LogReader, offset: Offset, mut visit: impl FnMut(&Batch<'_>)) -> Result<(), TruncateToTimeError> {
+    let mut batches = reader.batches(offset..Offset::MAX);
+    while let Some(batch) = batches.next_batch()? {
+        visit(&batch);
     }
     Ok(())
 }
@@ -79,22 +70,14 @@ fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, Truncate
     // Most logs have the record before the end, so the search begins there.
     let (mut from, mut step) = (end, 1);
     while from > reader.log_start_offset() {
-        let (mut offset, mut found) = (end.saturating_sub(step).max(reader.log_start_offset()), None);
-        (from, step) = (offset, step.saturating_mul(16));
-        while offset < end {
-            let records = reader.read(offset, READ, Offset::MAX, true)?.records;
-            if records.is_empty() {
-                break;
-            }
-            for batch in batches(&records) {
-                let batch = batch?;
-                offset = batch.next_offset();
-                if batch.base_offset() >= end {
-                    break;
-                }
-                for record in batch.body(LIMIT)?.iter() {
-                    found = Some(record?.offset + 1).filter(|after| *after <= end).or(found);
-                }
+        from = end.saturating_sub(step).max(reader.log_start_offset());
+        step = step.saturating_mul(16);
+
+        let mut found = None;
+        let mut batches = reader.batches(from..end);
+        while let Some(batch) = batches.next_batch()? {
+            for record in batch.body(LIMIT)?.iter() {
+                found = Some(record?.offset + 1).filter(|after| *after <= end).or(found);
             }
         }
         if let Some(found) = found {

@@ -33,10 +33,10 @@ use strandline_log::{
     TxnVerificationGuard,
 };
 use strandline_metadata::MetadataImage;
-use strandline_record::{Batch, BatchError, batches};
+use strandline_record::{Batch, BatchError};
 use strandline_replica::FetchError;
 
-use super::loading::{CoordinatorLoadError, LOAD, MAX_BATCH, replay_log};
+use super::loading::{CoordinatorLoadError, MAX_BATCH, replay_log};
 use super::shard::{self, CoordinatorBatchError, batch};
 use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
 
@@ -137,28 +137,20 @@ impl PointInTimeRestore {
     }
 
     fn read_offsets(&mut self, reader: &LogReader, cut: Offset) -> Result<(), CoordinatorLoadError> {
-        let mut offset = reader.log_start_offset();
-        while offset < reader.log_end_offset() {
-            let records = reader.read(offset, LOAD, Offset::MAX, true).map_err(FetchError::from)?.records;
-            if records.is_empty() {
-                break;
-            }
-            for batch in batches(&records) {
-                let batch = batch?;
-                offset = batch.next_offset();
-                for record in batch.body(MAX_BATCH)?.iter().filter(|_| !batch.is_control()) {
-                    let record = record?;
-                    let (key, value) = (record.key.unwrap_or_default(), record.value.map(Bytes::copy_from_slice));
-                    // Other records of groups are left out.
-                    if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
-                        GroupRecord::decode(Bytes::copy_from_slice(key), value)
-                    {
-                        let key = (group_id, TopicPartition::new(topic, partition));
-                        let highest = self.highest.entry(key.clone()).or_default();
-                        *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
-                        if batch.next_offset() > cut {
-                            self.later.insert(key, value.filter(|_| !batch.is_transactional()));
-                        }
+        let mut batches = reader.batches(reader.log_start_offset()..Offset::MAX);
+        while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
+            for record in batch.body(MAX_BATCH)?.iter().filter(|_| !batch.is_control()) {
+                let record = record?;
+                let (key, value) = (record.key.unwrap_or_default(), record.value.map(Bytes::copy_from_slice));
+                // Other records of groups are left out.
+                if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
+                    GroupRecord::decode(Bytes::copy_from_slice(key), value)
+                {
+                    let key = (group_id, TopicPartition::new(topic, partition));
+                    let highest = self.highest.entry(key.clone()).or_default();
+                    *highest = value.as_ref().map_or(*highest, |committed| committed.offset.max(*highest));
+                    if batch.next_offset() > cut {
+                        self.later.insert(key, value.filter(|_| !batch.is_transactional()));
                     }
                 }
             }

@@ -11,11 +11,9 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition};
 use strandline_coordinator::{Coordinator, ProducerIdAndEpoch};
 use strandline_log::LogReader;
-use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
+use strandline_record::{Batch, BatchError, EndTxnMarker};
 use strandline_replica::{FetchError, Partition};
 
-/// How many bytes of a partition are read at a time.
-pub(super) const LOAD: usize = 4 << 20;
 /// The maximum decompressed size of a batch.
 pub(super) const MAX_BATCH: usize = 64 << 20;
 
@@ -60,30 +58,22 @@ pub(super) fn replay_log<C: Coordinator>(
     end: Offset,
     machine: &mut C,
 ) -> Result<(), CoordinatorLoadError> {
-    let mut offset = reader.local_log_start_offset();
-    while offset < end {
-        let records = reader.read(offset, LOAD, end, true).map_err(FetchError::from)?.records;
-        if records.is_empty() {
-            break;
-        }
-        for batch in batches(&records) {
-            let batch = batch?;
-            offset = batch.next_offset();
-            let producer = producer(&batch);
-            if batch.is_control() {
-                if let (Some(producer), Some(marker)) = (producer, EndTxnMarker::read(&batch)?) {
-                    machine.replay_marker(producer, marker.committed);
-                }
-                continue;
+    let mut batches = reader.batches(reader.local_log_start_offset()..end);
+    while let Some(batch) = batches.next_batch().map_err(FetchError::from)? {
+        let producer = producer(&batch);
+        if batch.is_control() {
+            if let (Some(producer), Some(marker)) = (producer, EndTxnMarker::read(&batch)?) {
+                machine.replay_marker(producer, marker.committed);
             }
-            for record in batch.body(MAX_BATCH)?.iter() {
-                let record = record?;
-                let Some(key) = record.key else { continue };
-                let value = record.value.map(Bytes::copy_from_slice);
-                // A damaged record is logged and skipped. The other records still apply.
-                if let Err(error) = machine.replay(Bytes::copy_from_slice(key), value, producer) {
-                    tracing::warn!(partition = %id, offset = record.offset, %error, "skipped a record that cannot be read");
-                }
+            continue;
+        }
+        for record in batch.body(MAX_BATCH)?.iter() {
+            let record = record?;
+            let Some(key) = record.key else { continue };
+            let value = record.value.map(Bytes::copy_from_slice);
+            // A damaged record is logged and skipped. The other records still apply.
+            if let Err(error) = machine.replay(Bytes::copy_from_slice(key), value, producer) {
+                tracing::warn!(partition = %id, offset = record.offset, %error, "skipped a record that cannot be read");
             }
         }
     }

@@ -1,0 +1,57 @@
+//! Iterates over the batches of a log.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use strandline_common::ids::Offset;
+use strandline_record::Batch;
+
+use super::error::ReadError;
+use super::log::LogReader;
+
+/// How many bytes are read at a time.
+const READ_BYTES: usize = 4 << 20;
+
+/// A position in a log. It is not an [`Iterator`], because each batch borrows from it.
+#[derive(Debug)]
+pub struct LogBatchCursor {
+    reader: LogReader,
+    remaining: Range<Offset>,
+    buffer: Bytes,
+    position: usize,
+}
+
+impl LogReader {
+    /// Returns the verified batches that overlap `offsets`.
+    pub fn batches(&self, offsets: Range<Offset>) -> LogBatchCursor {
+        let remaining = offsets.start..offsets.end.min(self.log_end_offset());
+        LogBatchCursor { reader: self.clone(), remaining, buffer: Bytes::new(), position: 0 }
+    }
+}
+
+impl LogBatchCursor {
+    /// Returns the next batch, or `None` after the last one.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn next_batch(&mut self) -> Result<Option<Batch<'_>>, ReadError> {
+        if self.remaining.is_empty() {
+            return Ok(None);
+        }
+
+        let offset = self.remaining.start;
+        if self.position == self.buffer.len() {
+            self.buffer = self.reader.read(offset, READ_BYTES, Offset::MAX, true)?.records;
+            self.position = 0;
+        }
+        if self.buffer.is_empty() {
+            return Ok(None);
+        }
+
+        let batch = Batch::parse(&self.buffer[self.position..]);
+        let batch = batch.map_err(|error| ReadError::Corrupt { offset, text: error.to_string() })?;
+        self.position += batch.size_in_bytes();
+        self.remaining.start = batch.next_offset();
+        Ok((batch.base_offset() < self.remaining.end).then_some(batch))
+    }
+}
