@@ -68,6 +68,7 @@ mod retention;
 mod roll;
 mod segment;
 mod segment_checkpoint;
+mod set_aside;
 mod shared;
 mod tier;
 pub mod time_index;

@@ -88,12 +88,21 @@ pub(super) struct ActiveSegment {
     pub(super) reserved: bool,
     /// The segment's size at its last checkpoint.
     pub(super) checkpointed_size: u64,
+    /// How many consecutive checkpoints have found unsynced records.
+    pub(super) unsynced_checkpoints: u32,
 }
 
 impl ActiveSegment {
     /// Returns the state of an empty segment.
     pub(super) fn new(created: Timestamp) -> ActiveSegment {
-        ActiveSegment { since_index: 0, first_timestamp: None, created, reserved: false, checkpointed_size: 0 }
+        ActiveSegment {
+            since_index: 0,
+            first_timestamp: None,
+            created,
+            reserved: false,
+            checkpointed_size: 0,
+            unsynced_checkpoints: 0,
+        }
     }
 
     /// Returns the state of an existing segment. The distance to its last index entry is unknown, so the next batch gets one.

@@ -16,6 +16,7 @@
 //! Crash: the manifest describes only synced bytes, and is removed before any of them are deleted or replaced. It is never
 //! synced itself. If it is missing or torn, nothing is known about the log, and nothing is reported.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -117,6 +118,29 @@ impl LogManifest {
             entry.summary.base_offset
         };
         missing.map(mark).collect()
+    }
+
+    /// Returns the segment files that contradict the manifest, given the size of each file by base offset. They remain when
+    /// a directory is copied over an older copy. `clean_end` is the log end offset of a clean shutdown.
+    pub(crate) fn leftovers(&self, sizes: &BTreeMap<Offset, u64>, clean_end: Option<Offset>) -> Vec<Offset> {
+        let Some(last) = self.segments.last().map(|entry| &entry.summary) else { return Vec::new() };
+        let size_of = |base| sizes.get(&base).copied().unwrap_or(0);
+        let end = self.offsets.end;
+        // The clean shutdown marker can itself be a leftover.
+        let has_grown = size_of(last.base_offset) > last.size || size_of(end) > 0;
+        let is_complete = clean_end == Some(end) && !has_grown;
+
+        let mut leftovers = Vec::new();
+        for (&base, &size) in sizes.iter().filter(|(base, _)| self.entry(**base).is_none()) {
+            let preceding = self.segments.partition_point(|entry| entry.summary.base_offset < base);
+            let overlaps = self.segments[..preceding].last().is_some_and(|entry| base < entry.summary.end_offset);
+            // Empty segments are never listed.
+            let should_be_listed = size > 0 && base < end;
+            if overlaps || should_be_listed || (is_complete && base > end) {
+                leftovers.push(base);
+            }
+        }
+        leftovers
     }
 
     /// Tells a segment that was just opened what it must contain, and diagnoses it if it is known to differ. `is_scanned`

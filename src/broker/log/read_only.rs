@@ -37,6 +37,7 @@ use super::order::OffsetOrderValidator;
 use super::producer_recovery::{find_producers, repair_aborted};
 use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, sort_out, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
+use super::set_aside;
 
 /// A data dir that is only read; see the module.
 #[derive(Debug, Clone)]
@@ -59,6 +60,8 @@ pub struct ReadOnlyLog {
     pub saved_start: Offset,
     /// Whether the partition is known to have other replicas.
     pub is_replicated: bool,
+    /// The offset from which recovery would set records aside instead of serving them.
+    pub unserved_from: Option<Offset>,
     /// What was checked, and what is left out.
     pub report: RecoveryReport,
 }
@@ -163,6 +166,7 @@ impl ReadOnlyDataDir {
         let mut damaged = Vec::from_iter(self.note.clone());
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damaged)?;
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
+        let cleaned = self.checkpoint(checkpoint::CLEANER, &mut Vec::new())?;
         let mut found = BTreeMap::new();
         for partition in self.partitions()?.into_iter().filter(|partition| *partition.topic == *topic) {
             let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
@@ -175,6 +179,8 @@ impl ReadOnlyDataDir {
                 clean,
                 recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { at(&recovery_points) },
                 log_start: at(&log_starts),
+                cleaned_to: at(&cleaned),
+                unserved_from: None,
                 report: RecoveryReport { notes: damaged.clone(), ..RecoveryReport::default() },
             };
             found.insert(partition.partition, looking.look()?);
@@ -202,13 +208,16 @@ struct ReadOnlyLogLoader<'a> {
     clean: bool,
     recovery_point: Offset,
     log_start: Offset,
+    cleaned_to: Offset,
+    unserved_from: Option<Offset>,
     report: RecoveryReport,
 }
 
 impl ReadOnlyLogLoader<'_> {
     fn look(mut self) -> Result<ReadOnlyLog, StorageError> {
+        let clean_end = self.clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
-        let mut segments = self.segments()?;
+        let mut segments = self.segments(clean_end)?;
         segments.iter().for_each(|segment| segment.disown());
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
         if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
@@ -221,6 +230,10 @@ impl ReadOnlyLogLoader<'_> {
         let mut log_end = segments.last().map_or(log_start, |last| last.summary().end_offset);
         if log_end < log_start {
             self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: skipped"));
+            // After a crash, the records up to a legitimate log start offset may be missing.
+            if self.clean && log_end > first {
+                self.unserved_from = Some(first);
+            }
             segments.clear();
             log_end = log_start;
         }
@@ -247,6 +260,7 @@ impl ReadOnlyLogLoader<'_> {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true },
             saved_start: self.log_start,
             is_replicated: self.manifest.is_replicated,
+            unserved_from: self.unserved_from,
             report: self.report,
         })
     }
@@ -268,8 +282,18 @@ impl ReadOnlyLogLoader<'_> {
         Ok(kept.chain(swaps.iter().filter_map(|name| named(name, ".log.swap"))).collect())
     }
 
-    fn segments(&mut self) -> Result<Vec<Arc<Segment>>, StorageError> {
+    fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
         let mut files = self.files()?;
+        let mut sizes = BTreeMap::new();
+        for (base, (path, _)) in &files {
+            let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;
+            sizes.insert(*base, stat.map_or(0, |stat| stat.len));
+        }
+        for base in self.manifest.leftovers(&sizes, clean_end) {
+            self.note(format!("the log's manifest does not list segment {base}: skipped"));
+            files.remove(&base);
+            sizes.remove(&base);
+        }
         for base in self.manifest.mark_missing(|base| files.contains_key(&base)) {
             files.insert(base, (segment::path(&self.dir, base, LOG), false));
         }
@@ -278,8 +302,7 @@ impl ReadOnlyLogLoader<'_> {
         let mut segments = Vec::with_capacity(files.len());
         for (index, (base, (path, swapped))) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
-            let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;
-            let size = stat.map_or(0, |stat| stat.len);
+            let size = sizes.get(base).copied().unwrap_or(0);
             if self.is_strict && self.clean && next.is_none() && self.manifest.is_empty() && self.recovery_point > *base
             {
                 // A clean shutdown leaves the recovery point at the log end offset.
@@ -296,6 +319,10 @@ impl ReadOnlyLogLoader<'_> {
             }
             let (segment, checked) = self.checked(*base, path, size)?;
             segments.push(Arc::new(segment));
+            let has_gap = next.is_some_and(|next| next > checked.next.max(self.cleaned_to)) && !swapped;
+            if (has_gap || checked.bad.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
+                self.unserved_from.get_or_insert(checked.next);
+            }
             if let Some(bad) = checked.bad {
                 let after = files.len() - index - 1;
                 self.report.truncated_at = Some(checked.next);
@@ -336,6 +363,9 @@ impl ReadOnlyLogLoader<'_> {
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;
         let mut checked = check_in_order(&bytes, OffsetOrderValidator::resume(base, synced.end_offset), |_| {});
+        if set_aside::contains_records(&bytes[checked.good as usize..], checked.next) {
+            self.unserved_from.get_or_insert(checked.next);
+        }
         checked.good += synced.size;
         self.report.segments_scanned += 1;
         self.report.bytes_scanned += bytes.len() as u64;

@@ -2,7 +2,7 @@
 //!
 //! After a clean shutdown the files are trusted, and little is read: names, the last index entry and the batches after
 //! it. Otherwise the segments that reach past the recovery point are scanned, and each batch's length and CRC is
-//! checked. At the first bad batch the log is truncated, and everything after it is dropped. The indexes of scanned
+//! checked. At the first bad batch the log is truncated, and any records after it are [`set_aside`]. The indexes of scanned
 //! segments are rebuilt. The producer state is restored from the last snapshot and the batches after it, and the leader
 //! epochs from their file and the batches. A [`SegmentCheckpoint`] lets all of this begin in the middle of a segment.
 //!
@@ -35,6 +35,7 @@ use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
 use super::segment_checkpoint::{self, SegmentCheckpoint};
+use super::set_aside;
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
 
@@ -74,6 +75,7 @@ impl LogLoader {
     fn open(mut self) -> Result<(Log, RecoveryReport), StorageError> {
         let dir = self.options.dir.clone();
         let files = self.tidy(&dir)?;
+        let clean_end = self.options.clean.then_some(self.options.recovery_point);
         if files.iter().any(|name| name == manifest::FILE) {
             self.manifest = LogManifest::read(self.fs(), &dir)?;
             self.options.recovery_point = self.options.recovery_point.max(self.manifest.offsets.end);
@@ -85,7 +87,7 @@ impl LogLoader {
         let stored = self.load_epochs(&dir)?;
         let is_missing = stored.is_none();
         let mut epochs = stored.unwrap_or_default();
-        let mut segments = self.load_segments(&files, &mut epochs, is_missing)?;
+        let mut segments = self.load_segments(&files, clean_end, &mut epochs, is_missing)?;
         let first = segments.first().map_or(0, |segment| segment.base_offset());
         // The records of a tiered log before its first segment are in the object store.
         let is_tiered = self.options.config.tiered.is_some();
@@ -96,7 +98,9 @@ impl LogLoader {
             self.note(format!("all segments end at {log_end}, before the log start offset {log_start}: removed"));
             LogManifest::remove(self.fs(), &dir)?;
             self.manifest = LogManifest::default();
-            self.drop_segments(&mut segments, 0)?;
+            for segment in segments.drain(..) {
+                self.remove_segment(&segment)?;
+            }
             log_end = log_start;
         }
         // Appends cannot continue in a file that has lost its end.
@@ -276,6 +280,7 @@ impl LogLoader {
     fn load_segments(
         &mut self,
         names: &[String],
+        clean_end: Option<Offset>,
         epochs: &mut LeaderEpochs,
         is_missing: bool,
     ) -> Result<Vec<Arc<Segment>>, StorageError> {
@@ -287,6 +292,12 @@ impl LogLoader {
                 let stat = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?;
                 sizes.insert(base, stat.map_or(0, |stat| stat.len));
             }
+        }
+        for base in self.manifest.leftovers(&sizes, clean_end) {
+            let size = sizes.remove(&base).unwrap_or(0);
+            self.note(format!("segment {base} was removed, because the log's manifest does not list it"));
+            let config = segment_config(&self.options.config);
+            self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, config))?;
         }
         let missing = self.manifest.mark_missing(|base| sizes.contains_key(&base));
         sizes.extend(missing.into_iter().map(|base| (base, 0)));
@@ -310,9 +321,7 @@ impl LogLoader {
             if cut {
                 self.report.dropped_bytes += size;
                 self.note(format!("segment {base} with {size} bytes was removed, because it is after a truncated one"));
-                Segment::open(&self.options.file_cache, &dir, base, size, segment_config)
-                    .remove_all(self.fs(), &dir)
-                    .map_err(StorageError::io("removing", &dir))?;
+                self.remove_segment(&Segment::open(&self.options.file_cache, &dir, base, size, segment_config))?;
             } else if self.options.clean || safe || size < self.manifest.synced_size(base) {
                 let segment = Segment::open(&self.options.file_cache, &dir, base, size, segment_config);
                 let next_base = bases.get(index + 1).map(|(next, _)| *next);
@@ -416,6 +425,9 @@ impl LogLoader {
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;
         let SegmentCheckResult { good, next, bad } =
             check_in_order(&bytes, order, |batch| epochs.found(batch.partition_leader_epoch(), batch.base_offset()));
+        let tail = &bytes[good as usize..];
+        let kept = set_aside::contains_records(tail, next).then(|| set_aside::copy_tail(self.fs(), &path, tail));
+        let kept = kept.transpose().map_err(StorageError::io("copying", &path))?;
         let good = u64::from(start) + good;
         drop(bytes);
         self.report.segments_scanned += 1;
@@ -425,6 +437,7 @@ impl LogLoader {
             self.report.truncated_at = Some(next);
             self.report.dropped_bytes += size - good;
             self.note(format!("segment {base} was truncated at byte {good}, offset {next}: {text}"));
+            kept.iter().for_each(|kept| self.note_set_aside(kept));
             // There are no readers yet, so the file itself may shrink once it is no longer mapped.
             segment.close();
             unshare(self.fs(), &path).map_err(StorageError::io("copying", &path))?;
@@ -445,12 +458,22 @@ impl LogLoader {
         Ok((segment, next, bad.is_none()))
     }
 
-    fn drop_segments(&self, segments: &mut Vec<Arc<Segment>>, keep: usize) -> Result<(), StorageError> {
-        let dir = &self.options.dir;
-        for segment in segments.drain(keep..) {
-            segment.remove_all(self.fs(), dir).map_err(StorageError::io("removing", &segment.path()))?;
+    /// Removes a segment from the log, and sets its records aside.
+    fn remove_segment(&mut self, segment: &Segment) -> Result<(), StorageError> {
+        let path = segment.path();
+        if segment.size() > 0 {
+            segment.close();
+            let kept = set_aside::move_segment(self.fs(), &path).map_err(StorageError::io("renaming", &path))?;
+            self.note_set_aside(&kept);
         }
-        Ok(())
+        segment.remove_all(self.fs(), &self.options.dir).map_err(StorageError::io("removing", &path))
+    }
+
+    fn note_set_aside(&mut self, path: &Path) {
+        self.note(format!(
+            "the removed records are kept in {}: delete that file if they are not needed",
+            path.display()
+        ));
     }
 }
 

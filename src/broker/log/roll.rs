@@ -26,6 +26,8 @@ use super::{producer_history, producer_snapshot};
 const MIB: u64 = 1 << 20;
 /// A volume is nearly full if less than this part of it is free.
 const NEARLY_FULL: u64 = 5;
+/// Within this many checkpoints, even a slowly growing log is synced. Until then, recovery cannot tell damage from a torn write.
+const MAX_UNSYNCED_CHECKPOINTS: u32 = 3;
 
 /// The files that must be synced before the recovery point may move to `up_to`. It runs without access to the log.
 #[derive(Debug)]
@@ -293,12 +295,18 @@ impl Log {
     }
 
     /// Returns the job that bounds the work of crash recovery. It syncs the closed segments, and also syncs and checkpoints the
-    /// active segment if that has grown enough.
+    /// active segment if that has grown enough. Otherwise it syncs the active segment by age.
     ///
     /// # Errors
     /// The active segment cannot be read.
-    pub fn checkpoint_job(&self) -> Result<Option<FlushJob>, StorageError> {
-        let Some(checkpoint) = self.capture_checkpoint()? else { return Ok(self.flush_closed_job()) };
+    pub fn checkpoint_job(&mut self) -> Result<Option<FlushJob>, StorageError> {
+        let needs_sync = self.recovery_point < self.log_end && !self.failed && self.file_cache.fs().remote().is_none();
+        let age = if needs_sync { self.active.unsynced_checkpoints + 1 } else { 0 };
+        self.active.unsynced_checkpoints = age % MAX_UNSYNCED_CHECKPOINTS;
+
+        let Some(checkpoint) = self.capture_checkpoint()? else {
+            return Ok(if age == MAX_UNSYNCED_CHECKPOINTS { self.flush_job() } else { self.flush_closed_job() });
+        };
         let mut job = self.new_flush_job(self.log_end);
         job.synced.checkpoint = Some(Box::new(checkpoint));
         Ok(Some(job))

@@ -3,8 +3,8 @@
 //! Every other record keeps its offset. A batch without records ends each dropped range, so that readers and followers pass
 //! it and no offset is assigned twice. Dropped abort markers are recreated from the transaction index.
 //!
-//! Crash: the original is kept as `BASE.log.damaged` before its replacement is renamed into place. The manifest first stops
-//! listing the segment, so a crash leaves either the old or the new file, and both open.
+//! Crash: the original is kept as `BASE.log.damaged` before its replacement is renamed into place. The manifest first
+//! forgets the segment's content, so a crash leaves either the old or the new file, and both open.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -14,9 +14,11 @@ use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset};
 use strandline_record::{Batch, BatchBuilder, BatchOptions, EndTxnMarker};
 
-use super::error::StorageError;
+use super::digest::ExpectedSegmentContents;
+use super::error::{ReadError, StorageError};
 use super::fs::{File, FileSystem, OpenMode, remove_if_exists, share_or_copy, with_suffix};
 use super::leader_epoch::LeaderEpochs;
+use super::log::LogReader;
 use super::manifest::LogManifest;
 use super::read_only::ReadOnlyLog;
 use super::segment::Segment;
@@ -24,6 +26,25 @@ use super::segment_checkpoint::SegmentCheckpoint;
 
 /// How many bytes are copied at a time.
 const COPY_BYTES: u64 = 1 << 20;
+/// The timestamp of the batches that replace a dropped range.
+const SUBSTITUTE_TIMESTAMP: i64 = -1;
+
+impl LogReader {
+    /// Returns whether a salvage has dropped records before `end`. Reads the header of every batch.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn was_salvaged(&self, end: Offset) -> Result<bool, ReadError> {
+        let mut batches = self.clone().without_crc_checks().batches(self.local_log_start_offset()..end);
+        while let Some(batch) = batches.next_batch()? {
+            let has_data = batch.record_count() > 0 && !batch.is_control();
+            if !has_data && batch.max_timestamp() == SUBSTITUTE_TIMESTAMP {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
 
 impl ReadOnlyLog {
     /// Drops the damage that has been found, writing through `fs`. The caller must hold the data directory's lock. Returns
@@ -49,7 +70,9 @@ impl ReadOnlyLog {
 
             let mut manifest = LogManifest::read(fs, dir)?;
             let index = manifest.segments.iter().position(|entry| entry.summary.base_offset == segment.base_offset());
-            let listed = index.map(|index| (index, manifest.segments.remove(index)));
+            if let Some(index) = index {
+                manifest.segments[index].summary = ExpectedSegmentContents::empty(segment.base_offset());
+            }
             manifest.write(fs, dir)?;
             SegmentCheckpoint::remove(fs, dir)?;
 
@@ -61,12 +84,12 @@ impl ReadOnlyLog {
             };
             install().map_err(StorageError::io("replacing", &path))?;
 
-            if let Some((index, mut entry)) = listed {
+            if let Some(index) = index {
+                let entry = &mut manifest.segments[index];
                 entry.summary = segment.summary();
                 entry.summary.size = size;
                 entry.summary.digest = None;
                 entry.is_damaged = false;
-                manifest.segments.insert(index, entry);
                 manifest.write(fs, dir)?;
             }
         }
@@ -111,13 +134,13 @@ impl ReadOnlyLog {
             let first = self.reader.read(txn.first_offset, 1, Offset::MAX, true).map(|read| read.records);
             let epoch = Batch::parse(&first.unwrap_or_default()).map_or(0, |batch| batch.producer_epoch().max(0));
             let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 };
-            substitutes.push((txn.last_offset, marker.build(-1, txn.producer_id, epoch)?));
+            substitutes.push((txn.last_offset, marker.build(SUBSTITUTE_TIMESTAMP, txn.producer_id, epoch)?));
         }
 
         let last_offset = offsets.end - 1;
         if !offsets.is_empty() && substitutes.last().is_none_or(|(offset, _)| *offset < last_offset) {
             let mut builder = BatchBuilder::new(BatchOptions::default());
-            builder.append(-1, None, None, std::iter::empty());
+            builder.append(SUBSTITUTE_TIMESTAMP, None, None, std::iter::empty());
             substitutes.push((last_offset, Batch::parse(&builder.build()?)?.emptied()));
         }
         Ok(substitutes)

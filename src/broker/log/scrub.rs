@@ -56,12 +56,14 @@ impl LogScrubber {
         while scanner.next()?.is_some() {
             let scanned = scanner.position() - start;
             if scanned >= max_bytes {
+                segment.drop_cached_pages(start..scanner.position());
                 self.current = Some((segment.clone(), scanner));
                 return Ok(scanned);
             }
         }
 
         let scanned = scanner.position() - start;
+        segment.drop_cached_pages(start..scanner.position());
         let is_closed = !self.reader.view().segments.last().is_some_and(|active| Arc::ptr_eq(active, segment));
         if segment.record_scan(scanner)?.is_empty() && is_closed && segment.size() > 0 && segment.is_writable() {
             // Loading the indexes rebuilds any that are missing or invalid.

@@ -5,6 +5,7 @@
 //! an index was wrong, and otherwise fails with the exact range.
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -18,6 +19,9 @@ use crate::digest::ExpectedSegmentContents;
 use crate::fs::OpenMode;
 use crate::scanner::SegmentScanner;
 use crate::trust::VerifiedSegmentRanges;
+
+/// The largest unit in which the kernel caches a file.
+const MAX_PAGE_BYTES: u64 = 2 << 20;
 
 /// The verification state of a segment.
 #[derive(Debug)]
@@ -167,6 +171,13 @@ impl Segment {
         let path = self.path();
         let file = self.file_cache.fs().open(&path, OpenMode::Read);
         SegmentScanner::new(path, file, summary)
+    }
+
+    /// Evicts scanned bytes from the page cache, so that a scrub does not displace what readers need.
+    pub(crate) fn drop_cached_pages(&self, bytes: Range<u64>) {
+        // The kernel keeps a page that is only partly inside the range.
+        let start = bytes.start - bytes.start % MAX_PAGE_BYTES;
+        self.file_cache.fs().drop_pages(self.path(), start..bytes.end);
     }
 
     /// Scans the segment, records its damage and rebuilds its indexes.

@@ -341,3 +341,47 @@ fn aborted_records_stay_unreadable_when_their_marker_and_its_index_are_lost() {
     let log = reopen(&fs, true);
     assert_eq!((readable(&log.reader()), log.damage()), (expected, None));
 }
+
+proptest! {
+    #[test]
+    fn recovery_keeps_the_unsynced_records_after_a_bad_bit(file: prop::sample::Index, bit in 0..8 * 61usize) {
+        let (fs, log) = filled(false);
+        drop(log);
+        fs.remove_file(&Path::new(DIR).join(crate::manifest::FILE)).unwrap();
+        let segments = segment_files(&fs);
+        inject(&fs, file.get(&segments[..segments.len() - 1]), Fault::FlipBit(bit));
+        let stored_bytes = || {
+            let paths = files(&fs, |name| name.ends_with(".log") || name.ends_with(".set-aside"));
+            Vec::from_iter(paths.iter().flat_map(|path| read_file(fs.as_ref(), path, usize::MAX).unwrap().unwrap()))
+        };
+        let expected = stored_bytes();
+        let offline = ReadOnlyDataDir::open(fs.clone(), Path::new("/data")).unwrap().open_topic("flights").unwrap();
+
+        let log = reopen(&fs, false);
+        prop_assert_eq!(stored_bytes(), expected);
+        let has_set_aside = !files(&fs, |name| name.ends_with(".set-aside")).is_empty();
+        prop_assert_eq!(offline[&0].unserved_from, has_set_aside.then(|| log.log_end_offset()));
+    }
+
+    #[test]
+    fn a_segment_that_the_manifest_does_not_list_hides_nothing(base in 1..120i64, is_empty: bool) {
+        let (fs, mut log) = filled(false);
+        let expected = readable(&log.reader());
+        let end = log.log_end_offset();
+        log.close(NOW).unwrap();
+        let path = Path::new(DIR).join(format!("{base:020}.log"));
+        prop_assume!(base != end && fs.stat(&path).unwrap().is_none());
+
+        let mut builder = BatchBuilder::new(BatchOptions { base_offset: base, ..Default::default() });
+        builder.append(NOW, None, Some(b"stale"), std::iter::empty());
+        let file = fs.open(&path, OpenMode::Fresh).unwrap();
+        if !is_empty {
+            file.write_at(0, &mut [IoSlice::new(&builder.build().unwrap())]).unwrap();
+        }
+
+        let (log, _) = Log::open(LogOptions { clean: true, recovery_point: end, ..options(&fs, DIR, small()) }).unwrap();
+        prop_assert_eq!(readable(&log.reader()), expected);
+        prop_assert_eq!(log.log_end_offset(), end);
+        prop_assert_eq!(files(&fs, |name| name.ends_with(".set-aside")).is_empty(), is_empty);
+    }
+}
