@@ -92,6 +92,7 @@ impl Broker {
             self.metadata.joined();
             // This also removes partitions that were moved away before this start.
             self.metadata.published().await;
+            self.partitions.recreate_lost_logs().await;
             self.health.count_strays().await;
             self.coordinators.load_all();
             self.node.shutdown.spawn(self.lifecycle.clone().beat());

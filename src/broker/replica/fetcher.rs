@@ -92,6 +92,8 @@ pub(super) struct FetcherConfig {
     pub(super) fetchers: i32,
     pub(super) limits: FetchLimits,
     pub(super) old_records: Option<RemoteLogSource>,
+    /// Saves the log start offsets.
+    pub(super) manager: std::sync::Weak<super::ReplicaManager>,
 }
 
 impl fmt::Debug for FetcherConfig {
@@ -423,14 +425,22 @@ impl FetcherTask {
 
         // Apply pending changes first, to skip partitions that changed leader while the request was in flight.
         self.apply_changes().await;
+        let mut has_new_log_start = false;
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (topic.topic_id, data.partition_index);
                 let position = self.plan.requested_position(key, sequence);
                 if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
+                    let is_behind = data.log_start_offset > requested.log_start_offset;
                     self.handle_partition_data(key, &partition, requested, data).await;
+                    has_new_log_start |= is_behind && partition.log_start_offset() > requested.log_start_offset;
                 }
             }
+        }
+
+        // The next request reports the new log start offsets, and the leader then acknowledges DeleteRecords.
+        if has_new_log_start && let Some(manager) = self.rules.manager.upgrade() {
+            self.rules.shutdown.blocking(move || manager.save_log_starts_or_warn()).await;
         }
 
         response.error_code.is_none()

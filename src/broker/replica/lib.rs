@@ -32,6 +32,7 @@ mod isr;
 mod link;
 mod log_ends;
 mod lost;
+mod lost_logs;
 mod manager;
 mod mirroring;
 mod opening;

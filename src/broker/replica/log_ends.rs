@@ -9,12 +9,8 @@ use strandline_metadata::plan::{LeaderlessPartition, ReportedReplicaLogEnd};
 use super::manager::ReplicaManager;
 
 /// Returns whether a log dir may be new, or lacks the folder of one that had records.
-pub(super) fn are_logs_lost(
-    folders: &BTreeSet<TopicPartition>,
-    high_watermarks: &CheckpointOffsets,
-    was_clean: bool,
-) -> bool {
-    let mut lost = high_watermarks.iter().filter(|(id, offset)| **offset > 0 && !folders.contains(id));
+pub(super) fn are_logs_lost(folders: &BTreeSet<TopicPartition>, missing: &CheckpointOffsets, was_clean: bool) -> bool {
+    let mut lost = missing.iter();
     let Some((partition, high_watermark)) = lost.next() else { return folders.is_empty() && !was_clean };
     tracing::error!(
         %partition,

@@ -86,6 +86,8 @@ pub struct ReplicaManager {
     /// From the newest registration; -1 before the first one.
     broker_epoch: AtomicI64,
     pub(super) has_lost_logs: bool,
+    /// See [`ReplicaManager::lost_logs`].
+    pub(super) lost_logs: Mutex<CheckpointOffsets>,
     /// The logs whose end was missing or damaged at the start, until they are opened.
     pub(super) short_logs: Mutex<BTreeSet<TopicPartition>>,
     /// The open logs without a topic id that wait for a leader (`strays`).
@@ -151,7 +153,9 @@ impl ReplicaManager {
             high_watermarks: read(checkpoint::HIGH_WATERMARK),
             cleaned: read(checkpoint::CLEANER),
         };
-        let has_lost_logs = log_ends::are_logs_lost(&closed, &kept.high_watermarks, dir.was_clean());
+        let mut lost_logs = kept.high_watermarks.clone();
+        lost_logs.retain(|id, high_watermark| *high_watermark > 0 && !closed.contains(id));
+        let has_lost_logs = log_ends::are_logs_lost(&closed, &lost_logs, dir.was_clean());
         let (dir, kept) = (Arc::new(dir), Arc::new(Mutex::new(kept)));
         let shared_state = SharedReplicaState::new(clock.clone(), socket_clock, metrics);
         shared_state.set_cutting(lower_before_cutting(&dir, kept.clone()));
@@ -176,6 +180,7 @@ impl ReplicaManager {
             fetchers: FetcherManager::default(),
             broker_epoch: AtomicI64::new(known_epoch),
             has_lost_logs,
+            lost_logs: Mutex::new(lost_logs),
             short_logs: Mutex::default(),
             unidentified: Mutex::default(),
             deferred: Mutex::default(),
@@ -189,15 +194,19 @@ impl ReplicaManager {
         &self,
         is_known: impl Fn(&TopicPartition, Option<Uuid>) -> bool,
     ) -> Result<(), StorageError> {
+        let mut unknown: BTreeSet<TopicPartition> = self.lost_logs.lock().keys().cloned().collect();
+        unknown.retain(|partition| !is_known(partition, None));
+
         let closed: Vec<TopicPartition> = self.closed.lock().iter().cloned().collect();
         for partition in closed {
             let topic_id = self.dir.topic_id(&partition)?;
             // A partition that was opened in the meantime is known.
             if !is_known(&partition, topic_id) && self.closed.lock().remove(&partition) {
                 set_aside(&self.dir, &partition)?;
+                unknown.insert(partition);
             }
         }
-        Ok(())
+        self.forget(&unknown)
     }
 
     /// Returns a partition if it is open.
@@ -275,7 +284,7 @@ impl ReplicaManager {
         // A new topic with this name keeps its records.
         let is_removed = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
-            None if !self.closed.lock().contains(&id) => false,
+            None if !self.closed.lock().contains(&id) => return Ok(self.lost_logs.lock().contains_key(&id)),
             None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
         };
         if !is_removed {
@@ -299,6 +308,7 @@ impl ReplicaManager {
     /// Removes partitions from the checkpoints. Otherwise a new topic with the same name would count as synced, or as
     /// compacted, up to the old offsets.
     pub(super) fn forget(&self, removed: &BTreeSet<TopicPartition>) -> Result<(), StorageError> {
+        self.lost_logs.lock().retain(|id, _| !removed.contains(id));
         let mut kept = self.kept.lock();
         for (name, offsets) in kept.all() {
             if removed.iter().any(|id| offsets.contains_key(id)) {
@@ -434,6 +444,15 @@ impl ReplicaManager {
             return Ok(());
         }
         self.save_log_starts().map(drop)
+    }
+
+    /// Saves the log start offsets before a deletion is acknowledged. A failure only postpones that, because deleting records
+    /// must work on a full disk.
+    pub(super) fn save_log_starts_or_warn(&self) {
+        if let Err(error) = self.save_log_starts() {
+            tracing::warn!(%error, "could not save the log start offsets: deleted records may reappear after a crash");
+            self.shared_state.note_log_start();
+        }
     }
 
     pub(super) fn save_log_starts(&self) -> Result<CheckpointOffsets, StorageError> {

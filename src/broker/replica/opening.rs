@@ -126,6 +126,7 @@ impl ReplicaManager {
             is_new = true;
         }
         if is_new {
+            let lost_end = self.lost_logs.lock().get(&spec.id).copied();
             // The checkpoints may still have a deleted partition of this name, if the disk was full then.
             self.forget(&BTreeSet::from([spec.id.clone()]))?;
             let mut log = self.dir.create_log(spec.id.clone(), spec.topic_id, spec.config.clone(), now)?;
@@ -134,12 +135,19 @@ impl ReplicaManager {
                 tracing::warn!(%partition, offset, "this disk has no log: continuing after the records in the object store");
                 log.begin_behind(start, now)?;
             }
+            if let Some(saved_end) = lost_end {
+                self.resume_lost_log(spec, &mut log, saved_end)?;
+            }
             return Ok(log);
         }
         // The only replica of a partition keeps its damaged bytes, because no other replica can replace them.
         let recovers = spec.replicas != [spec.local] && self.short_logs.lock().contains(&spec.id);
         let open = if recovers { LogDir::recover_log } else { LogDir::open_log };
-        let (log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
+        let (mut log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
+        if self.dir.was_clean() {
+            let (_, saved_end) = self.offsets(&spec.id);
+            self.resume_lost_log(spec, &mut log, saved_end)?;
+        }
         if let Some(offset) = report.truncated_at {
             let bytes = report.dropped_bytes;
             tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");

@@ -63,12 +63,15 @@ impl ReplicaManager {
         }));
     }
 
-    /// Waits until the store has the current log start offsets. Returns at once for a log dir on a disk.
+    /// Waits until the current log start offsets are durable, on disk or in the object store.
     ///
     /// # Errors
     /// They will not be stored.
     pub async fn store_log_starts(&self) -> io::Result<()> {
-        let Some(remote) = self.remote() else { return Ok(()) };
+        let Some(remote) = self.remote() else {
+            in_place(|| self.save_log_starts_or_warn());
+            return Ok(());
+        };
         in_place(|| self.save_log_starts()).map_err(io::Error::other)?;
         remote.stored().await
     }

@@ -1,7 +1,8 @@
 //! Repairs a damaged replica by treating it as a lost one: its log is set aside, and fetched again from the leader.
 //!
 //! The controller decides when that is safe (`metadata/plan/repair.rs`). The old directory is renamed to
-//! `TOPIC-PARTITION.damaged_HIGHWATERMARK_UNIQUE-stray`, and is deleted only when the new log is in sync.
+//! `TOPIC-PARTITION.damaged_HIGHWATERMARK_UNIQUE-stray`, and is deleted only when the new log is in sync. It is kept if
+//! the leader was salvaged, because it may then contain the only copy of some records.
 //!
 //! Crash: before the rename, the damage is found and reported again. After it, the replica is an empty follower outside the
 //! ISR, and the name of the old directory says when it may be deleted.
@@ -277,11 +278,27 @@ impl ReplicaManager {
                 partition.with_log(|log| log.flushed(result, self.clock.now()).and_then(|()| log.save_manifest()))?;
             }
             if self.dir.strays()?.contains(&old.path) {
-                self.dir.remove_folder(&old.path)?;
+                self.release_old_log(&partition, &old)?;
             }
             self.repairs.set_aside.lock().retain(|other| other.path != old.path);
             tracing::info!(partition = %partition.id(), "repaired a damaged log: the replica is in sync again");
         }
+        Ok(())
+    }
+
+    /// Deletes a replaced log, or turns it into an ordinary stray directory if its replacement may lack records.
+    fn release_old_log(&self, partition: &Partition, old: &QuarantinedLog) -> Result<(), StorageError> {
+        if matches!(partition.reader.was_salvaged(partition.high_watermark()), Ok(false)) {
+            return self.dir.remove_folder(&old.path);
+        }
+
+        let kept = old.path.with_extension(format!("{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
+        self.dir.file_cache().fs().rename(&old.path, &kept).map_err(StorageError::io("renaming", &old.path))?;
+        tracing::warn!(
+            partition = %partition.id(),
+            "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped from the leader",
+            kept.display()
+        );
         Ok(())
     }
 }

@@ -158,7 +158,7 @@ impl ReplicaManager {
     }
 
     /// Starts to fetch the followed partitions, until the shutdown.
-    pub fn start_fetchers(&self, options: FetcherOptions) {
+    pub fn start_fetchers(self: &Arc<Self>, options: FetcherOptions) {
         let FetcherOptions {
             local,
             local_epoch,
@@ -185,6 +185,7 @@ impl ReplicaManager {
             fetchers,
             limits,
             old_records,
+            manager: Arc::downgrade(self),
         });
     }
 

@@ -9,6 +9,7 @@
 //!                  allowed if cleanup.policy is empty
 //!   replicas       the response waits until all live replicas have the new log start offset. After timeout_ms it is
 //!                  REQUEST_TIMED_OUT, and the replicas still follow later
+//!   durability     each replica saves the new log start offset before it confirms it
 //!   a bucket       the response waits in the same way until the object store has the new log start offset
 
 use std::pin::pin;

@@ -119,12 +119,18 @@ impl HealthMonitor {
             problems: Vec::new(),
         };
         let unreadable = presented.iter().filter_map(|(_, presented)| presented.unreadable.as_ref());
+        let mut lost = replicas.lost_logs();
+        lost.retain(|(id, _)| {
+            metadata
+                .read(|image| image.partition(&id.topic, id.partition).is_some_and(|state| state.replicas == [node.id]))
+        });
         let circumstances = HealthCheckContext {
             standing: self.standing(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
             is_full: room.was_full(),
             damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
+            lost,
             repairing: replicas.repairing(),
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
@@ -146,7 +152,8 @@ impl HealthMonitor {
             Some(obstacle) => format!("{id}: {damage}. It cannot be repaired, because {obstacle}"),
             None => format!(
                 "{id}: {damage}. It is repaired automatically once enough healthy replicas are in sync. If all its other \
-                 replicas are damaged or stuck in repair, stop this broker and run `strandline verify` on its data directory"
+                 replicas are damaged or stuck in repair, stop this broker and run `strandline verify` on its data directory, \
+                 with --drop-damaged --force to discard the damaged records"
             ),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A severe problem makes the node not ready. The others are warnings: the node works, and an operator should act.
 
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth};
 
@@ -25,6 +25,7 @@ pub(super) enum HealthProblemCause {
     NotServing,
     LogDamaged,
     LogRepairing,
+    LogLost,
     DiskSlow,
     ClockSkew,
     VoterSilent,
@@ -36,7 +37,7 @@ pub(super) enum HealthProblemCause {
 }
 
 impl HealthProblemCause {
-    pub(super) const ALL: [HealthProblemCause; 17] = [
+    pub(super) const ALL: [HealthProblemCause; 18] = [
         HealthProblemCause::StoreUnreachable,
         HealthProblemCause::NoQuorum,
         HealthProblemCause::MetadataBehind,
@@ -46,6 +47,7 @@ impl HealthProblemCause {
         HealthProblemCause::NotServing,
         HealthProblemCause::LogDamaged,
         HealthProblemCause::LogRepairing,
+        HealthProblemCause::LogLost,
         HealthProblemCause::DiskSlow,
         HealthProblemCause::ClockSkew,
         HealthProblemCause::VoterSilent,
@@ -68,6 +70,7 @@ impl HealthProblemCause {
             HealthProblemCause::NotServing => "not-serving",
             HealthProblemCause::LogDamaged => "log-damaged",
             HealthProblemCause::LogRepairing => "log-repairing",
+            HealthProblemCause::LogLost => "log-lost",
             HealthProblemCause::DiskSlow => "disk-slow",
             HealthProblemCause::ClockSkew => "clock-skew",
             HealthProblemCause::VoterSilent => "voter-silent",
@@ -112,6 +115,8 @@ pub(super) struct HealthCheckContext {
     pub(super) disk_hangs: bool,
     /// A description of each damaged replica.
     pub(super) damaged: Vec<String>,
+    /// The unreplicated partitions whose files were missing at startup, with their saved end offsets.
+    pub(super) lost: Vec<(TopicPartition, Offset)>,
     /// The replicas that are being fetched again.
     pub(super) repairing: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
@@ -184,6 +189,13 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
         HealthProblemCause::LogRepairing => circumstances.repairing.first().map(|first| {
             let count = circumstances.repairing.len();
             format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
+        }),
+        HealthProblemCause::LogLost => circumstances.lost.first().map(|(first, end)| {
+            format!(
+                "node {id} has lost the only copy of {first} before offset {end}, because its files are missing from {dir} \
+                 (affected partitions: {}): restore a backup, or restart the node to accept the loss",
+                circumstances.lost.len()
+            )
         }),
         HealthProblemCause::DiskSlow => circumstances.slow_write_ms.map(|millis| {
             let delayed = match circumstances.is_controller_only {

@@ -232,6 +232,23 @@ impl LocalPartitions {
         }
     }
 
+    /// Opens the untiered logs whose directories are missing, so that their end offsets are durable again.
+    pub(super) async fn recreate_lost_logs(self: &Arc<Self>) {
+        for (id, _) in self.replicas.lost_logs() {
+            let partitions = self.clone();
+            let open = move || {
+                let current = || {
+                    let spec = partitions.metadata.read(|image| partitions.spec(image, &id.topic, id.partition))?;
+                    (spec.replicas == [spec.local] && spec.config.tiered.is_none()).then_some(spec)
+                };
+                if let Some(Err(error)) = partitions.replicas.open_current(&id, current, None) {
+                    partitions.replicas.log_open_failure(&id, &error.to_string());
+                }
+            };
+            self.node.shutdown.blocking(open).await;
+        }
+    }
+
     /// Returns how many bytes of deleted segments are still in use.
     pub(super) fn held_bytes(&self) -> u64 {
         self.replicas.dir().file_cache().held_bytes()

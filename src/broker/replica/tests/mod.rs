@@ -217,6 +217,7 @@ impl Trio {
 
     fn rules(&self, node: NodeId, manager: &ReplicaManager, leaders: Arc<dyn LeaderConnector>) -> FetcherConfig {
         FetcherConfig {
+            manager: std::sync::Weak::new(),
             old_records: None,
             local: node,
             local_epoch: Arc::new(|| 0),

@@ -24,6 +24,7 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
             "store-unreachable" => DiagnosticCode::StoreUnreachable,
             "log-damaged" => DiagnosticCode::LogDamaged,
             "log-repairing" => DiagnosticCode::LogRepairing,
+            "log-lost" => DiagnosticCode::LogLost,
             "stray-folders" => DiagnosticCode::StrayFolders,
             cause if cause.starts_with("certificate-") => DiagnosticCode::Certificate,
             _ => DiagnosticCode::NodeNotServing,
@@ -32,7 +33,9 @@ pub(super) fn judge(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRep
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
         // Other brokers take over from one that is fenced, so clients do not notice it.
-        if is_severe && code != DiagnosticCode::NodeNotServing || code == DiagnosticCode::LogDamaged {
+        if is_severe && code != DiagnosticCode::NodeNotServing
+            || matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost)
+        {
             report.problem(code, text)
         } else {
             report.warning(code, text)
