@@ -29,6 +29,7 @@ class DeadLetters:
         self._producer: Any = producer
         self._control = control
         self._is_async = is_async
+        self._has_reported_loop = False
 
     async def check(self) -> None:
         """Raise an error if the topic is missing, so that this is noticed before the first message fails."""
@@ -39,6 +40,15 @@ class DeadLetters:
     async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
         """Write a message with its origin and the reason. Parts that make it too large are left out."""
         place = location(message)
+        if message.topic == self._topic and not self._has_reported_loop:
+            self._has_reported_loop = True
+            LOG.warning(
+                "dead_letter=%r is also an input topic, so %s is redelivered for as long as it fails: "
+                "use a separate dead-letter topic",
+                self._topic,
+                place,
+            )
+
         *larger, smallest = _letters(message, group_id, deliveries, reason)
         for letter in larger:
             try:

@@ -10,6 +10,7 @@
 //! once, their records go to the logs, and the calls to other brokers are answered here. So every reader of the copy finds
 //! whole transactions, with a broker or without.
 
+mod done_ranges;
 mod positions;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -24,7 +24,7 @@ use strandline_protocol::Str;
 
 use super::super::loading::{CoordinatorLoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput};
+use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput, done_ranges};
 
 /// How many records are written in one batch.
 const BATCH: usize = 1_000;
@@ -112,6 +112,10 @@ impl ClusterSnapshotRecovery<'_> {
                     // An application's metadata describes the original offset, but a job's tag describes the group.
                     let metadata = if is_job { committed.metadata.clone() } else { String::new() };
                     changed.push(offset_record(group, (id.clone(), end, metadata), self.now));
+                } else if let Some(metadata) =
+                    done_ranges::limit(&committed.metadata, end.saturating_sub(committed.offset))
+                {
+                    changed.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
                 } else if !known.contains_key(key) {
                     let metadata = committed.metadata.clone();
                     changed.push(offset_record(group, (id.clone(), committed.offset, metadata), self.now));
