@@ -102,7 +102,9 @@ use storage::SharedMetadataLog;
 use transport::QuorumConnections;
 use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
-pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, write_metadata};
+pub use bootstrap::{
+    format_dir, has_lost_metadata, metadata_dir, read_metadata, verify_metadata_snapshot, write_metadata,
+};
 pub use contact::QuorumContactTracker;
 pub use error::ControllerError;
 pub use leadership::QuorumLeadership;

@@ -112,6 +112,17 @@ impl ReadOnlyDataDir {
         Ok(expected.into_keys().collect())
     }
 
+    /// Returns the high watermarks of a clean shutdown, which each log must reach. Returns none after a crash.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn clean_high_watermarks(&self) -> Result<CheckpointOffsets, StorageError> {
+        if !self.is_clean()? {
+            return Ok(CheckpointOffsets::new());
+        }
+        self.checkpoint(checkpoint::HIGH_WATERMARK, &mut Vec::new())
+    }
+
     /// Returns its file system, which rejects writes.
     pub fn fs(&self) -> &dyn FileSystem {
         self.file_cache.fs().as_ref()

@@ -75,6 +75,10 @@ impl Restore {
         }
         let options = RestoreOptions { nodes: self.node_ids.clone(), as_of, users, ..RestoreOptions::default() };
         let restored = BrokerSettings::new().restore(&self.snapshot, &self.data_dir, self.brokers, options)?;
+        if restored.nodes.len() == 1 {
+            // The lock file distinguishes this directory from an incomplete snapshot.
+            std::fs::File::create(self.data_dir.join(strandline_log::dir::LOCK))?;
+        }
         restored.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         self.next_steps(&restored).iter().for_each(|step| eprintln!("strandline: next: {step}"));
         let partitions = counted(restored.manifest.partitions() as u64, "partition", "partitions");
@@ -125,8 +129,8 @@ fn joined<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline verify orders.tar.zst\n         strandline verify /var/lib/strandline")]
 pub(super) struct Verify {
-    /// Snapshot directory, .tar.zst archive or data directory
-    #[arg(value_name = "PATH", value_parser = super::local_path())]
+    /// Snapshot directory, .tar.zst archive, data directory or the URL of a data directory
+    #[arg(value_name = "PATH", value_parser = super::data_dir())]
     snapshot: PathBuf,
     /// Rewrite a data directory's damaged segments without their damaged records, keeping the originals
     #[arg(long)]
@@ -144,13 +148,22 @@ pub(super) struct Verify {
 
 impl Verify {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let contains = |name| self.snapshot.join(name).exists();
-        // An incomplete snapshot resembles a data directory, but no broker has ever locked it.
-        if !contains(strandline_snapshot::MANIFEST) && contains(strandline_log::dir::LOCK) {
-            return verify_data_dir::run(
-                &self.snapshot,
-                SalvageOptions { drop_damaged: self.drop_damaged, force: self.force },
-            );
+        let salvage = SalvageOptions { drop_damaged: self.drop_damaged, force: self.force };
+        if let Some(url) = self.snapshot.to_str().filter(|path| strandline_config::bucket::is_url(path)) {
+            if self.drop_damaged {
+                return Err("--drop-damaged cannot rewrite a data directory in an object store: restore a backup"
+                    .to_owned()
+                    .into());
+            }
+            let dir = strandline_bucket::read_dir(url, store_options(&self.options)?)?;
+            let dir =
+                dir.ok_or_else(|| format!("{url} is not a data directory: to verify a snapshot, download it first"))?;
+            return verify_data_dir::run(dir, salvage);
+        }
+
+        let data_dirs = verify_data_dir::find(&self.snapshot);
+        if !data_dirs.is_empty() {
+            return verify_data_dir::run_all(&data_dirs, salvage);
         }
         if self.drop_damaged {
             return Err(

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::TopicPartition;
+use strandline_log::dir::{CLEAN_SHUTDOWN, LOCK};
 use strandline_log::fs::{FileSystem, RealFs};
+use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
@@ -25,22 +27,79 @@ pub(super) struct SalvageOptions {
     pub(super) force: bool,
 }
 
-/// Verifies the data directory `root`. Fails if any damage remains.
-pub(super) fn run(root: &Path, options: SalvageOptions) -> Result<(), Failure> {
+/// Returns the data directories at `path`: itself, or one for each broker of an embedded cluster. Returns none for a snapshot.
+pub(super) fn find(path: &Path) -> Vec<PathBuf> {
     let fs = RealFs::shared();
-    let dir = ReadOnlyDataDir::open(fs.clone(), root)?.strict();
+    if path.join(strandline_snapshot::MANIFEST).exists() {
+        return Vec::new();
+    }
+
+    let entries = fs.list(path).unwrap_or_default();
+    let brokers = entries.iter().filter(|entry| entry.name.starts_with("broker-")).map(|entry| path.join(&entry.name));
+    let mut roots: Vec<PathBuf> =
+        brokers.filter(|root| MetaProperties::is_in(fs.as_ref(), root) || root.join(LOCK).exists()).collect();
+    roots.sort();
+
+    let is_data_dir = path.join(LOCK).exists() || (MetaProperties::is_in(fs.as_ref(), path) && !is_unused_copy(path));
+    if roots.is_empty() && is_data_dir {
+        roots.push(path.to_owned());
+    }
+    roots
+}
+
+/// An incomplete snapshot resembles a data directory, but its shutdown marker shows that no broker has used it.
+fn is_unused_copy(path: &Path) -> bool {
+    let is_one_of_several = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"broker-"));
+    let marker = std::fs::read(path.join(CLEAN_SHUTDOWN)).unwrap_or_default();
+    !is_one_of_several
+        && serde_json::from_slice::<serde_json::Value>(&marker).is_ok_and(|marker| marker["brokerEpoch"] == -1)
+}
+
+/// Verifies every directory, even if an earlier one is damaged.
+pub(super) fn run_all(roots: &[PathBuf], options: SalvageOptions) -> Result<(), Failure> {
+    if let ([first, _, ..], true) = (roots, options.force) {
+        let example = first.display();
+        return Err(format!(
+            "--force would drop records from every replica: pass one broker's directory, such as {example}"
+        )
+        .into());
+    }
+
+    let mut result = Ok(());
+    for root in roots {
+        match run(ReadOnlyDataDir::open(RealFs::shared(), root)?, options) {
+            Err(Failure::Reported) => result = Err(Failure::Reported),
+            other => other?,
+        }
+    }
+    result
+}
+
+/// Verifies one data directory. Fails unless a broker would serve all of its records.
+pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), Failure> {
+    let fs = RealFs::shared();
+    let dir = dir.strict();
+    let root = dir.root();
     let mut out = Output::stdout();
 
     let (logs, mut problems) = open_logs(&dir)?;
-    problems.extend(unfinished_repairs(fs.as_ref(), root)?);
+    problems.extend(unfinished_repairs(dir.fs(), root)?);
+    problems.extend(metadata_problem(&dir)?);
     // No broker may start between the scan and the rewrite.
-    let _lock = options.drop_damaged.then(|| fs.lock(&root.join(strandline_log::dir::LOCK))).transpose()?;
+    let _lock = options.drop_damaged.then(|| fs.lock(&root.join(LOCK))).transpose()?;
     let partitions = counted(logs.len() as u64, "partition", "partitions");
     let bytes = scan(&logs, &mut problems);
 
     let mut salvaged = 0;
     for (id, log) in logs {
         log.report.notes.iter().for_each(|note| eprintln!("strandline: {id}: {note}"));
+        if let Some(offset) = log.unserved_from {
+            problems.push(format!(
+                "{id} in {} has records that a broker will not serve, starting at offset {offset}: restore a backup, or start \
+                 the broker to move them to *.set-aside files",
+                root.display()
+            ));
+        }
         let damage = log.reader.damage();
         for damage in &damage {
             writeln!(out, "{id}: {damage}")?;
@@ -95,7 +154,34 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError>
             Err(error) => problems.push(format!("cannot open topic {topic}: {error}")),
         }
     }
+
+    let high_watermarks = dir.clean_high_watermarks()?;
+    for (id, log) in &logs {
+        let end = log.reader.log_end_offset();
+        if let Some(expected) = high_watermarks.get(id).filter(|expected| **expected > end) {
+            problems.push(format!(
+                "offsets {end} to {} of {id} are missing from {}: restore a backup, unless another replica has them",
+                expected - 1,
+                dir.root().display()
+            ));
+        }
+    }
     Ok((logs, problems))
+}
+
+/// Returns why a node could not load its topics from this directory.
+fn metadata_problem(dir: &ReadOnlyDataDir) -> Result<Option<String>, StorageError> {
+    // Kafka has no metadata log with ZooKeeper, or may keep it elsewhere. Only Strandline writes manifests.
+    let has_manifest =
+        |id: &TopicPartition| dir.root().join(id.to_string()).join(strandline_log::manifest::FILE).exists();
+    let needs_metadata = dir.partitions()?.iter().any(has_manifest);
+
+    let cause = if needs_metadata && strandline_controller::has_lost_metadata(dir.fs(), dir.root())? {
+        Some(format!("the metadata log of {} is missing", dir.root().display()))
+    } else {
+        strandline_controller::verify_metadata_snapshot(dir.fs(), dir.root()).err().map(|error| error.to_string())
+    };
+    Ok(cause.map(|cause| format!("{cause}: start the node to fetch the metadata from its peers, or restore a backup")))
 }
 
 /// Returns a message for each damaged replica that has been set aside. Its replacement is intact, but may be incomplete.
@@ -152,9 +238,11 @@ fn remedy(root: &Path, id: &TopicPartition, log: &ReadOnlyLog, options: SalvageO
         );
     }
     if log.is_replicated && !options.force {
-        let remedy = "start the broker to repair it from another replica. Only if every replica is damaged, use \
-                      --drop-damaged --force on one of them";
-        return Some(remedy.to_owned());
+        return Some(format!(
+            "start the broker to repair it from another replica. Only if every replica is damaged, or the others are stuck in \
+             log-repairing, run `strandline verify {} --drop-damaged --force`",
+            root.display()
+        ));
     }
 
     if id.topic == SCHEMAS_TOPIC && !options.force {
