@@ -233,7 +233,9 @@ impl RemoteSegmentStore {
             let users = lives.iter().filter(|(life, _)| !replaced.contains_key(life));
             let used: BTreeSet<&String> =
                 users.flat_map(|(_, (_, state))| &state.segments).map(|segment| &segment.object).collect();
-            let unused: Vec<String> = objects.iter().filter(|object| !used.contains(object)).cloned().collect();
+            // Only topics with the same name share ownership, because `lives` finds no other users.
+            let owned = objects.iter().filter(|object| names::owner_of(object) == Some(&name.topic));
+            let unused: Vec<String> = owned.filter(|object| !used.contains(object)).cloned().collect();
             let count = unused.len();
             self.delete(unused).await.map(|()| count)
         })

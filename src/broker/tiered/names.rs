@@ -61,6 +61,11 @@ pub fn topic_of(folder: &str) -> Option<(&str, Uuid)> {
     Some((topic, id.strip_prefix('-')?.parse().ok()?)).filter(|(topic, _)| !topic.is_empty())
 }
 
+/// Returns the name of the topic whose directory contains an object.
+pub fn owner_of(object: &str) -> Option<&str> {
+    object.rsplit('/').skip(2).find_map(topic_of).map(|(topic, _)| topic)
+}
+
 /// Returns whether an object is a state file.
 pub fn is_state(object: &str) -> bool {
     object.rsplit('/').nth(1) == Some("state")

@@ -10,17 +10,17 @@ use strandline_protocol::messages::alter_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, config_references};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: AlterConfigsRequest,
 ) -> ControllerHandlerResult<AlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
-        let (code, message) = match replace(metadata, &resource, request.validate_only).await? {
+        let (code, message) = match replace(metadata, context, &resource, request.validate_only).await? {
             Ok(()) => (ErrorCode::NONE, None),
             Err(refusal) => (refusal.code, Some(Str::from(refusal.message))),
         };
@@ -36,10 +36,11 @@ pub(super) async fn handle(
 
 async fn replace(
     metadata: &ClusterMetadata,
+    context: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> MetadataChangeResult<()> {
-    match wanted(resource) {
+    match wanted(context, resource) {
         Ok(wanted) => {
             metadata.replace_configs((resource.resource_type, &resource.resource_name), wanted, validate_only).await
         }
@@ -47,9 +48,10 @@ async fn replace(
     }
 }
 
-fn wanted(resource: &AlterConfigsResource) -> Result<ResourceConfigMap, ApiError> {
+fn wanted(context: &RequestContext, resource: &AlterConfigsResource) -> Result<ResourceConfigMap, ApiError> {
     let mut wanted = ResourceConfigMap::new();
     for config in &resource.configs {
+        config_references::authorize_change(context, &config.name, config.value.as_deref())?;
         let Some(value) = &config.value else {
             let sentence = format!("{} of '{}' has no value", config.name, resource.resource_name);
             return Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence));

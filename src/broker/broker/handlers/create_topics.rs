@@ -8,7 +8,8 @@
 //!   validate only        the same response, and nothing is created
 //!   quota                `controller_mutation_rate`: from version 6 on, THROTTLING_QUOTA_EXCEEDED for each topic while
 //!                        the client is over it; before, its connection is muted afterwards
-//!   permissions          besides Create: without DescribeConfigs the response lacks the configs
+//!   permissions          besides Create: without DescribeConfigs the response lacks the configs. A config that
+//!                        names another topic needs a permission on it (`config_references`)
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, describe_configs};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, config_references, describe_configs};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
@@ -48,7 +49,7 @@ pub(super) async fn handle(
         if !counts.contains_key(&topic.name) {
             continue;
         }
-        match new_topic(&topic) {
+        match new_topic(context, &topic) {
             Ok(new_topic) => accepted.push(new_topic),
             Err(refusal) => results.push(refuse(topic.name, refusal)),
         }
@@ -88,7 +89,7 @@ pub(super) async fn handle(
     Ok(ApiHandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
 }
 
-fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
+fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
     let mut assignments = BTreeMap::new();
     for assignment in &topic.assignments {
         if assignments.insert(assignment.partition_index, assignment.broker_ids.clone()).is_some() {
@@ -102,6 +103,7 @@ fn new_topic(topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
             let sentence = format!("{} of topic '{}' has no value", config.name, topic.name);
             return Err(ApiError::new(ErrorCode::INVALID_CONFIG, sentence));
         };
+        config_references::authorize_new_topic(context, &config.name, value)?;
         configs.insert(config.name.to_string(), value.to_string());
     }
     Ok(CreateTopic {

@@ -18,7 +18,7 @@ use strandline_protocol::messages::incremental_alter_configs::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext};
+use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, config_references};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
 /// The type of a node's loggers.
@@ -26,7 +26,7 @@ const LOGGERS: i8 = 8;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> ControllerHandlerResult<IncrementalAlterConfigsResponse> {
     let mut responses = Vec::with_capacity(request.resources.len());
@@ -40,7 +40,7 @@ pub(super) async fn handle(
             let sentence = format!("'{}' is named more than once in the request", resource.resource_name);
             Err(ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
         } else {
-            alter(metadata, resource, request.validate_only).await?
+            alter(metadata, context, resource, request.validate_only).await?
         };
         let (code, message) = match done {
             Ok(()) => (ErrorCode::NONE, None),
@@ -58,10 +58,11 @@ pub(super) async fn handle(
 
 async fn alter(
     metadata: &ClusterMetadata,
+    context: &RequestContext,
     resource: &AlterConfigsResource,
     validate_only: bool,
 ) -> MetadataChangeResult<()> {
-    match changes(resource) {
+    match changes(context, resource) {
         Ok(changes) if resource.resource_type == LOGGERS => {
             let checked = metadata.check_node_id(&resource.resource_name).and_then(|()| levels(changes));
             Ok(checked.map(|levels| {
@@ -120,9 +121,13 @@ fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<L
     Ok(levels)
 }
 
-fn changes(resource: &AlterConfigsResource) -> Result<Vec<(String, AlterConfigOp)>, ApiError> {
+fn changes(
+    context: &RequestContext,
+    resource: &AlterConfigsResource,
+) -> Result<Vec<(String, AlterConfigOp)>, ApiError> {
     let mut changes = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
+        config_references::authorize_change(context, &config.name, config.value.as_deref())?;
         let value = || {
             let sentence = || format!("{} of '{}' has no value", config.name, resource.resource_name);
             config

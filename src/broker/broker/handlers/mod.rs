@@ -5,6 +5,7 @@
 //! request, and returns an [`ApiHandlerOutcome`]. No handler uses frames, sockets or other handlers.
 
 mod busy_time;
+mod config_references;
 mod context;
 mod features;
 mod fetch_replica;

@@ -170,7 +170,12 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     let denied: BTreeSet<&str> = names
         .filter(|name| !may_all && !context.authorize(Operation::Create, AuthorizerResource::topic(name)))
         .collect();
-    let more = if denied.is_empty() {
+    let mut configs = reply.missing.iter().flat_map(|topic| &topic.topic_configs);
+    let authorized = configs
+        .try_for_each(|config| super::config_references::authorize_new_topic(context, &config.key, &config.value));
+    let more = if let Err(error) = authorized {
+        format!("; Creation failed: {}.", error.message)
+    } else if denied.is_empty() {
         let topics = std::mem::take(&mut reply.missing).into_iter().map(|topic| CreateTopic {
             name: topic.name.into(),
             partitions: topic.partitions,
