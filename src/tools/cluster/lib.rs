@@ -52,6 +52,7 @@ mod resize;
 mod runner;
 mod running;
 mod schema_registry;
+mod service_login;
 mod services;
 mod settings;
 mod snapshots;

@@ -27,13 +27,14 @@ use strandline_common::clock::SharedClock;
 use strandline_common::principal::Principal;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::{BoxStream, TransportListener};
-use strandline_config::ConfigValues;
 use strandline_config::listener::{self, ListenerEndpoint, ListenerSpec};
+use strandline_config::{ConfigValues, broker as key};
 use strandline_console::http;
 use strandline_security::listener::ListenerSecurity;
 
 use super::BrokerSettings;
 use super::running::StartError;
+use super::service_login::ServiceLogin;
 use super::{iceberg_catalog, schema_registry};
 
 /// How long a handshake may take.
@@ -102,7 +103,10 @@ pub(super) struct ServiceServer {
     service: Service,
     listener: Box<dyn TransportListener>,
     spec: ListenerSpec,
+    /// The configured scheme or listener name, in capitals.
+    scheme: String,
     security: ListenerSecurity,
+    login: ServiceLogin,
     address: SocketAddr,
 }
 
@@ -119,16 +123,29 @@ impl ServiceServer {
         let spec = service.listener(properties).map_err(StartError::Listeners)?;
         let Some(spec) = spec.filter(|_| listener::has_role(properties, "broker")) else { return Ok(None) };
         let security = ListenerSecurity::of(properties, &spec).map_err(|error| StartError::Listeners(error.0))?;
+
+        let key = match service {
+            Service::SchemaRegistry => key::SCHEMA_REGISTRY_LISTENER,
+            Service::IcebergCatalog => key::ICEBERG_CATALOG_LISTENER,
+        };
+        let scheme = listener::parse(&properties.get(key).unwrap_or_default()).map_err(StartError::Listeners)?.name;
+        let names_listener = scheme == spec.endpoint.name;
+        let login = ServiceLogin::of(properties, key.name(), &spec, &security, names_listener)
+            .map_err(StartError::Listeners)?;
+
         let bound = settings.transport.bind(&spec.endpoint.host, spec.endpoint.port).await;
         match bound.and_then(|listener| listener.local_addr().map(|address| (listener, address))) {
-            Ok((listener, address)) => Ok(Some(ServiceServer { service, listener, spec, security, address })),
+            Ok((listener, address)) => {
+                Ok(Some(ServiceServer { service, listener, spec, scheme, security, login, address }))
+            }
             Err(source) => Err(StartError::Bind { endpoint: spec.endpoint, source }),
         }
     }
 
     /// Returns the listener in the settings, with the port that was bound.
     pub(super) fn advertised(&self) -> String {
-        ListenerEndpoint { port: self.address.port(), ..self.spec.endpoint.clone() }.to_string()
+        ListenerEndpoint { name: self.scheme.clone(), port: self.address.port(), ..self.spec.endpoint.clone() }
+            .to_string()
     }
 
     /// Returns its URL, with the port that was bound.
@@ -140,7 +157,7 @@ impl ServiceServer {
     /// Answers requests until the node's shutdown begins.
     pub(super) fn start(self, broker: &Arc<Broker>, settings: &BrokerSettings) {
         let (shutdown, clock) = (broker.node().shutdown.clone(), settings.socket_clock.clone());
-        if let Some(issuer) = self.security.logins.as_ref().and_then(|logins| logins.issuer.clone()) {
+        if let Some(issuer) = self.login.sasl().and_then(|logins| logins.issuer.clone()) {
             let (keeping, stopping) =
                 (issuer.keep_current(settings.transport.clone(), clock.clone()), shutdown.clone());
             shutdown.spawn(async move {
@@ -153,7 +170,14 @@ impl ServiceServer {
         let service = self.service;
         tracing::info!(node = broker.node().id, at = %self.address, "serving the {} over HTTP", service.name());
         let names = self.address.ip().is_loopback().then_some([self.spec.endpoint.host]);
-        let served = Served { service, broker: Arc::downgrade(broker), security: self.security, names, clock };
+        let served = Served {
+            service,
+            broker: Arc::downgrade(broker),
+            security: self.security,
+            login: self.login,
+            names,
+            clock,
+        };
         shutdown.spawn(accept(self.listener, Arc::new(served), shutdown.clone()));
     }
 }
@@ -226,6 +250,7 @@ struct Served {
     /// A client that reads slowly must not keep the broker's data dir locked.
     broker: Weak<Broker>,
     security: ListenerSecurity,
+    login: ServiceLogin,
     /// Its name if it listens on loopback, which a page on the internet can reach through a browser, under a name of its own.
     names: Option<[String; 1]>,
     clock: SharedClock,
@@ -234,7 +259,11 @@ struct Served {
 impl Served {
     /// Returns the principal of a request; `None` if it must log in.
     async fn principal(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
-        let Some(logins) = &self.security.logins else { return Some(client.user.clone().unwrap_or_default()) };
+        let logins = match &self.login {
+            ServiceLogin::Optional => return Some(client.user.clone().unwrap_or_default()),
+            ServiceLogin::Inherited(_) if client.user.is_some() => return client.user.clone(),
+            login => login.sasl()?,
+        };
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         let known = client.known.lock().clone();

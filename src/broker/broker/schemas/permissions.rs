@@ -10,12 +10,13 @@
 //! | registering, deleting | Write on the topic |
 //! | changing the settings or the mode of a subject | AlterConfigs on the topic |
 //! | changing those of all subjects, deleting a context | AlterConfigs on the cluster |
+//! | posting a reference, setting or following an alias | also Describe on the topic of the target |
 //! | lists | show only subjects that may be described |
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use strandline_common::principal::Principal;
 use strandline_protocol::acl::Operation as Permission;
 use strandline_registry::{Operation, RegistryApiError, Subject, definition, percent, routes};
@@ -28,6 +29,8 @@ enum SchemaRegistryPermission<'a> {
     Nothing,
     /// On the topic of a subject, or on the cluster for a whole context.
     On(Permission, &'a Subject),
+    /// AlterConfigs on the cluster, for this context.
+    OnContext(Subject),
     /// Describe on the topic of one subject with this id, in the context that the subject leads to.
     OfSchema(&'a Subject, i32),
     /// Describe on the topic of one subject with this schema.
@@ -60,8 +63,32 @@ fn needed(operation: &Operation) -> SchemaRegistryPermission<'_> {
         Operation::ByGuid(hash, _) | Operation::IdsByGuid(hash) => {
             SchemaRegistryPermission::OfGuid(definition::guid(hash))
         }
-        _ => SchemaRegistryPermission::Nothing,
+        Operation::DeleteContext(context) => SchemaRegistryPermission::OnContext(Subject::all_of(context)),
+        Operation::Hello
+        | Operation::Types
+        | Operation::ClusterId
+        | Operation::ServerVersion
+        | Operation::Contexts(_)
+        | Operation::Subjects(_)
+        | Operation::Schemas(_)
+        | Operation::Config(..)
+        | Operation::Mode(..) => SchemaRegistryPermission::Nothing,
     }
+}
+
+/// Returns whether a subject's stored name parses back to the same subject. Otherwise it would address another one.
+fn is_canonical(subject: &Subject) -> bool {
+    Subject::parse(&subject.to_string(), ".") == *subject
+}
+
+fn alias_in(config: &Map<String, Value>, subject: &Subject) -> Option<Subject> {
+    let alias = config.get("alias")?.as_str().filter(|alias| !alias.is_empty())?;
+    Some(Subject::parse(alias, &subject.context))
+}
+
+fn denial(principal: &Principal, permission: Permission, name: &str) -> RegistryApiError {
+    tracing::info!(%principal, %permission, subject = name, "schema registry: operation denied");
+    RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}"))
 }
 
 /// Returns the topic whose entries protect a subject.
@@ -80,10 +107,53 @@ impl SchemaRegistry {
         if self.access.authorizer.is_none() {
             return Ok(());
         }
+
+        self.authorize_operation(operation, client).await?;
+        let targets = self.indirect_targets(operation).await?;
+        match targets.iter().find(|target| !self.may(client, Permission::Describe, target)) {
+            Some(target) => Err(denial(client.0, Permission::Describe, &target.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the subjects that an operation reaches through references or an alias.
+    async fn indirect_targets(&self, operation: &Operation) -> Result<Vec<Subject>, RegistryApiError> {
+        Ok(match operation {
+            Operation::Register(subject, posted)
+            | Operation::Lookup(subject, posted)
+            | Operation::Check(subject, _, posted) => {
+                let references = posted.definition.references.iter();
+                references.map(|reference| Subject::parse(&reference.subject, &subject.context)).collect()
+            }
+            Operation::PutConfig(subject, config) => Vec::from_iter(alias_in(config, subject)),
+            Operation::WithMetadata(subject, ..)
+            | Operation::Versions(subject, ..)
+            | Operation::Version(subject, ..)
+            | Operation::VersionText(subject, ..) => {
+                let path = format!("/config/{}", percent::encode(&subject.to_string()));
+                let config = self.get(path, String::new()).await?;
+                Vec::from_iter(config.as_object().and_then(|config| alias_in(config, subject)))
+            }
+            _ => Vec::new(),
+        })
+    }
+
+    async fn authorize_operation(
+        &self,
+        operation: &Operation,
+        client: (&Principal, IpAddr),
+    ) -> Result<(), RegistryApiError> {
         let (permission, name) = match needed(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) => (permission, subject.to_string()),
+            SchemaRegistryPermission::OnContext(context) if self.may(client, Permission::AlterConfigs, &context) => {
+                return Ok(());
+            }
+            SchemaRegistryPermission::OnContext(context) => (Permission::AlterConfigs, context.to_string()),
+            SchemaRegistryPermission::OfSchema(hint, _) if !is_canonical(hint) => {
+                (Permission::Describe, hint.to_string())
+            }
             SchemaRegistryPermission::OfSchema(hint, id) => {
                 let query = format!("deleted=true&subject={}", percent::encode(&hint.to_string()));
                 let named = self.ask_with(format!("/schemas/ids/{id}/subjects"), query).await?;
@@ -108,9 +178,7 @@ impl SchemaRegistry {
                 (Permission::Describe, format!("the subjects of schema {guid}"))
             }
         };
-        let principal = client.0;
-        tracing::info!(%principal, %permission, subject = name, "schema registry: operation denied");
-        Err(RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}")))
+        Err(denial(client.0, permission, &name))
     }
 
     /// Returns whether the client may see a schema; also `true` if there is none.
@@ -127,16 +195,31 @@ impl SchemaRegistry {
     }
 
     async fn ask_with(&self, path: String, query: String) -> Result<Vec<Value>, RegistryApiError> {
+        Ok(serde_json::from_value(self.get(path, query).await?).unwrap_or_default())
+    }
+
+    /// Reads from the registry without authorization. Returns null if the resource does not exist.
+    async fn get(&self, path: String, query: String) -> Result<Value, RegistryApiError> {
         let request = SchemaRegistryHttpRequest { method: "GET".to_owned(), path, query, body: Bytes::new() };
         let operation = routes::operation(&request.method, &request.path, &request.query, &request.body)?;
         let response = self.carry_out(&request, &operation).await?;
-        Ok(serde_json::from_slice(&response.body).unwrap_or_default())
+        match response.status {
+            200 => Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
+            404 => Ok(Value::Null),
+            _ => Err(RegistryApiError::new(
+                50001,
+                format!("could not check permissions: {}", String::from_utf8_lossy(&response.body)),
+            )),
+        }
     }
 
     fn may(&self, client: (&Principal, IpAddr), permission: Permission, subject: &Subject) -> bool {
         let resource =
             if subject.is_context() { AuthorizerResource::CLUSTER } else { AuthorizerResource::topic(topic(subject)) };
-        self.access.authorizer.as_ref().is_none_or(|authorizer| authorizer.allows(client, permission, resource))
+        self.access
+            .authorizer
+            .as_ref()
+            .is_none_or(|authorizer| is_canonical(subject) && authorizer.allows(client, permission, resource))
     }
 
     /// Returns the answer without the subjects of a list that the client may not see.

@@ -1,0 +1,74 @@
+//! Decides how the clients of an HTTP service authenticate.
+//!
+//! A service at `NAME://` has the security settings of that listener. One at `http://` or `https://` requires a login if every
+//! client listener does.
+
+use std::sync::Arc;
+
+use strandline_config::ConfigValues;
+use strandline_config::listener::{self, ListenerRole, ListenerSpec};
+use strandline_config::security::{SSL_CLIENT_AUTH, SecurityConfigReader};
+use strandline_security::listener::{ListenerSecurity, SaslSettings};
+
+/// How a service identifies its clients.
+#[derive(Debug)]
+pub(super) enum ServiceLogin {
+    /// By their certificate, or else as the anonymous user.
+    Optional,
+    /// By their password or token.
+    Sasl(Arc<SaslSettings>),
+    /// By their certificate, or else by a password or token of the broker's SASL listener, if it has one.
+    Inherited(Option<Arc<SaslSettings>>),
+}
+
+impl ServiceLogin {
+    /// Returns the rule for the service that the config `key` sets to `spec`. Warns if the rule is probably a mistake.
+    pub(super) fn of(
+        values: &ConfigValues,
+        key: &str,
+        spec: &ListenerSpec,
+        security: &ListenerSecurity,
+        names_listener: bool,
+    ) -> Result<ServiceLogin, String> {
+        if let Some(logins) = &security.logins {
+            return Ok(ServiceLogin::Sasl(logins.clone()));
+        }
+
+        let mut listeners = listener::bound(values, ListenerRole::Client)?;
+        let inter_broker = listener::inter_broker(values)?;
+        listeners.sort_by_key(|listener| (!listener.protocol.has_login(), listener.endpoint.name == inter_broker));
+        let is_open = listeners.iter().any(|listener| !requires_login(values, listener));
+        let Some(preferred) = listeners.first().filter(|_| !is_open && !requires_login(values, spec)) else {
+            return Ok(ServiceLogin::Optional);
+        };
+
+        let advice =
+            format!("start its value with {}:// to use that listener's authentication", preferred.endpoint.name);
+        if names_listener {
+            tracing::warn!(
+                "{key} accepts clients without a login, although every client listener requires one: {advice}"
+            );
+            return Ok(ServiceLogin::Optional);
+        }
+
+        let logins = ListenerSecurity::of(values, preferred).map_err(|error| error.0)?.logins;
+        if logins.is_none() {
+            tracing::warn!("{key} rejects clients without a certificate, because every client listener does: {advice}");
+        }
+        Ok(ServiceLogin::Inherited(logins))
+    }
+
+    /// Returns the settings that verify passwords and tokens.
+    pub(super) fn sasl(&self) -> Option<&Arc<SaslSettings>> {
+        match self {
+            ServiceLogin::Optional => None,
+            ServiceLogin::Sasl(logins) => Some(logins),
+            ServiceLogin::Inherited(logins) => logins.as_ref(),
+        }
+    }
+}
+
+fn requires_login(values: &ConfigValues, listener: &ListenerSpec) -> bool {
+    let client_auth = SecurityConfigReader::of_listener(values, &listener.endpoint.name).get(SSL_CLIENT_AUTH);
+    listener.protocol.has_login() || (listener.protocol.has_tls() && client_auth == "required")
+}
