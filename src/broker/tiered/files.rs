@@ -59,6 +59,16 @@ pub enum RemoteStorageError {
     /// An object has other bytes than were written.
     #[error("{0}")]
     Damaged(#[from] CorruptSegment),
+    /// A batch has a wrong CRC or offset.
+    #[error("{object} is damaged at offset {offset}: {reason}")]
+    CorruptBatch {
+        /// The segment's object.
+        object: String,
+        /// The offset that was requested.
+        offset: i64,
+        /// What is wrong.
+        reason: String,
+    },
     /// The store lacks what it had: it is another store, or an older copy.
     #[error("{0}")]
     Behind(String),
@@ -70,7 +80,10 @@ impl RemoteStorageError {
         match self {
             RemoteStorageError::Request(error) => matches!(error, Error::NotFound { .. }),
             RemoteStorageError::Shared(error) => error.is_missing(),
-            RemoteStorageError::Disk(_) | RemoteStorageError::Damaged(_) | RemoteStorageError::Behind(_) => false,
+            RemoteStorageError::Disk(_)
+            | RemoteStorageError::Damaged(_)
+            | RemoteStorageError::CorruptBatch { .. }
+            | RemoteStorageError::Behind(_) => false,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds records in the segments of a partition's state: by offset, by time, and the transactions that were aborted.
 //!
-//! Batches are returned as they were stored, as slices of what the [`SegmentReader`] returns.
+//! Batches are verified, and returned as they were stored, as slices of what the [`SegmentReader`] returns.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,10 +11,10 @@ use futures_util::future::BoxFuture;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::first_record;
 use strandline_log::{AbortedTxn, TieredLogStart, TimestampAndOffset};
-use strandline_record::{LOG_OVERHEAD, batches};
+use strandline_record::{Batch, LOG_OVERHEAD, batches};
 
 use super::files::{RemoteSegmentStore, RemoteStorageError};
-use super::names::RemotePartitionDir;
+use super::names::{self, RemotePartitionDir};
 use super::object::{CorruptSegment, SegmentFooter};
 use super::state::{RemoteLogState, RemoteSegment};
 
@@ -99,6 +99,15 @@ impl RemoteLog<'_> {
             None if offset > segment.start => (self.reader.tail(segment).await?.position_before(offset), BEFORE),
             None => (0, 0),
         };
+        let corrupt = |reason| RemoteStorageError::CorruptBatch { object: segment.object.clone(), offset, reason };
+        let resumes = at > 0 && before == 0;
+        let mut selector = BatchSelector {
+            offsets: offset..segment.end,
+            object_end: names::end_of(&segment.object).unwrap_or(Offset::MAX),
+            previous_end: if resumes { offset } else { 0 },
+            max_bytes,
+            min_one,
+        };
         let mut whole = false;
         while at < segment.bytes {
             let most = segment.bytes.min(at + (max_bytes + before).max(BEFORE) as u64);
@@ -106,14 +115,17 @@ impl RemoteLog<'_> {
                 true => self.whole_batch(segment, at).await?,
                 false => self.reader.bytes(segment, at..most).await?,
             };
-            match select(&bytes, offset, segment.end, max_bytes, min_one) {
+            match selector.select(&bytes) {
                 RemoteBatchScanResult::Batches { range, next } => {
-                    self.reader.stopped(segment, next, at + range.end as u64);
+                    if !range.is_empty() {
+                        self.reader.stopped(segment, next, at + range.end as u64);
+                    }
                     return Ok(Some(bytes.slice(range)));
                 }
+                RemoteBatchScanResult::Corrupt(reason) => return Err(corrupt(reason)),
                 RemoteBatchScanResult::End => return Ok(None),
                 RemoteBatchScanResult::Skipped(0) if whole => {
-                    return Err(CorruptSegment(format!("{} has no valid batch at byte {at}", segment.object)).into());
+                    return Err(corrupt(format!("it has no valid batch at byte {at}")));
                 }
                 // The first batch is not complete in these bytes.
                 RemoteBatchScanResult::Skipped(0) => whole = true,
@@ -238,24 +250,74 @@ enum RemoteBatchScanResult {
     Skipped(usize),
     /// A batch that does not belong to the segment any more.
     End,
+    /// A damaged batch that may contain the requested offset.
+    Corrupt(String),
 }
 
-fn select(bytes: &[u8], offset: Offset, end: Offset, max_bytes: usize, min_one: bool) -> RemoteBatchScanResult {
-    let (mut at, mut start, mut next) = (0, None, offset);
-    for batch in batches(bytes).map_while(Result::ok) {
-        let size = batch.size_in_bytes();
-        if batch.next_offset() > end {
-            return start
-                .map_or(RemoteBatchScanResult::End, |start| RemoteBatchScanResult::Batches { range: start..at, next });
-        }
-        if batch.next_offset() > offset {
-            let from = *start.get_or_insert(at);
-            if at + size - from > max_bytes && !(min_one && at == from) {
-                return RemoteBatchScanResult::Batches { range: from..at, next };
+/// Selects the batches for one read from consecutive parts of a segment.
+struct BatchSelector {
+    /// From the requested offset to the end of the segment.
+    offsets: Range<Offset>,
+    /// The end offset of the object, which may contain more than the segment.
+    object_end: Offset,
+    /// The offset after the last valid batch.
+    previous_end: Offset,
+    max_bytes: usize,
+    min_one: bool,
+}
+
+impl BatchSelector {
+    /// Returns the wanted batches up to the first damaged one.
+    fn select(&mut self, bytes: &[u8]) -> RemoteBatchScanResult {
+        let offset = self.offsets.start;
+        let mut range = 0..0;
+        for batch in batches(bytes).map_while(Result::ok) {
+            let batch_end = range.end + batch.size_in_bytes();
+            let is_too_large = batch_end - range.start > self.max_bytes;
+            let is_beyond_end = batch.next_offset() > self.offsets.end;
+            if !range.is_empty() && (is_too_large || is_beyond_end) {
+                break;
             }
-            next = batch.next_offset();
+
+            let following = bytes[batch_end..].first_chunk().copied().map(Offset::from_be_bytes);
+            match self.verify(&batch, following) {
+                Ok(()) => self.previous_end = batch.next_offset(),
+                Err(_) if !range.is_empty() => break,
+                // A reader can resume after the damage.
+                Err(_) if following.is_some_and(|following| self.previous_end < following && following <= offset) => {
+                    range = batch_end..batch_end;
+                    continue;
+                }
+                Err(reason) => return RemoteBatchScanResult::Corrupt(reason),
+            }
+
+            if is_beyond_end {
+                return RemoteBatchScanResult::End;
+            } else if batch.next_offset() <= offset {
+                range.start = batch_end;
+            } else if is_too_large && !self.min_one {
+                return RemoteBatchScanResult::Batches { range, next: offset };
+            }
+            range.end = batch_end;
         }
-        at += size;
+
+        if range.is_empty() {
+            return RemoteBatchScanResult::Skipped(range.end);
+        }
+        RemoteBatchScanResult::Batches { range, next: self.previous_end }
     }
-    start.map_or(RemoteBatchScanResult::Skipped(at), |start| RemoteBatchScanResult::Batches { range: start..at, next })
+
+    /// Checks a batch, given the base offset of the following one.
+    fn verify(&self, batch: &Batch<'_>, following: Option<Offset>) -> Result<(), String> {
+        batch.verify_crc().map_err(|error| error.to_string())?;
+
+        // The CRC does not cover the base offset.
+        let base_offset = batch.base_offset();
+        let follows_gap = base_offset > self.previous_end;
+        let end = following.filter(|_| follows_gap).unwrap_or(self.object_end);
+        if base_offset < self.previous_end || batch.next_offset() > end {
+            return Err(format!("the batch at offset {base_offset} overlaps its neighbors"));
+        }
+        Ok(())
+    }
 }

@@ -163,6 +163,13 @@ impl RemoteSegmentCache {
         drop(self.load(&segment.object, start..segment.bytes.min(start + CHUNK)));
     }
 
+    /// Drops the cached chunks of an object.
+    pub(super) fn evict(&self, object: &str) {
+        let mut kept = self.shared.kept.lock();
+        kept.chunks.retain(|(name, _), _| name != object);
+        kept.bytes = kept.chunks.values().map(|chunk| chunk.bytes).sum();
+    }
+
     fn has(&self, object: &str, position: u64) -> bool {
         self.shared.kept.lock().chunks.contains_key(&(object.to_owned(), position))
     }

@@ -43,7 +43,8 @@ impl RemoteSegments {
     /// the quota is exceeded. The consumer then asks again.
     ///
     /// # Errors
-    /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read.
+    /// OFFSET_OUT_OF_RANGE if the store does not have the offset any more, KAFKA_STORAGE_ERROR if it cannot be read,
+    /// CORRUPT_MESSAGE if the batch is damaged.
     pub(crate) async fn fetch(&self, partition: &Partition, wanted: RemoteFetch) -> Result<RemoteRecords, ErrorCode> {
         if self.traffic.free_at(RemoteTransferDirection::Read, self.node.clock.monotonic()).is_some() {
             return Ok(RemoteRecords::default());
@@ -62,7 +63,12 @@ impl RemoteSegments {
             Err(error) => {
                 let (id, offset) = (partition.id(), wanted.offset);
                 tracing::warn!(partition = %id, offset, %error, "could not read from the object store");
-                Err(ErrorCode::KAFKA_STORAGE_ERROR)
+                let RemoteStorageError::CorruptBatch { object, .. } = &error else {
+                    return Err(ErrorCode::KAFKA_STORAGE_ERROR);
+                };
+                // The cached copy may be the damaged one, or the object may get restored.
+                self.cache.evict(object);
+                Err(ErrorCode::CORRUPT_MESSAGE)
             }
         }
     }

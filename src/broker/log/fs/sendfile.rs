@@ -4,7 +4,7 @@
 //! code that writes to the socket can find the file behind those bytes.
 //!
 //! The socket references the file's pages until the peer has received them, which may be after the slice was dropped. That is
-//! safe because published bytes never change: truncation and compaction replace the file.
+//! safe because published bytes never change: truncation and compaction replace the file, and no cache reuses one.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;

@@ -1,34 +1,27 @@
 //! The files of the cache: one for each chunk, which is read through a map.
 //!
-//! A file is deleted when the last reader drops its bytes. A few files of full chunks are overwritten instead, because a
-//! full cache replaces a chunk for each one that it loads, and new pages cost three times as much as the copy into them.
+//! A file is deleted when the last reader drops its bytes. It is never overwritten, because after `sendfile`, a socket
+//! can refer to its pages for longer than any reader does.
 //!
 //! Crash: the next start deletes all files.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use strandline_log::fs::{MappedFile, OpenMode, SharedFs};
-
-use super::CHUNK;
 
 /// The names of the files begin with this.
 const PREFIX: &str = "object-store-cache.";
-/// How many unused files are kept.
-const MAX_SPARE: usize = 4;
 
 /// The files in one folder.
 pub(super) struct SegmentChunkFiles {
     fs: SharedFs,
     dir: PathBuf,
     next_number: AtomicU64,
-    /// Files of full chunks without readers.
-    spare: Arc<Mutex<Vec<SegmentChunkFile>>>,
 }
 
 /// A file that is deleted when this is dropped.
@@ -47,8 +40,7 @@ impl Drop for SegmentChunkFile {
 /// A file with a chunk.
 pub(super) struct OnDiskSegmentChunk {
     map: Arc<dyn MappedFile>,
-    file: Option<SegmentChunkFile>,
-    spare: Weak<Mutex<Vec<SegmentChunkFile>>>,
+    _file: SegmentChunkFile,
 }
 
 impl OnDiskSegmentChunk {
@@ -57,24 +49,13 @@ impl OnDiskSegmentChunk {
     #[allow(unsafe_code)]
     pub(super) fn read(self: Arc<Self>, range: Range<u64>) -> io::Result<Bytes> {
         let len = range.end.min(self.map.len()).saturating_sub(range.start);
-        // SAFETY: the map covers exactly the written chunk. The result keeps `self` alive, so the file is not reused.
+        // SAFETY: the map covers exactly the written chunk, which never changes.
         let bytes = unsafe { self.map.slice(range.start, len as usize) }?;
         Ok(Bytes::from_owner(PinnedSegmentCacheBytes { bytes, _chunk: self }))
     }
 }
 
-impl Drop for OnDiskSegmentChunk {
-    fn drop(&mut self) {
-        if let Some(spare) = self.spare.upgrade().filter(|_| self.map.len() == CHUNK) {
-            let mut spare = spare.lock();
-            if spare.len() < MAX_SPARE {
-                spare.extend(self.file.take());
-            }
-        }
-    }
-}
-
-/// Bytes that keep their file from being overwritten.
+/// Bytes that keep their file from being deleted.
 struct PinnedSegmentCacheBytes {
     bytes: Bytes,
     _chunk: Arc<OnDiskSegmentChunk>,
@@ -92,21 +73,17 @@ impl SegmentChunkFiles {
         for entry in fs.list(&dir).unwrap_or_default().iter().filter(|entry| entry.name.starts_with(PREFIX)) {
             drop(SegmentChunkFile { fs: fs.clone(), path: dir.join(&entry.name) });
         }
-        SegmentChunkFiles { fs, dir, next_number: AtomicU64::new(0), spare: Arc::default() }
+        SegmentChunkFiles { fs, dir, next_number: AtomicU64::new(0) }
     }
 
     /// Writes bytes to a file. Blocks on the disk.
     pub(super) fn store(&self, bytes: &[u8]) -> io::Result<Arc<OnDiskSegmentChunk>> {
-        let spare = if bytes.len() as u64 == CHUNK { self.spare.lock().pop() } else { None };
-        let mode = if spare.is_some() { OpenMode::Create } else { OpenMode::Fresh };
-        let file = spare.unwrap_or_else(|| {
-            let name = format!("{PREFIX}{}", self.next_number.fetch_add(1, Ordering::Relaxed));
-            SegmentChunkFile { fs: self.fs.clone(), path: self.dir.join(name) }
-        });
-        let opened = self.fs.open(&file.path, mode)?;
+        let name = format!("{PREFIX}{}", self.next_number.fetch_add(1, Ordering::Relaxed));
+        let file = SegmentChunkFile { fs: self.fs.clone(), path: self.dir.join(name) };
+        let opened = self.fs.open(&file.path, OpenMode::Fresh)?;
         opened.write_at(0, &mut [IoSlice::new(bytes)])?;
         let map = opened.map(bytes.len() as u64)?;
-        Ok(Arc::new(OnDiskSegmentChunk { map, file: Some(file), spare: Arc::downgrade(&self.spare) }))
+        Ok(Arc::new(OnDiskSegmentChunk { map, _file: file }))
     }
 }
 
@@ -114,10 +91,11 @@ impl SegmentChunkFiles {
 mod tests {
     use strandline_log::fs::RealFs;
 
+    use super::super::CHUNK;
     use super::*;
 
     #[test]
-    fn a_file_is_overwritten_only_after_its_last_reader_and_none_remains() {
+    fn a_file_is_deleted_only_after_its_last_reader_and_none_remains() {
         let dir = tempfile::tempdir().unwrap();
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
         std::fs::write(dir.path().join(format!("{PREFIX}0")), "left by a crash").unwrap();
@@ -135,17 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn concurrently_released_files_beyond_the_spare_limit_are_deleted() {
+    fn the_bytes_of_a_released_file_never_change() {
         let dir = tempfile::tempdir().unwrap();
         let files = SegmentChunkFiles::new(Arc::new(RealFs), dir.path().to_owned());
-        let bytes = vec![0; CHUNK as usize];
-        let chunks = [(); MAX_SPARE + 1].map(|()| files.store(&bytes).unwrap());
-        std::thread::scope(|scope| {
-            for chunk in chunks {
-                scope.spawn(move || drop(chunk));
-            }
-        });
+        let first = files.store(&vec![1; CHUNK as usize]).unwrap();
+        let link = dir.path().join("link");
+        std::fs::hard_link(dir.path().join(format!("{PREFIX}0")), &link).unwrap();
+        drop(first);
 
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), MAX_SPARE);
+        files.store(&vec![2; CHUNK as usize]).unwrap();
+        assert_eq!(std::fs::read(link).unwrap()[0], 1);
     }
 }
