@@ -27,7 +27,7 @@ class Cells(NamedTuple):
 
     def text(self) -> str:
         """Return a table of aligned lines."""
-        rows = [self.heads, *self.rows]
+        rows = [[_printable(head) for head in self.heads], *self.rows]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
         return "\n".join([*lines, self.note] if self.note else lines)
@@ -54,6 +54,10 @@ def of_table(table: pyarrow.Table, note: str = "") -> Cells:
     return Cells(table.column_names, [list(row) for row in zip(*columns, strict=True)], note)
 
 
+def _printable(text: str) -> str:
+    return text if text.isprintable() else repr(text)
+
+
 def _type(kind: pyarrow.DataType) -> str:
     # The layout in memory does not matter here, and nested types are long.
     return str(kind).replace("large_", "").replace("_view", "").partition("<")[0]
@@ -67,8 +71,7 @@ def _cell(scalar: pyarrow.Scalar) -> str:
         value = getattr(scalar, "value", "a time out of range")
     if isinstance(value, bytes | str):
         value = value[: _WIDTH + 1]
-    text = "null" if value is None else str(value)
-    text = text if text.isprintable() else repr(text)
+    text = _printable("null" if value is None else str(value))
     return text if len(text) <= _WIDTH else text[: _WIDTH - 3] + "..."
 
 
@@ -77,5 +80,5 @@ def summary(scan: NativeScan) -> str:
     ranges = scan.ranges
     offsets = sum(end - start for _, start, end in ranges)
     plural = "" if len(ranges) == 1 else "s"
-    columns = ", ".join(name for name, _ in scan.columns)
+    columns = ", ".join(_printable(name) for name, _ in scan.columns)
     return f"<Scan of '{scan.topic}': {offsets:,} offsets in {len(ranges)} partition{plural}; {columns}>"

@@ -83,6 +83,9 @@ pub enum OpenStoreError {
         "{0} is not the URL of an object store: use s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or a folder"
     )]
     Url(String),
+    /// The URL contains a password, so it is not shown.
+    #[error("an object store URL cannot contain credentials: pass them as options, such as aws_secret_access_key")]
+    CredentialsInUrl,
     /// The option with this number has no `=`. Its text is left out, because it may be a part of a secret.
     #[error("option {0} has no '=': each must be name=value, and a value cannot contain a comma")]
     NoValue(usize),
@@ -139,6 +142,9 @@ impl Store {
             return Store::in_folder(&folder);
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
+        if bucket.split('@').next().is_some_and(|user| user.contains(':')) && rest.contains('@') {
+            return Err(OpenStoreError::CredentialsInUrl);
+        }
         let root = Path::parse(folder).map_err(|_| unknown())?;
         if scheme == "memory" {
             return Ok(Store::over(Arc::new(InMemory::new()), root, url));

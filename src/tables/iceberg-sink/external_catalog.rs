@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use strandline_common::text::redact_url;
 use strandline_config::security::SecurityConfigReader;
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
 use strandline_connection::ConnectionFactory;
@@ -166,9 +167,8 @@ impl ExternalCatalog {
         let form: Vec<_> = form.iter().map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
         let form = form.join("&");
         let url = match self.option("oauth2-server-uri") {
-            Some(text) => {
-                HttpUrl::parse(text).ok_or_else(|| format!("oauth2-server-uri is {text}: it must be a URL"))?
-            }
+            Some(text) => HttpUrl::parse(text)
+                .ok_or_else(|| format!("oauth2-server-uri is {}: it must be a URL", redact_url(text)))?,
             None => self.at("/v1/oauth/tokens"),
         };
         let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
@@ -259,8 +259,9 @@ pub(super) fn options(values: &ConfigValues) -> Result<Vec<(String, String)>, St
 fn url(values: &ConfigValues) -> Result<Option<HttpUrl>, String> {
     let name = key::ICEBERG_REST_CATALOG_URL.name();
     let parse = |text: String| {
-        HttpUrl::parse(&text)
-            .ok_or_else(|| format!("{name} is {text}: it must be a URL such as https://host:8181/catalog"))
+        HttpUrl::parse(&text).ok_or_else(|| {
+            format!("{name} is {}: it must be a URL such as https://host:8181/catalog", redact_url(&text))
+        })
     };
     values.get(key::ICEBERG_REST_CATALOG_URL).map(parse).transpose()
 }

@@ -5,6 +5,12 @@
 //! `strandline` script. Results go to stdout, everything else to stderr. The exit code is 0 for success, 1 for a
 //! failure with an error message, and 2 for an invalid command line.
 
+/// Shadows the standard macro, because messages quote names that other users of a cluster have chosen.
+macro_rules! eprintln {
+    () => { std::eprintln!() };
+    ($($argument:tt)+) => { std::eprintln!("{}", $crate::output::printable(&format!($($argument)+))) };
+}
+
 mod acls;
 mod aliases;
 mod balance;

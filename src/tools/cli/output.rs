@@ -30,15 +30,28 @@ impl Output {
         self.writer.write_all(bytes).map_err(unread)
     }
 
-    /// Called by `write!`.
+    /// Called by `write!`. Escapes control characters, so use [`Output::bytes`] for data.
     pub(super) fn write_fmt(&mut self, text: fmt::Arguments<'_>) -> Result<(), Failure> {
-        self.writer.write_fmt(text).map_err(unread)
+        self.bytes(printable(&text.to_string()).as_bytes())
     }
 
     /// Writes the buffered bytes.
     pub(super) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(unread)
     }
+}
+
+/// Escapes control characters other than line feeds and tabs. Uses JSON's notation, so that JSON output keeps its meaning.
+pub(super) fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Returns a number with its noun: `1 entry`, `2 entries`.

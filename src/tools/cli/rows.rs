@@ -71,7 +71,7 @@ impl RowWriter {
                 }
                 for row in parsed(&lines(batch)?) {
                     let cells: Vec<String> = row.iter().map(|value| quoted(&plain(value))).collect();
-                    writeln!(output, "{}", cells.join(","))?;
+                    output.bytes((cells.join(",") + "\n").as_bytes())?;
                 }
             }
             Format::Table => {
@@ -118,7 +118,7 @@ impl RowWriter {
 
     fn write_names(&self, output: &mut Output) -> Result<(), Failure> {
         let names: Vec<String> = self.schema.fields().iter().map(|field| quoted(field.name())).collect();
-        writeln!(output, "{}", names.join(","))
+        output.bytes((names.join(",") + "\n").as_bytes())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Results in rows: a table for people, or one JSON object per row for programs.
 
 use serde_json::Value;
+use strandline_common::text::escape_controls;
 
 use super::Failure;
 use super::output::Output;
@@ -29,7 +30,8 @@ impl Table {
     /// Creates a table that shows the names of its columns as they are, because a user has chosen them.
     pub(super) fn verbatim(columns: &[&str]) -> Table {
         let columns: Vec<String> = columns.iter().map(|column| (*column).to_owned()).collect();
-        Table { heads: columns.clone(), columns, rows: Vec::new() }
+        let heads = columns.iter().map(|column| escape_controls(column, &[])).collect();
+        Table { heads, columns, rows: Vec::new() }
     }
 
     /// Adds a row: a value for each column, which may be null.
@@ -130,7 +132,7 @@ impl Table {
 pub(super) fn shown(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => escape_controls(text, &[]),
         Value::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
         Value::Object(fields) => {
             fields.iter().map(|(key, value)| format!("{key}={}", shown(value))).collect::<Vec<_>>().join(",")

@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use strandline_common::clock::SharedClock;
+use strandline_common::text::redact_url;
 use strandline_common::transport::SharedTransport;
 use strandline_config::listener::SecurityProtocol;
 use strandline_config::security::{self as key, SecurityConfigReader};
@@ -196,6 +197,7 @@ fn token_source(
         SecurityConfigError(sentence.to_owned())
     })?;
     let parsed = HttpUrl::parse(&url).ok_or_else(|| {
+        let url = redact_url(&url);
         SecurityConfigError(format!(
             "sasl.oauthbearer.token.endpoint.url is {url}: it must be https://HOST/PATH or http://..."
         ))

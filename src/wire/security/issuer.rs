@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
+use strandline_common::text::redact_url;
 use strandline_common::transport::SharedTransport;
 use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio::sync::Notify;
@@ -77,6 +78,7 @@ impl OAuthIssuer {
                 }
                 None => {
                     let parsed = HttpUrl::parse(&url).ok_or_else(|| {
+                        let url = redact_url(&url);
                         let must = "it must be https://..., http://... or file:///...";
                         SecurityConfigError(format!("sasl.oauthbearer.jwks.endpoint.url is {url}: {must}"))
                     })?;

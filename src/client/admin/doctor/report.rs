@@ -165,7 +165,11 @@ impl DiagnosticReport {
     }
 
     fn add(&mut self, severity: DiagnosticSeverity, code: DiagnosticCode, text: impl Into<String>) {
-        self.findings.push(DiagnosticFinding { severity, code, text: text.into() });
+        self.findings.push(DiagnosticFinding {
+            severity,
+            code,
+            text: strandline_common::text::escape_controls(&text.into(), &['\n']),
+        });
     }
 
     /// Sorts the findings by severity, and keeps the order of the checks otherwise.

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use strandline_common::text::redact_url;
 use strandline_config::adopt::is_for_registry;
 use strandline_config::security::{self as key, SecurityConfigReader};
 use strandline_config::{ConfigScope, ConfigValues};
@@ -168,6 +169,14 @@ impl Settings {
             let (plain, user) = without_user(text);
             user_info = user_info.or(user);
             urls.push(HttpUrl::parse(&plain).ok_or_else(|| {
+// A comma in a password splits the URL, so no single part is safe to show.
+if url.contains('@') {
+                    return SecurityConfigError(format!(
+                        "the schema registry is {:?}: it must be http://HOST:PORT or https://HOST:PORT. Percent-encode any \
+                         credentials, with %2F for / and %2C for a comma, or pass them as basic.auth.user.info",
+                        redact_url(url)
+                    ));
+}
                 SecurityConfigError(format!(
                     "the schema registry is {plain:?}: it must be http://HOST:PORT or https://HOST:PORT"
                 ))
@@ -283,8 +292,12 @@ fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<HttpUrl>,
     match keys.get("bearer.auth.credentials.source").copied() {
         Some("OAUTHBEARER") => {
             let text = for_oauth(keys, "issuer.endpoint.url")?;
-            let wrong =
-                || SecurityConfigError(format!("bearer.auth.issuer.endpoint.url is {text:?}: it must be a URL"));
+            let wrong = || {
+                SecurityConfigError(format!(
+                    "bearer.auth.issuer.endpoint.url is {:?}: it must be a URL",
+                    redact_url(text)
+                ))
+            };
             return HttpUrl::parse(text).map(Some).ok_or_else(wrong);
         }
         None | Some("STATIC_TOKEN") if keys.contains_key("bearer.auth.issuer.endpoint.url") => notices.push(
