@@ -63,7 +63,7 @@ use strandline_protocol::{
 use crate::wire::batch;
 
 pub(crate) const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-const DENIED: [ErrorCode; 4] = [
+pub(crate) const DENIED: [ErrorCode; 4] = [
     ErrorCode::TOPIC_AUTHORIZATION_FAILED,
     ErrorCode::GROUP_AUTHORIZATION_FAILED,
     ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
@@ -149,7 +149,7 @@ pub(crate) struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn reply<R: Request>(&self, request: &R, version: i16) -> ResponseAction {
+    pub(crate) async fn reply<R: Request>(&self, request: &R, version: i16) -> ResponseAction {
         let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
         let reply = self.server.broker.handle(&self.connection, frame);
         tokio::time::timeout(Duration::from_secs(30), reply).await.unwrap()
@@ -170,7 +170,7 @@ impl Client<'_> {
 }
 
 /// Collects the error codes of a response, except `NONE` beside others.
-fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: &mut BTreeSet<ErrorCode>) {
+pub(crate) fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: &mut BTreeSet<ErrorCode>) {
     fields.each_field(version, &mut |field| match field.value {
         FieldValueMut::Error(code) => drop(codes.insert(*code)),
         FieldValueMut::Struct(inner) => collect(inner, version, codes),

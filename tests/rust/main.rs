@@ -1,6 +1,7 @@
 //! Whole behaviours, through the public face of the crate: one binary, one module a subject.
 #![allow(clippy::unwrap_used)]
 
+mod access_matrix;
 mod api_file_headers;
 mod authorization;
 mod broker;

@@ -494,6 +494,11 @@ impl Partition {
 
         let log_start_advanced = inner.log.delete_records(offset);
         let log_start = inner.log.log_start_offset();
+        if log_start_advanced
+            && matches!(&inner.role, ReplicaRole::Leading(leadership) if !leadership.is_sole_replica())
+        {
+            self.shared_state.note_log_start();
+        }
         drop(inner);
 
         if log_start_advanced {

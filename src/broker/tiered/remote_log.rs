@@ -283,8 +283,8 @@ impl BatchSelector {
             match self.verify(&batch, following) {
                 Ok(()) => self.previous_end = batch.next_offset(),
                 Err(_) if !range.is_empty() => break,
-                // A reader can resume after the damage.
-                Err(_) if following.is_some_and(|following| self.previous_end < following && following <= offset) => {
+                // A reader can resume after a bad CRC. After an overlap, either offset may be the wrong one.
+                Err(_) if batch.verify_crc().is_err() && following.is_some_and(|following| following <= offset) => {
                     range = batch_end..batch_end;
                     continue;
                 }
@@ -319,5 +319,49 @@ impl BatchSelector {
             return Err(format!("the batch at offset {base_offset} overlaps its neighbors"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strandline_record::{BatchBuilder, BatchOptions};
+
+    use super::*;
+
+    fn batch(base_offset: Offset) -> Bytes {
+        let mut builder = BatchBuilder::new(BatchOptions { base_offset, ..Default::default() });
+        builder.append(0, None, Some(b"value"), std::iter::empty());
+        builder.build().unwrap()
+    }
+
+    #[test]
+    fn no_flipped_bit_changes_or_skips_a_record() {
+        let size = batch(0).len();
+        let original = [0, 1, 2, 3].map(batch).concat();
+        let is_in_leader_epoch = |bit: &usize| (12..16).contains(&(bit / 8 % size));
+        for bit in (0..8 * original.len()).filter(|bit| !is_in_leader_epoch(bit)) {
+            let mut bytes = original.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+
+            for offset in 0..4 {
+                let position = offset as usize * size;
+                let mut selector = BatchSelector {
+                    offsets: offset..4,
+                    object_end: 4,
+                    previous_end: 0,
+                    max_bytes: 1000,
+                    min_one: true,
+                };
+                match selector.select(&bytes) {
+                    RemoteBatchScanResult::Batches { range, .. } => {
+                        assert!(original[position..].starts_with(&bytes[range]), "bit {bit}")
+                    }
+                    RemoteBatchScanResult::End => panic!("bit {bit} hides offset {offset}"),
+                    RemoteBatchScanResult::Skipped(_) | RemoteBatchScanResult::Corrupt(_) => {
+                        assert!(bit / 8 < position + size, "bit {bit}")
+                    }
+                }
+            }
+        }
     }
 }

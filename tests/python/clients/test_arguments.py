@@ -341,7 +341,7 @@ def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
         ["init", "secure", "--target", url],
         ["restore", "monday", url],
         ["restore", url, "data"],
-        ["verify", url],
+        ["verify", unknown],
         ["find", "tea", "--data-dir", unknown],
         ["snapshot", url, "-b", cluster.bootstrap_servers],
     ]

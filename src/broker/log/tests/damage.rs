@@ -349,7 +349,7 @@ proptest! {
         drop(log);
         fs.remove_file(&Path::new(DIR).join(crate::manifest::FILE)).unwrap();
         let segments = segment_files(&fs);
-        inject(&fs, file.get(&segments[..segments.len() - 1]), Fault::FlipBit(bit));
+        inject(&fs, &segments[file.index(segments.len() - 1)], Fault::FlipBit(bit));
         let stored_bytes = || {
             let paths = files(&fs, |name| name.ends_with(".log") || name.ends_with(".set-aside"));
             Vec::from_iter(paths.iter().flat_map(|path| read_file(fs.as_ref(), path, usize::MAX).unwrap().unwrap()))
