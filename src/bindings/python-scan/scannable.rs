@@ -24,7 +24,7 @@ value_format : str, default "binary"
     How to decode values: any key format, or `"debezium"`. Structured formats produce one column per
     field.
 schema : pyarrow.Schema, dict, dataclass or pydantic model, optional
-    Names and types of the value fields. SchemaOrigin from the records by default.
+    Names and types of the value fields. Inferred from the records by default.
 parse_dates : bool or list of str, default False
     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
