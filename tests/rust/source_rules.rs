@@ -59,7 +59,7 @@ const RESTRICTIONS: &[Restriction] = &[
             &["unix", "net"],
             &["net", "ToSocketAddrs"],
         ],
-        files: &["src/base/common/transport.rs", "src/broker/server/sendfile.rs"],
+        files: &["src/base/common/transport/tcp.rs"],
         instead: "use the common::transport::Transport that you are given",
         open_to_tests: false,
     },

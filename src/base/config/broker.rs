@@ -154,7 +154,7 @@ keys! {
     QUEUED_MAX_REQUESTS: Int = "queued.max.requests", (500), AtLeast(1), High, NoEffect("there is no shared request queue");
     /// Maximum number of pending connections.
     SOCKET_LISTEN_BACKLOG_SIZE: Int = "socket.listen.backlog.size", (50), AtLeast(1), Medium, NoEffect("the system default is used");
-    /// Socket send buffer size. Set to -1 to use the operating system default.
+    /// Socket send buffer size. Unless you set a size, the operating system tunes the buffer for each connection.
     SOCKET_SEND_BUFFER_BYTES: Bytes = "socket.send.buffer.bytes", (100 * KIB), Any, High, Honoured;
     /// Socket receive buffer size.
     SOCKET_RECEIVE_BUFFER_BYTES: Bytes = "socket.receive.buffer.bytes", (100 * KIB), Any, High, RECEIVE_BUFFERS;

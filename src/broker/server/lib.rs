@@ -163,8 +163,9 @@ impl Server {
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
         );
-        // Otherwise the system keeps megabytes for each connection whose client does not read.
-        if let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
+        // A fixed size turns off the kernel's tuning, and limits a distant reader to one buffer per round trip.
+        if values.is_set(key::SOCKET_SEND_BUFFER_BYTES)
+            && let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
             && let Err(reason) = self.listener.limit_send_buffer(bytes)
         {
             warn!(address = %self.address, %reason, "could not set the send buffer size to socket.send.buffer.bytes");

@@ -13,6 +13,8 @@ pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 /// The size of buffered requests and responses at which a connection stops reading. An empty pipeline accepts a request
 /// of any size.
 pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
+/// The separate limit for unfinished produce requests. A producer's five in-flight requests can then await replication together.
+const MAX_PRODUCE_BYTES: usize = 5 << 20;
 
 /// A request's concurrency class, which determines what may begin while it is in flight. A response must never show
 /// older state than its predecessor, so reads overlap only with requests that enforce their own ordering.
@@ -176,8 +178,17 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
 
     #[inline]
     fn may_read(&self) -> bool {
-        self.len() < MAX_IN_FLIGHT_REQUESTS
-            && self.iter().map(InFlightRequest::buffered_bytes).sum::<usize>() < MAX_BUFFERED_BYTES
+        let mut produce_bytes = 0;
+        let mut other_bytes = 0;
+        for slot in self {
+            match slot {
+                InFlightRequest::Working(request) if request.overlap == RequestConcurrencyClass::Produce => {
+                    produce_bytes += request.request_bytes;
+                }
+                other => other_bytes += other.buffered_bytes(),
+            }
+        }
+        self.len() < MAX_IN_FLIGHT_REQUESTS && produce_bytes < MAX_PRODUCE_BYTES && other_bytes < MAX_BUFFERED_BYTES
     }
 
     #[inline]
@@ -253,6 +264,17 @@ fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn five_full_produce_requests_await_replication_together() {
+        let mut pipeline = VecDeque::<InFlightRequest>::new();
+        while pipeline.may_read() {
+            let reply = Box::pin(std::future::pending());
+            let request = RunningRequest::new(reply, 1 << 20, RequestConcurrencyClass::Produce, false);
+            pipeline.push(InFlightRequest::Working(request));
+        }
+        assert_eq!(pipeline.len(), 5);
+    }
 
     #[test]
     fn a_full_pipeline_resumes_reading_after_its_requests_complete() {

@@ -2,16 +2,14 @@
 #![cfg(target_os = "linux")]
 
 use std::io::{self, IoSlice};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-use strandline_common::transport::{BoxStream, IoFuture, TcpTransport, Transport, TransportListener};
+use strandline_common::transport::{BoxStream, IoFuture, TcpConnection, TcpTransport, Transport, TransportListener};
 use strandline_log::fs::sendfile::FileRegion;
-use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Shorter slices are cheaper to copy, because they then share a system call with the rest of their response.
 const MIN_SENDFILE_BYTES: usize = 64 << 10;
@@ -21,19 +19,7 @@ pub(super) struct SendfileTransport;
 
 impl Transport for SendfileTransport {
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
-        Box::pin(async move {
-            let listener = match host {
-                // One socket for IPv4 and IPv6, if the machine has IPv6.
-                "" => match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
-                    Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?
-                    }
-                    bound => bound?,
-                },
-                host => TcpListener::bind((host, port)).await?,
-            };
-            Ok(Box::new(SendfileListener(listener)) as Box<dyn TransportListener>)
-        })
+        TcpTransport::bind_with(host, port, |socket| Box::new(SendfileStream { socket }))
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
@@ -42,44 +28,8 @@ impl Transport for SendfileTransport {
 }
 
 #[derive(Debug)]
-struct SendfileListener(TcpListener);
-
-impl TransportListener for SendfileListener {
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-
-    fn limit_send_buffer(&self, bytes: usize) -> io::Result<()> {
-        self.0.limit_send_buffer(bytes)
-    }
-
-    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
-        Box::pin(async move {
-            let (socket, mut peer) = self.0.accept().await?;
-            socket.set_nodelay(true)?;
-            // A socket for both families reports IPv4 addresses as IPv4-mapped IPv6 addresses.
-            peer.set_ip(peer.ip().to_canonical());
-            Ok((Box::new(SendfileStream { socket }) as BoxStream, peer))
-        })
-    }
-}
-
-#[derive(Debug)]
 struct SendfileStream {
-    socket: TcpStream,
-}
-
-impl SendfileStream {
-    /// Calls `send` once the socket is writable.
-    fn poll_send(&self, context: &mut Context<'_>, send: impl Fn() -> io::Result<usize>) -> Poll<io::Result<usize>> {
-        loop {
-            ready!(self.socket.poll_write_ready(context))?;
-            match self.socket.try_io(Interest::WRITABLE, &send) {
-                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
-                result => return Poll::Ready(result),
-            }
-        }
-    }
+    socket: TcpConnection,
 }
 
 impl AsyncRead for SendfileStream {
@@ -103,12 +53,12 @@ impl AsyncWrite for SendfileStream {
         if headers.iter().any(|header| !header.is_empty()) {
             // With `MORE`, the headers share a TCP segment with the records, which the next call sends.
             let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-            return self.poll_send(context, || {
-                Ok(sendmsg(&self.socket, headers, &mut SendAncillaryBuffer::default(), flags)?)
+            return self.socket.poll_send(context, |socket| {
+                Ok(sendmsg(socket, headers, &mut SendAncillaryBuffer::default(), flags)?)
             });
         }
 
-        match ready!(self.poll_send(context, || region.send_to(self.socket.as_fd()))) {
+        match ready!(self.socket.poll_send(context, |socket| region.send_to(socket.as_fd()))) {
             // Some file systems and sandboxes do not support `sendfile`.
             Err(error)
                 if matches!(

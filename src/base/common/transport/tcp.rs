@@ -1,0 +1,234 @@
+//! TCP sockets for clients and brokers.
+//!
+//! Every connection has keepalive on and Nagle's algorithm off, and never raises SIGPIPE.
+
+use std::io::{self, IoSlice};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+
+use super::addresses::{connect_to_any, no_address, rotated};
+use super::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
+use crate::clock::SystemClock;
+
+/// NAT gateways and load balancers silently drop connections that have been idle for a minute or more.
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
+/// The operating system reduces this to its own limit, which is `net.core.somaxconn` on Linux.
+const LISTEN_BACKLOG: u32 = i32::MAX.unsigned_abs();
+/// Bounds the kernel memory of a client that stops reading. Unlike a fixed send buffer, it does not limit the bytes in flight.
+#[cfg(target_os = "linux")]
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
+
+/// The TCP transport.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct TcpTransport;
+
+impl TcpTransport {
+    /// Returns a shared TCP transport.
+    pub fn shared() -> SharedTransport {
+        Arc::new(TcpTransport)
+    }
+
+    /// Like [`Transport::bind`], and passes each accepted connection through `wrap`.
+    pub fn bind_with(
+        host: &str,
+        port: u16,
+        wrap: fn(TcpConnection) -> BoxStream,
+    ) -> IoFuture<'_, Box<dyn TransportListener>> {
+        Box::pin(async move {
+            let acceptor = TcpAcceptor { listener: bind(host, port).await?, wrap };
+            Ok(Box::new(acceptor) as Box<dyn TransportListener>)
+        })
+    }
+}
+
+impl Transport for TcpTransport {
+    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
+        TcpTransport::bind_with(host, port, |connection| Box::new(connection))
+    }
+
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
+        Box::pin(async move {
+            let addresses = rotated(lookup_host((host, port)).await?.collect());
+            let socket = connect_to_any(addresses, SystemClock::shared(), TcpStream::connect).await?;
+            Ok(Box::new(TcpConnection::new(socket)?) as BoxStream)
+        })
+    }
+}
+
+async fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
+    if host.is_empty() {
+        // One socket for IPv4 and IPv6, if the machine has IPv6.
+        return match listen((Ipv6Addr::UNSPECIFIED, port).into()) {
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse => listen((Ipv4Addr::UNSPECIFIED, port).into()),
+            result => result,
+        };
+    }
+
+    let mut last_error = no_address();
+    for address in lookup_host((host, port)).await? {
+        match listen(address) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => last_error = error,
+        }
+    }
+    Err(last_error)
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if cfg!(unix) {
+        // On Windows, this option would let another process take over the port.
+        socket.set_reuseaddr(true)?;
+    } else if address.ip() == Ipv6Addr::UNSPECIFIED {
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
+#[derive(Debug)]
+struct TcpAcceptor {
+    listener: TcpListener,
+    wrap: fn(TcpConnection) -> BoxStream,
+}
+
+impl TcpAcceptor {
+    async fn accept_connection(&self) -> io::Result<(TcpConnection, SocketAddr)> {
+        let (socket, mut peer) = self.listener.accept().await?;
+        #[cfg(target_os = "linux")]
+        if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
+            // Some sandboxes lack the option. Their send buffer limit applies instead.
+            tracing::debug!(%error, "could not set TCP_NOTSENT_LOWAT");
+        }
+
+        // A socket for both families reports IPv4 addresses as IPv4-mapped IPv6 addresses.
+        peer.set_ip(peer.ip().to_canonical());
+        Ok((TcpConnection::new(socket)?, peer))
+    }
+}
+
+impl TransportListener for TcpAcceptor {
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    fn limit_send_buffer(&self, bytes: usize) -> io::Result<()> {
+        // Accepted connections inherit the setting.
+        SockRef::from(&self.listener).set_send_buffer_size(bytes)
+    }
+
+    fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
+        Box::pin(async move {
+            let (connection, peer) = self.accept_connection().await?;
+            Ok(((self.wrap)(connection), peer))
+        })
+    }
+}
+
+/// An established TCP connection.
+#[derive(Debug)]
+pub struct TcpConnection {
+    socket: TcpStream,
+}
+
+impl TcpConnection {
+    fn new(socket: TcpStream) -> io::Result<TcpConnection> {
+        socket.set_nodelay(true)?;
+        SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
+        Ok(TcpConnection { socket })
+    }
+
+    /// Calls `send` once the socket is writable.
+    pub fn poll_send(
+        &self,
+        context: &mut Context<'_>,
+        send: impl Fn(&TcpStream) -> io::Result<usize>,
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(self.socket.poll_write_ready(context))?;
+            match self.socket.try_io(Interest::WRITABLE, || send(&self.socket)) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
+                result => return Poll::Ready(result),
+            }
+        }
+    }
+}
+
+impl AsyncRead for TcpConnection {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_read(context, to)
+    }
+}
+
+impl AsyncWrite for TcpConnection {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // The standard library passes MSG_NOSIGNAL here, but uses `writev` for vectored writes.
+        Pin::new(&mut self.socket).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        const IOV_MAX: usize = 1024;
+        #[cfg(target_os = "linux")]
+        const FLAGS: i32 = rustix::net::SendFlags::NOSIGNAL.bits() as i32;
+        // On macOS, sockets are created with SO_NOSIGPIPE. Windows has no such signal.
+        #[cfg(not(target_os = "linux"))]
+        const FLAGS: i32 = 0;
+
+        let parts = &parts[..parts.len().min(IOV_MAX)];
+        self.poll_send(context, |socket| SockRef::from(socket).send_vectored_with_flags(parts, FLAGS))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acceptor() -> TcpAcceptor {
+        let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        TcpAcceptor { listener, wrap: |connection| Box::new(connection) }
+    }
+
+    #[tokio::test]
+    async fn an_empty_host_is_every_address() {
+        let listener = TcpTransport.bind("", 0).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let _client = TcpTransport.connect("127.0.0.1", port).await.unwrap();
+        let (_, peer) = listener.accept().await.unwrap();
+        assert_eq!(peer.ip(), Ipv4Addr::LOCALHOST);
+        assert_eq!(TcpTransport.bind("", port).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
+
+    #[tokio::test]
+    async fn accepted_connections_have_the_limited_send_buffer() {
+        let acceptor = acceptor();
+        acceptor.limit_send_buffer(50_000).unwrap();
+        let _client = TcpTransport.connect("127.0.0.1", acceptor.local_addr().unwrap().port()).await.unwrap();
+        let (connection, _) = acceptor.accept_connection().await.unwrap();
+        // Linux doubles the given size to account for its own overhead.
+        assert_eq!(SockRef::from(&connection.socket).send_buffer_size().unwrap(), 100_000);
+    }
+}
