@@ -55,7 +55,7 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
             topic.name,
             len(topic.partitions),
             counts.get(topic.name, 0),
-            size_text(sum(sizes.get((topic.name, known.partition), 0) for known in topic.partitions)),
+            _total_size(sizes, topic.name, [known.partition for known in topic.partitions]),
         )
         for topic in shown
     ]
@@ -63,15 +63,25 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
     return rows + [()] * (len(topics) - len(shown))
 
 
-def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int]:
-    """Return the size in bytes of each partition's leader replica."""
+def _sizes(admin: Admin, topics: Sequence[TopicDescription]) -> dict[tuple[str, int], int] | None:
+    """Return the size in bytes of each partition's leader replica, or None if the cluster does not report sizes."""
+    try:
+        log_dirs = admin.describe_log_dirs()
+    except KafkaError:
+        return None
     leaders = {(topic.name, known.partition): known.leader for topic in topics for known in topic.partitions}
     return {
         (replica.topic, replica.partition): replica.size
-        for log_dir in admin.describe_log_dirs()
+        for log_dir in log_dirs
         for replica in log_dir.replicas
         if not replica.is_future and leaders.get((replica.topic, replica.partition)) == log_dir.broker
     }
+
+
+def _total_size(sizes: dict[tuple[str, int], int] | None, topic: str, partitions: Sequence[int]) -> str:
+    if sizes is None:
+        return "unknown"
+    return size_text(sum(sizes.get((topic, partition), 0) for partition in partitions))
 
 
 def topic(topic: Topic, admin: Admin) -> str:
@@ -111,7 +121,7 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
             start,
             end,
             counts[known.partition],
-            size_text(sizes.get((described.name, known.partition), 0)),
+            _total_size(sizes, described.name, [known.partition]),
             known.leader,
             ", ".join(map(str, known.isr)),
         )

@@ -7,7 +7,7 @@
 //! | a key of another kind of client: a producer's at a consumer | a notice |
 //! | for the client of a schema registry | it counts there |
 //! | for another program: serializers, interceptors | a notice |
-//! | one that would change what the user gets, such as a partitioner | an error that says what to do instead |
+//! | one that would change what the user gets, such as a proxy | an error that says what to do instead |
 //! | a misspelt key | an error with the right name |
 //! | any other name | a notice; an error if it was written for this client alone |
 
@@ -74,7 +74,6 @@ const FOREIGN: &[(&str, &[&str])] = &[
             "api.version.",
             "broker.address.",
             "broker.version.fallback",
-            "socket.keepalive.enable",
             "socket.nagle.disable",
             "socket.send.buffer.bytes",
             "socket.receive.buffer.bytes",
@@ -129,6 +128,7 @@ const FOREIGN: &[(&str, &[&str])] = &[
             "legacy.iterator",
         ],
     ),
+    ("TCP keepalive is always enabled", &["socket.keepalive.enable"]),
     (KERBEROS, &["sasl.kerberos.name", "sasl.kerberos.principal.to.local.rules"]),
     (
         STREAMS,
@@ -151,11 +151,6 @@ const FOREIGN: &[(&str, &[&str])] = &[
 
 /// Settings of other clients that would change what the user gets: the values that would not, and what to do instead.
 const REFUSED: &[(&str, &[&str], &str)] = &[
-    (
-        "partitioner",
-        &["murmur2", "murmur2_random"],
-        "keys would map to different partitions in this client: choose them with send(partition=...)",
-    ),
     (
         "enable.auto.offset.store",
         &["true"],
@@ -338,14 +333,14 @@ mod tests {
         for (name, value, expected) in [
             ("max.poll.record", "5", "did you mean max.poll.records?"),
             ("ssl.truststore.path", "x", "is not a valid setting"),
-            ("partitioner", "consistent", "send(partition=...)"),
+            ("socks5.proxy", "a:1", "proxy are not supported"),
             ("enable.auto.offset.store", "False", "enable.auto.commit=false"),
         ] {
             let error = adopted(ConfigScope::Consumer, &[(name, value)]).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
         assert_eq!(
-            adopted(ConfigScope::Producer, &[("partitioner", "murmur2_random")]),
+            adopted(ConfigScope::Consumer, &[("enable.auto.offset.store", "true")]),
             Ok(NormalizedClientSettings::default())
         );
         let own = adopt(ConfigScope::Consumer, ClientSettingOrigin::Own, [("polling", "5")]).unwrap_err();

@@ -27,7 +27,7 @@ keys! {
     /// Idle time after which a connection is closed. The default also applies to admin clients, for which Apache Kafka
     /// uses five minutes.
     CONNECTIONS_MAX_IDLE_MS: Ms = "connections.max.idle.ms", (9 * MINUTE), Any, Medium, Honoured;
-    /// How long the client waits for a response.
+    /// How long the client waits for a response without any progress.
     REQUEST_TIMEOUT_MS: IntMs = "request.timeout.ms", (30 * SECOND), AtLeast(0), Medium, Honoured;
     /// Initial delay before retrying a request. Doubles after each failure.
     RETRY_BACKOFF_MS: Ms = "retry.backoff.ms", (100), AtLeast(0), Low, Honoured;
@@ -39,7 +39,7 @@ keys! {
     RECONNECT_BACKOFF_MAX_MS: Ms = "reconnect.backoff.max.ms", (SECOND), AtLeast(0), Low, Honoured;
     /// Maximum time between metadata refreshes.
     METADATA_MAX_AGE_MS: Ms = "metadata.max.age.ms", (5 * MINUTE), AtLeast(0), Low, Honoured;
-    /// Connection timeout for each address.
+    /// Timeout for opening a connection. A host's addresses are tried concurrently, 250 ms apart.
     SOCKET_CONNECTION_SETUP_TIMEOUT_MS: Ms = "socket.connection.setup.timeout.ms", (10 * SECOND), Any, Medium, Honoured;
     /// Maximum connection timeout after repeated failures.
     SOCKET_CONNECTION_SETUP_TIMEOUT_MAX_MS: Ms = "socket.connection.setup.timeout.max.ms", (30 * SECOND), Any, Medium,
@@ -50,6 +50,11 @@ keys! {
     RECEIVE_BUFFER_BYTES: Bytes = "receive.buffer.bytes", (64 * KIB), AtLeast(-1), Medium, SYSTEM_BUFFERS;
     /// Whether connections use TLS (`SSL`), authentication (`SASL_PLAINTEXT`), both (`SASL_SSL`) or neither.
     SECURITY_PROTOCOL: Text = "security.protocol", ("PLAINTEXT"), OneOfIgnoringCase(&["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]),
+        Medium, Honoured;
+    /// How keys map to partitions, for producing and for key lookups. The values are librdkafka's, which defaults to
+    /// `consistent_random`. Strandline's default matches the Java client.
+    PARTITIONER: Text = "partitioner", ("murmur2_random"),
+        OneOfIgnoringCase(&["murmur2_random", "murmur2", "consistent_random", "consistent", "fnv1a_random", "fnv1a", "random"]),
         Medium, Honoured;
     /// How bootstrap hostnames are resolved.
     CLIENT_DNS_LOOKUP: Text = "client.dns.lookup", ("use_all_dns_ips"),

@@ -5,7 +5,7 @@ use strandline_protocol::acl::{ANY, Acl, AclFilter, Operation, PatternType, Perm
 use strandline_protocol::messages::create_acls::{AclCreation, CreateAclsRequest};
 use strandline_protocol::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use strandline_protocol::messages::describe_acls::DescribeAclsRequest;
-use strandline_protocol::{ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{Admin, PerItemResults, outcome, unanswered};
 
@@ -34,7 +34,9 @@ impl Admin {
         let each = acls.iter().map(|acl| {
             let context = || format!("create the ACL for {}", acl.principal);
             let result = match results.next() {
-                Some(result) => outcome(result.error_code, result.error_message.as_ref(), context, ()),
+                Some(result) => {
+                    outcome(ApiKey::CreateAcls, result.error_code, result.error_message.as_ref(), context, ())
+                }
                 None => Err(unanswered(context())),
             };
             (acl.clone(), result)
@@ -58,7 +60,7 @@ impl Admin {
         };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
         let context = || "describe the access control lists".to_owned();
-        outcome(response.error_code, response.error_message.as_ref(), context, ())?;
+        outcome(ApiKey::DescribeAcls, response.error_code, response.error_message.as_ref(), context, ())?;
         let acls = response.resources.iter().flat_map(|resource| {
             let resource_codes = (resource.resource_type, &resource.resource_name, resource.pattern_type);
             resource.acls.iter().filter_map(move |acl| {
@@ -88,10 +90,10 @@ impl Admin {
             .await?;
         let context = || "delete ACLs".to_owned();
         let result = response.filter_results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(result.error_code, result.error_message.as_ref(), context, ())?;
+        outcome(ApiKey::DeleteAcls, result.error_code, result.error_message.as_ref(), context, ())?;
         let mut deleted = Vec::new();
         for acl in result.matching_acls {
-            outcome(acl.error_code, acl.error_message.as_ref(), context, ())?;
+            outcome(ApiKey::DeleteAcls, acl.error_code, acl.error_message.as_ref(), context, ())?;
             let resource = (acl.resource_type, &acl.resource_name, acl.pattern_type);
             deleted.extend(read(resource, (&acl.principal, &acl.host), (acl.operation, acl.permission_type)));
         }

@@ -1,11 +1,12 @@
 //! The cluster itself: its brokers and their log directories.
 
+use futures_util::future::join_all;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::CachedBrokerMetadata;
-use strandline_protocol::ApiKey;
 use strandline_protocol::messages::describe_cluster::DescribeClusterRequest;
 use strandline_protocol::messages::describe_log_dirs::DescribeLogDirsRequest;
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::{Admin, PerItemResults, outcome};
 use crate::{Result, offsets};
@@ -86,10 +87,22 @@ impl Admin {
     /// # Errors
     /// The errors of the request.
     pub async fn describe_brokers(&self) -> Result<Vec<DescribedBroker>> {
-        let include_fenced_brokers = self.lists_fenced_brokers().await?;
+        let include_fenced_brokers = match self.lists_fenced_brokers().await {
+            Err(error) if error.is_unsupported() => {
+                let brokers = self.describe_cluster().await?.brokers;
+                return Ok(brokers.into_iter().map(|broker| DescribedBroker { broker, is_fenced: false }).collect());
+            }
+            result => result?,
+        };
         let request = DescribeClusterRequest { include_fenced_brokers, ..Default::default() };
         let response = self.ask(&request).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeCluster,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "describe the cluster".to_owned(),
+            (),
+        )?;
         let described = response.brokers.into_iter().map(|broker| DescribedBroker {
             broker: CachedBrokerMetadata {
                 id: broker.broker_id,
@@ -118,16 +131,15 @@ impl Admin {
         if all.is_empty() {
             all = self.describe_cluster().await?.brokers.iter().map(|broker| broker.id).collect();
         }
-        let mut each = Vec::new();
-        for node in all {
-            each.push((node, self.log_dirs_of(node).await));
-        }
-        Ok(each)
+        Ok(join_all(all.into_iter().map(|node| async move { (node, self.log_dirs_of(node).await) })).await)
     }
 
     pub(super) async fn log_dirs_of(&self, node: NodeId) -> Result<Vec<LogDir>> {
         let response = self.ask_broker(node, &DescribeLogDirsRequest { topics: None }).await?;
-        outcome(response.error_code, None, || format!("log dirs of broker {node}"), ())?;
+        // Before Kafka 3.2, a denied request has an empty response instead of an error code.
+        let is_denied = response.error_code.is_none() && response.results.is_empty();
+        let code = if is_denied { ErrorCode::CLUSTER_AUTHORIZATION_FAILED } else { response.error_code };
+        outcome(ApiKey::DescribeLogDirs, code, None, || format!("log dirs of broker {node}"), ())?;
         let known = |bytes: i64| (bytes >= 0).then_some(bytes);
         let dirs = response.results.into_iter().map(|dir| {
             let replicas = dir.topics.iter().flat_map(|topic| {
@@ -148,7 +160,13 @@ impl Admin {
                 is_cordoned: dir.is_cordoned,
                 replicas: replicas.collect(),
             };
-            outcome(dir.error_code, None, || format!("log dir {} of broker {node}", dir.log_dir), described)
+            outcome(
+                ApiKey::DescribeLogDirs,
+                dir.error_code,
+                None,
+                || format!("log dir {} of broker {node}", dir.log_dir),
+                described,
+            )
         });
         dirs.collect()
     }

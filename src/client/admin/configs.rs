@@ -1,16 +1,16 @@
 //! Configs of topics, brokers and groups.
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use strandline_common::ids::NodeId;
 use strandline_config::{mirror, topic};
 use strandline_connection::Result;
-use strandline_protocol::Str;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use strandline_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
+use strandline_protocol::{ApiKey, Str};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
 
 /// A resource that has configs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -138,43 +138,69 @@ impl Admin {
         Box::pin(async move {
             let mut each = Vec::new();
             // A broker knows only its own configs, so there is one request for each resource.
-            for resource in resources {
-                let request = DescribeConfigsRequest {
-                    resources: vec![DescribeConfigsResource {
-                        resource_type: resource.code(),
-                        resource_name: resource.name().into(),
-                        configuration_keys: None,
-                    }],
-                    include_synonyms: true,
-                    include_documentation: documentation,
-                };
-                let response = match resource.broker() {
-                    Some(node) => self.ask_broker(node, &request).await?,
-                    None => self.ask(&request).await?,
-                };
-                let context = || format!("configs of {resource}");
-                let result =
-                    response.results.into_iter().next().ok_or_else(|| unanswered(context())).and_then(|answer| {
-                        let entries = answer.configs.iter().map(|config| ConfigEntry {
-                            name: config.name.to_string(),
-                            value: config.value.as_ref().map(ToString::to_string),
-                            source: config.config_source,
-                            read_only: config.read_only,
-                            sensitive: config.is_sensitive,
-                            config_type: config.config_type,
-                            documentation: config.documentation.as_ref().map(ToString::to_string),
-                            synonyms: config
-                                .synonyms
-                                .iter()
-                                .map(|s| (s.name.to_string(), s.value.as_ref().map(ToString::to_string), s.source))
-                                .collect(),
-                        });
-                        outcome(answer.error_code, answer.error_message.as_ref(), context, entries.collect())
-                    });
-                each.push((resource.clone(), result));
+            for chunk in resources.chunks(MAX_CONCURRENT_REQUESTS) {
+                let results =
+                    join_all(chunk.iter().map(|resource| self.request_configs(resource, documentation))).await;
+                for (resource, result) in chunk.iter().zip(results) {
+                    each.push((resource.clone(), result?));
+                }
             }
             Ok(each)
         })
+    }
+
+    /// Returns the configs of one resource.
+    ///
+    /// # Errors
+    /// The error of the request or of the resource.
+    pub fn configs_of(&self, resource: ConfigResource) -> BoxFuture<'_, Result<Vec<ConfigEntry>>> {
+        Box::pin(async move { self.request_configs(&resource, false).await? })
+    }
+
+    /// The outer error is the request's, and the inner error is the resource's.
+    async fn request_configs(
+        &self,
+        resource: &ConfigResource,
+        documentation: bool,
+    ) -> Result<Result<Vec<ConfigEntry>>> {
+        let request = DescribeConfigsRequest {
+            resources: vec![DescribeConfigsResource {
+                resource_type: resource.code(),
+                resource_name: resource.name().into(),
+                configuration_keys: None,
+            }],
+            include_synonyms: true,
+            include_documentation: documentation,
+        };
+        let response = match resource.broker() {
+            Some(node) => self.ask_broker(node, &request).await?,
+            None => self.ask(&request).await?,
+        };
+        let context = || format!("configs of {resource}");
+        let result = response.results.into_iter().next().ok_or_else(|| unanswered(context())).and_then(|answer| {
+            let entries = answer.configs.iter().map(|config| ConfigEntry {
+                name: config.name.to_string(),
+                value: config.value.as_ref().map(ToString::to_string),
+                source: config.config_source,
+                read_only: config.read_only,
+                sensitive: config.is_sensitive,
+                config_type: config.config_type,
+                documentation: config.documentation.as_ref().map(ToString::to_string),
+                synonyms: config
+                    .synonyms
+                    .iter()
+                    .map(|s| (s.name.to_string(), s.value.as_ref().map(ToString::to_string), s.source))
+                    .collect(),
+            });
+            outcome(
+                ApiKey::DescribeConfigs,
+                answer.error_code,
+                answer.error_message.as_ref(),
+                context,
+                entries.collect(),
+            )
+        });
+        Ok(result)
     }
 
     /// Changes configs; configs that are not named keep their values. With `validate_only` the broker only checks the
@@ -204,9 +230,15 @@ impl Admin {
                 };
                 let context = || format!("alter configs of {resource}");
                 let answer = response.responses.into_iter().next();
-                let result = answer
-                    .ok_or_else(|| unanswered(context()))
-                    .and_then(|answer| outcome(answer.error_code, answer.error_message.as_ref(), context, ()));
+                let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
+                    outcome(
+                        ApiKey::IncrementalAlterConfigs,
+                        answer.error_code,
+                        answer.error_message.as_ref(),
+                        context,
+                        (),
+                    )
+                });
                 each.push((resource.clone(), result));
             }
             Ok(each)

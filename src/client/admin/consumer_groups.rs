@@ -3,8 +3,8 @@
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
 use strandline_network::offsets::group_error;
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_describe::{ConsumerGroupDescribeRequest, Member};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
@@ -25,7 +25,9 @@ impl Admin {
         if [ErrorCode::GROUP_ID_NOT_FOUND, ErrorCode::UNSUPPORTED_VERSION].contains(&group.error_code) {
             return Ok(None);
         }
-        group_error(&self.network, id, group.error_code, || format!("describe group {id}"))?;
+        group_error(ApiKey::ConsumerGroupDescribe, &self.network, id, group.error_code, || {
+            format!("describe group {id}")
+        })?;
         let member = |member: Member| GroupMember {
             id: member.member_id.to_string(),
             instance_id: member.instance_id.map(String::from),

@@ -5,13 +5,13 @@ use std::time::Duration;
 use strandline_common::ids::Timestamp;
 use strandline_common::principal::Principal;
 use strandline_connection::{ClientError, Result};
-use strandline_protocol::Str;
 use strandline_protocol::messages::create_delegation_token::{CreatableRenewers, CreateDelegationTokenRequest};
 use strandline_protocol::messages::describe_delegation_token::{
     DescribeDelegationTokenOwner, DescribeDelegationTokenRequest, DescribedDelegationToken,
 };
 use strandline_protocol::messages::expire_delegation_token::ExpireDelegationTokenRequest;
 use strandline_protocol::messages::renew_delegation_token::RenewDelegationTokenRequest;
+use strandline_protocol::{ApiKey, Str};
 use strandline_security::{Secret, delegation};
 
 use super::{Admin, outcome};
@@ -59,7 +59,13 @@ impl Admin {
             max_lifetime_ms: millis(max_lifetime),
         };
         let created = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(created.error_code, None, || "create a delegation token".to_owned(), ())?;
+        outcome(
+            ApiKey::CreateDelegationToken,
+            created.error_code,
+            None,
+            || "create a delegation token".to_owned(),
+            (),
+        )?;
         Ok(DelegationToken {
             id: created.token_id.to_string(),
             hmac: delegation::password(&created.hmac),
@@ -81,7 +87,13 @@ impl Admin {
     pub async fn renew_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
         let request = RenewDelegationTokenRequest { hmac: bytes(hmac)?.into(), renew_period_ms: millis(period) };
         let renewed = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(renewed.error_code, None, || "renew a delegation token".to_owned(), renewed.expiry_timestamp_ms)
+        outcome(
+            ApiKey::RenewDelegationToken,
+            renewed.error_code,
+            None,
+            || "renew a delegation token".to_owned(),
+            renewed.expiry_timestamp_ms,
+        )
     }
 
     /// Lets the token with this HMAC expire after `period`, or deletes it at once. Returns when it expires.
@@ -91,7 +103,13 @@ impl Admin {
     pub async fn expire_delegation_token(&self, hmac: &Secret, period: Option<Duration>) -> Result<Timestamp> {
         let request = ExpireDelegationTokenRequest { hmac: bytes(hmac)?.into(), expiry_time_period_ms: millis(period) };
         let expired = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(expired.error_code, None, || "expire a delegation token".to_owned(), expired.expiry_timestamp_ms)
+        outcome(
+            ApiKey::ExpireDelegationToken,
+            expired.error_code,
+            None,
+            || "expire a delegation token".to_owned(),
+            expired.expiry_timestamp_ms,
+        )
     }
 
     /// Returns the tokens that the client may see, with their HMACs; only those that one of `owners` owns or may renew,
@@ -105,7 +123,13 @@ impl Admin {
         let owners = owners.map(|owners| owners.iter().map(owner).collect());
         let request = DescribeDelegationTokenRequest { owners };
         let described = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(described.error_code, None, || "describe the delegation tokens".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeDelegationToken,
+            described.error_code,
+            None,
+            || "describe the delegation tokens".to_owned(),
+            (),
+        )?;
         Ok(described.tokens.into_iter().map(read).collect())
     }
 }

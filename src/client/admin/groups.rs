@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use futures_util::future::join_all;
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
 use strandline_network::BrokerConnectionPurpose;
@@ -13,9 +14,9 @@ use strandline_protocol::messages::list_groups::ListGroupsRequest;
 use strandline_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use strandline_protocol::{ErrorCode, Request};
+use strandline_protocol::{ApiKey, ErrorCode, Request};
 
-use super::{Admin, PerItemResults, outcome, unanswered};
+use super::{Admin, MAX_CONCURRENT_REQUESTS, PerItemResults, outcome, unanswered};
 
 /// A group in the list of groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,7 +83,13 @@ impl Admin {
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
         let listed = self.of_all_brokers(|node| async move {
             let response = self.network.call(node, &ListGroupsRequest::default()).await?;
-            outcome(response.error_code, None, || format!("groups of broker {node}"), response.groups)
+            outcome(
+                ApiKey::ListGroups,
+                response.error_code,
+                None,
+                || format!("groups of broker {node}"),
+                response.groups,
+            )
         });
         let groups = listed.await?.into_iter().map(|group| GroupListing {
             id: group.group_id.to_string(),
@@ -103,44 +110,49 @@ impl Admin {
     /// The errors of the request; the result has the error of each group.
     pub async fn describe_groups(&self, ids: &[String]) -> Result<PerItemResults<String, GroupDescription>> {
         let mut each = Vec::new();
-        for id in ids {
-            let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
-            let result = offsets::retrying(&self.network, self.timeout, || async {
-                let context = || format!("describe group {id}");
-                let response = self.ask_coordinator(id, &request).await?;
-                let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
-                let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
-                if is_missing && let Some(group) = self.describe_other_group(id).await? {
-                    return Ok(group);
-                }
-                group_error(&self.network, id, group.error_code, || {
-                    let reason = group.error_message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-                    format!("describe group {id}{reason}")
-                })?;
-                let is_consumers = &*group.protocol_type == "consumer";
-                let members = group.members.into_iter().map(|member| GroupMember {
-                    id: member.member_id.to_string(),
-                    instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
-                    client_id: member.client_id.to_string(),
-                    host: member.client_host.to_string(),
-                    // An assignment in another client's format is not an error of the group.
-                    assignment: if is_consumers {
-                        read_assignment(member.member_assignment).unwrap_or_default()
-                    } else {
-                        Vec::new()
-                    },
-                });
-                Ok(GroupDescription {
-                    id: group.group_id.to_string(),
-                    state: group.group_state.to_string(),
-                    protocol_type: group.protocol_type.to_string(),
-                    protocol: group.protocol_data.to_string(),
-                    members: members.collect(),
-                })
-            });
-            each.push((id.clone(), result.await));
+        for chunk in ids.chunks(MAX_CONCURRENT_REQUESTS) {
+            let results = join_all(chunk.iter().map(|id| self.describe_group(id))).await;
+            each.extend(chunk.iter().cloned().zip(results));
         }
         Ok(each)
+    }
+
+    async fn describe_group(&self, id: &str) -> Result<GroupDescription> {
+        let request = DescribeGroupsRequest { groups: vec![id.into()], ..Default::default() };
+        offsets::retrying(&self.network, self.timeout, || async {
+            let context = || format!("describe group {id}");
+            let response = self.ask_coordinator(id, &request).await?;
+            let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
+            let is_missing = group.error_code == ErrorCode::GROUP_ID_NOT_FOUND || &*group.group_state == "Dead";
+            if is_missing && let Some(group) = self.describe_other_group(id).await? {
+                return Ok(group);
+            }
+            group_error(ApiKey::DescribeGroups, &self.network, id, group.error_code, || {
+                let reason = group.error_message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+                format!("describe group {id}{reason}")
+            })?;
+            let is_consumers = &*group.protocol_type == "consumer";
+            let members = group.members.into_iter().map(|member| GroupMember {
+                id: member.member_id.to_string(),
+                instance_id: member.group_instance_id.as_ref().map(ToString::to_string),
+                client_id: member.client_id.to_string(),
+                host: member.client_host.to_string(),
+                // An assignment in another client's format is not an error of the group.
+                assignment: if is_consumers {
+                    read_assignment(member.member_assignment).unwrap_or_default()
+                } else {
+                    Vec::new()
+                },
+            });
+            Ok(GroupDescription {
+                id: group.group_id.to_string(),
+                state: group.group_state.to_string(),
+                protocol_type: group.protocol_type.to_string(),
+                protocol: group.protocol_data.to_string(),
+                members: members.collect(),
+            })
+        })
+        .await
     }
 
     /// Returns a group of a kind that DescribeGroups does not know.
@@ -166,7 +178,7 @@ impl Admin {
                 let context = || format!("delete group {id}");
                 let response = self.ask_coordinator(id, &request).await?;
                 let answer = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-                group_error(&self.network, id, answer.error_code, context)
+                group_error(ApiKey::DeleteGroups, &self.network, id, answer.error_code, context)
             });
             each.push((id.clone(), result.await));
         }
@@ -230,7 +242,9 @@ impl Admin {
         let request = OffsetDeleteRequest { group_id: group.into(), topics: topics.collect() };
         let response = offsets::retrying(&self.network, self.timeout, || async {
             let response = self.ask_coordinator(group, &request).await?;
-            group_error(&self.network, group, response.error_code, || format!("delete offsets of group {group}"))?;
+            group_error(ApiKey::OffsetDelete, &self.network, group, response.error_code, || {
+                format!("delete offsets of group {group}")
+            })?;
             Ok(response)
         })
         .await?;
@@ -248,7 +262,7 @@ impl Admin {
         let each = partitions.iter().map(|partition| {
             let context = || format!("delete the offset of group {group} in {partition}");
             let result = match answers.get(partition) {
-                Some(code) => outcome(*code, None, context, ()),
+                Some(code) => outcome(ApiKey::OffsetDelete, *code, None, context, ()),
                 None => Err(unanswered(context())),
             };
             (partition.clone(), result)
@@ -257,7 +271,7 @@ impl Admin {
     }
 
     pub(super) async fn ask_coordinator<R: Request>(&self, group: &str, request: &R) -> Result<R::Response> {
-        let node = self.network.coordinator(group).await?;
+        let node = self.network.coordinator(group).await.map_err(|error| error.for_request(R::KEY))?;
         let forget = |_: &ClientError| self.network.forget_coordinator(group);
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Group).await.inspect_err(forget)?;
         connection.call(request).await.inspect_err(forget)

@@ -11,6 +11,7 @@ use strandline_common::ids::NodeId;
 use strandline_connection::{ClientError, Connection, Result};
 use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
+use strandline_protocol::ApiKey;
 pub use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 
@@ -144,7 +145,13 @@ impl Admin {
             Some(response) = self.health_of_fastest() => Some(response),
         };
         let Some(response) = response else { return Ok(ClusterHealth::default()) };
-        outcome(response.error_code, response.error_message.as_ref(), || "describe the cluster".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeCluster,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "describe the cluster".to_owned(),
+            (),
+        )?;
         let Some((first, controllers)) = response.health.split_first() else { return Ok(ClusterHealth::default()) };
         let mut asking = Vec::new();
         for broker in &response.brokers {

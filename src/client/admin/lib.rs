@@ -72,6 +72,9 @@ use strandline_network::NetworkClient;
 use strandline_network::config::NetworkConfig;
 use strandline_network::offsets::{self, ListedOffset};
 
+/// The maximum number of concurrent requests of a call that sends one request per item.
+const MAX_CONCURRENT_REQUESTS: usize = 64;
+
 /// The result for each item of a call.
 pub type PerItemResults<K, T> = Vec<(K, Result<T>)>;
 
@@ -144,9 +147,28 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || self.network.any()).await?.version(api)
     }
 
-    /// Sends a request to any broker; brokers forward requests for the controller.
+    /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but brokers that
+    /// use ZooKeeper do not.
+    async fn route<R: Request>(&self, request: &R) -> Result<R::Response> {
+        if R::KEY.spec().on_controller
+            && let Some(controller) = self.zookeeper_controller().await?
+        {
+            return self.network.call(controller, request).await;
+        }
+        self.network.call_any(request).await
+    }
+
+    /// Returns the broker that is the controller, if the cluster has no metadata quorum.
+    async fn zookeeper_controller(&self) -> Result<Option<NodeId>> {
+        if self.network.any().await?.version(ApiKey::DescribeQuorum).is_ok() {
+            return Ok(None);
+        }
+        Ok(self.network.refresh(strandline_network::MetadataRequestScope::Topics(&[]), false).await?.controller)
+    }
+
+    /// Like [`Admin::route`], with retries.
     async fn ask<R: Request>(&self, request: &R) -> Result<R::Response> {
-        offsets::retrying(&self.network, self.timeout, || self.network.call_any(request)).await
+        offsets::retrying(&self.network, self.timeout, || self.route(request)).await
     }
 
     /// Like [`Admin::ask`], and retries while `judge` finds a retriable error in the response.
@@ -159,7 +181,7 @@ impl Admin {
         let last = parking_lot::Mutex::new(None);
         let (network, kept) = (&self.network, &last);
         let result = offsets::retrying(network, self.timeout, || async move {
-            let response = network.call_any(request).await?;
+            let response = self.route(request).await?;
             match judge(&response).filter(|code| code.retriable()) {
                 Some(code) => {
                     *kept.lock() = Some(response);
@@ -202,15 +224,73 @@ impl Admin {
     }
 }
 
-/// Returns `value`, or the error for a code and a message.
-fn outcome<T>(code: ErrorCode, message: Option<&Str>, context: impl FnOnce() -> String, value: T) -> Result<T> {
+/// Returns `value`, or the error for a code and a message in a response to `api`.
+fn outcome<T>(
+    api: ApiKey,
+    code: ErrorCode,
+    message: Option<&Str>,
+    context: impl FnOnce() -> String,
+    value: T,
+) -> Result<T> {
     if code == ErrorCode::NONE {
         return Ok(value);
     }
-    Err(ClientError::with_message(code, context(), message.map(|message| &**message)))
+    Err(ClientError::with_message(code, context(), message.map(|message| &**message)).for_request(api))
 }
 
 /// Returns the error for an item that the response lacks.
 fn unanswered(context: String) -> ClientError {
     ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, format!("{context}: the broker did not respond"))
+}
+
+#[cfg(test)]
+mod tests {
+    use strandline_config::ConfigScope;
+    use strandline_connection::testing::{
+        FakeBroker, ScriptedResponse, all_versions, connector, metadata, values, while_time_passes,
+    };
+    use strandline_protocol::messages::api_versions::ApiVersionsRequest;
+    use strandline_protocol::messages::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+    use strandline_protocol::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+    use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_zookeeper_cluster_receives_changes_at_its_controller() {
+        let broker = FakeBroker::new(1);
+        let controller = FakeBroker::new(1);
+        broker.join("controller", &controller);
+        broker.on(|_: ApiVersionsRequest, _| {
+            let mut versions = all_versions();
+            versions.api_keys.retain(|api| api.api_key != ApiKey::DescribeQuorum as i16);
+            ScriptedResponse::Reply(versions)
+        });
+        broker.on(|request: MetadataRequest, _| {
+            let mut response = metadata(&request, 1);
+            response.brokers.push(MetadataResponseBroker {
+                node_id: 2,
+                host: "controller".into(),
+                port: 9092,
+                rack: None,
+            });
+            response.controller_id = 2;
+            ScriptedResponse::Reply(response)
+        });
+        controller.on(|_: DeleteTopicsRequest, _| ScriptedResponse::Reply(DeleteTopicsResponse::default()));
+        let (connector, clock) = connector(&broker);
+        let admin = Admin::new(connector, &values(ConfigScope::Admin, &[])).unwrap();
+
+        while_time_passes(&clock, admin.delete_topics(&["t".to_owned()])).await.unwrap();
+        assert_eq!(broker.count(ApiKey::DeleteTopics), 0);
+        assert_eq!(controller.count(ApiKey::DeleteTopics), 1);
+    }
+
+    #[tokio::test]
+    async fn a_response_without_log_dirs_is_a_denial() {
+        let broker = FakeBroker::new(1);
+        broker.on(|_: DescribeLogDirsRequest, _| ScriptedResponse::Reply(DescribeLogDirsResponse::default()));
+        let admin = Admin::new(connector(&broker).0, &values(ConfigScope::Admin, &[])).unwrap();
+        assert!(admin.log_dirs_of(1).await.unwrap_err().is_denied());
+    }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::{AclFilter, ResourceKind};
 use strandline_protocol::messages::unregister_broker::UnregisterBrokerRequest;
 use strandline_protocol::messages::unregister_controller::UnregisterControllerRequest;
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::configs::{ConfigChange, ConfigResource};
 use super::quorum::{QuorumDescription, QuorumReplica};
@@ -108,7 +108,7 @@ impl Admin {
             match offsets::retrying(&self.network, self.timeout, remove).await {
                 // The response to an earlier attempt was lost.
                 Err(error) if error.code() == Some(ErrorCode::VOTER_NOT_FOUND) => {}
-                Err(error) if is_unsupported(&error) => {
+                Err(error) if error.is_unsupported() => {
                     *vote = VoterChange::Kept("this cluster has a static voter set")
                 }
                 removed => removed?,
@@ -151,7 +151,7 @@ impl Admin {
         let acls = match self.describe_acls(&filter).await {
             Err(error) if error.code() == Some(ErrorCode::SECURITY_DISABLED) => return Ok(()),
             // Some authorizers do not list their ACLs.
-            Err(error) if error.code().is_some() || is_unsupported(&error) => Vec::new(),
+            Err(error) if error.code().is_some() || error.is_unsupported() => Vec::new(),
             acls => acls?,
         };
         // A broker checks the permission for a name before it looks for the topic.
@@ -187,14 +187,16 @@ impl Admin {
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
         let was_broker = response.error_code != ErrorCode::BROKER_ID_NOT_REGISTERED;
         if was_broker {
-            outcome(response.error_code, response.error_message.as_ref(), context, ())?;
+            outcome(ApiKey::UnregisterBroker, response.error_code, response.error_message.as_ref(), context, ())?;
         }
         let request = UnregisterControllerRequest { controller_id: id };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await;
-        match response.and_then(|response| outcome(response.error_code, response.error_message.as_ref(), context, ())) {
+        match response.and_then(|response| {
+            outcome(ApiKey::UnregisterController, response.error_code, response.error_message.as_ref(), context, ())
+        }) {
             Ok(()) => Ok(true),
             Err(error) if error.code() == Some(ErrorCode::CONTROLLER_ID_NOT_REGISTERED) => Ok(was_broker),
-            Err(error) if was_broker && is_unsupported(&error) => Ok(true),
+            Err(error) if was_broker && error.is_unsupported() => Ok(true),
             Err(error) => Err(error),
         }
     }
@@ -227,10 +229,6 @@ impl Admin {
             }
         }
     }
-}
-
-fn is_unsupported(error: &ClientError) -> bool {
-    matches!(error, ClientError::UnsupportedVersion { .. }) || error.code() == Some(ErrorCode::UNSUPPORTED_VERSION)
 }
 
 /// Returns the votes of the leaving voters. Each is removed if a majority of the remaining voters runs. Voters that are down

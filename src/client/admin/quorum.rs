@@ -75,11 +75,11 @@ impl Admin {
             })
             .await?;
         let context = || "describe the metadata quorum".to_owned();
-        outcome(response.error_code, response.error_message.as_ref(), context, ())?;
+        outcome(ApiKey::DescribeQuorum, response.error_code, response.error_message.as_ref(), context, ())?;
         let partition = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         let partition = partition.ok_or_else(|| unanswered(context()))?;
         let (code, message) = (partition.error_code, partition.error_message.clone());
-        outcome(code, message.as_ref(), context, quorum(partition))
+        outcome(ApiKey::DescribeQuorum, code, message.as_ref(), context, quorum(partition))
     }
 
     /// Adds a voter, after the node has caught up.
@@ -97,7 +97,13 @@ impl Admin {
             ..Default::default()
         };
         let response = self.ask(&request).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || format!("add voter {}", voter.id), ())
+        outcome(
+            ApiKey::AddRaftVoter,
+            response.error_code,
+            response.error_message.as_ref(),
+            || format!("add voter {}", voter.id),
+            (),
+        )
     }
 
     /// Removes a voter.
@@ -107,7 +113,13 @@ impl Admin {
     pub async fn remove_voter(&self, id: NodeId, directory_id: Uuid) -> Result<()> {
         let request = RemoveRaftVoterRequest { voter_id: id, voter_directory_id: directory_id, ..Default::default() };
         let response = self.ask(&request).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || format!("remove voter {id}"), ())
+        outcome(
+            ApiKey::RemoveRaftVoter,
+            response.error_code,
+            response.error_message.as_ref(),
+            || format!("remove voter {id}"),
+            (),
+        )
     }
 
     /// Returns the address of the active controller, as known to a controller.
@@ -118,7 +130,13 @@ impl Admin {
         self.network.any().await?.version(ApiKey::DescribeCluster)?;
         let response = self.ask(&DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() }).await?;
         let message = response.error_message.as_ref();
-        outcome(response.error_code, message, || "look for the active controller".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeCluster,
+            response.error_code,
+            message,
+            || "look for the active controller".to_owned(),
+            (),
+        )?;
         let leads = response.brokers.iter().find(|one| one.broker_id == response.controller_id);
         Ok(leads.and_then(|one| Some((one.host.to_string(), u16::try_from(one.port).ok()?))))
     }

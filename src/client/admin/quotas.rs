@@ -1,9 +1,9 @@
 //! Quotas of users, client ids and addresses: describe and alter.
 
 use strandline_connection::Result;
-use strandline_protocol::Str;
 use strandline_protocol::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use strandline_protocol::messages::describe_client_quotas::{ComponentData, DescribeClientQuotasRequest};
+use strandline_protocol::{ApiKey, Str};
 
 use super::{Admin, outcome, unanswered};
 
@@ -57,7 +57,13 @@ impl Admin {
         let request =
             DescribeClientQuotasRequest { components: wanted.parts().map(component).collect(), strict: false };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || "describe quotas".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeClientQuotas,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "describe quotas".to_owned(),
+            (),
+        )?;
         let each = response.entries.unwrap_or_default().into_iter().map(|entry| {
             let name = |kind: &str| {
                 let part = entry.entity.iter().find(|part| *part.entity_type == *kind)?;
@@ -95,7 +101,7 @@ impl Admin {
             self.ask_until(&request, |response| response.entries.first().map(|entry| entry.error_code)).await?;
         let context = || format!("alter the quotas of {entity}");
         let result = response.entries.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(result.error_code, result.error_message.as_ref(), context, ())
+        outcome(ApiKey::AlterClientQuotas, result.error_code, result.error_message.as_ref(), context, ())
     }
 }
 

@@ -68,15 +68,27 @@ impl Admin {
         };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || "reassign partitions".to_owned(), ())?;
+        outcome(
+            ApiKey::AlterPartitionReassignments,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "reassign partitions".to_owned(),
+            (),
+        )?;
         let each = targets.iter().map(|(partition, _)| {
             let context = || format!("reassign {partition}");
             let topic = response.responses.iter().find(|answer| *answer.name == *partition.topic);
             let answer =
                 topic.and_then(|topic| topic.partitions.iter().find(|one| one.partition_index == partition.partition));
-            let result = answer
-                .ok_or_else(|| unanswered(context()))
-                .and_then(|answer| outcome(answer.error_code, answer.error_message.as_ref(), context, ()));
+            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
+                outcome(
+                    ApiKey::AlterPartitionReassignments,
+                    answer.error_code,
+                    answer.error_message.as_ref(),
+                    context,
+                    (),
+                )
+            });
             (partition.clone(), result)
         });
         Ok(each.collect())
@@ -101,7 +113,13 @@ impl Admin {
         let request = ListPartitionReassignmentsRequest { timeout_ms: self.timeout_ms(), topics };
         let code = |code: ErrorCode| (!code.is_none()).then_some(code);
         let response = self.ask_until(&request, |response| code(response.error_code)).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || "list reassignments".to_owned(), ())?;
+        outcome(
+            ApiKey::ListPartitionReassignments,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "list reassignments".to_owned(),
+            (),
+        )?;
         let mut moving: Vec<Reassignment> = response
             .topics
             .into_iter()

@@ -8,7 +8,6 @@ use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_connection::{ClientError, Result};
 use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{self, CommittedOffset, group_error};
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -16,6 +15,7 @@ use strandline_protocol::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
 };
 use strandline_protocol::messages::share_group_describe::{Member, ShareGroupDescribeRequest};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::groups::{GroupDescription, GroupMember};
 use super::{Admin, outcome, unanswered};
@@ -104,14 +104,20 @@ impl Admin {
             let context = || format!("offsets of share group {id}");
             let response = self.ask_coordinator(id, &request).await?;
             let group = response.groups.into_iter().next().ok_or_else(|| unanswered(context()))?;
-            group_error(&self.network, id, group.error_code, context)?;
+            group_error(ApiKey::DescribeShareGroupOffsets, &self.network, id, group.error_code, context)?;
             let mut jobs = HashMap::new();
             for topic in &group.topics {
                 // A group keeps its state of a deleted topic for a moment.
                 let exists =
                     |code| !matches!(code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
                 for found in topic.partitions.iter().filter(|found| exists(found.error_code)) {
-                    outcome(found.error_code, found.error_message.as_ref(), context, ())?;
+                    outcome(
+                        ApiKey::DescribeShareGroupOffsets,
+                        found.error_code,
+                        found.error_message.as_ref(),
+                        context,
+                        (),
+                    )?;
                     if found.start_offset >= 0 {
                         let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
                         let lag = known(found.lag);
@@ -182,7 +188,9 @@ impl Admin {
         let request = AlterShareGroupOffsetsRequest { group_id: id.into(), topics: topics.collect() };
         let response = offsets::retrying(&self.network, self.timeout, || async {
             let response = self.ask_coordinator(id, &request).await?;
-            group_error(&self.network, id, response.error_code, || format!("set the offsets of share group {id}"))?;
+            group_error(ApiKey::AlterShareGroupOffsets, &self.network, id, response.error_code, || {
+                format!("set the offsets of share group {id}")
+            })?;
             Ok(response)
         })
         .await?;
@@ -190,7 +198,7 @@ impl Admin {
             for found in &topic.partitions {
                 let name = TopicPartition::new(&*topic.topic_name, found.partition_index);
                 let context = || format!("set the offset of share group {id} in {name}");
-                outcome(found.error_code, found.error_message.as_ref(), context, ())?;
+                outcome(ApiKey::AlterShareGroupOffsets, found.error_code, found.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())
@@ -207,7 +215,9 @@ impl Admin {
         if matches!(group.error_code, ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION) {
             return Ok(None);
         }
-        group_error(&self.network, id, group.error_code, || format!("describe group {id}"))?;
+        group_error(ApiKey::ShareGroupDescribe, &self.network, id, group.error_code, || {
+            format!("describe group {id}")
+        })?;
         let member = |member: Member| {
             let topics = member.assignment.topic_partitions.iter();
             let assignment = topics

@@ -3,10 +3,10 @@
 use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
 use strandline_network::offsets::group_error;
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::streams_group_describe::{
     DescribedSubtopology, Member, StreamsGroupDescribeRequest,
 };
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::Admin;
 use super::groups::{GroupDescription, GroupMember};
@@ -23,7 +23,9 @@ impl Admin {
         if matches!(group.error_code, ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::UNSUPPORTED_VERSION) {
             return Ok(None);
         }
-        group_error(&self.network, id, group.error_code, || format!("describe group {id}"))?;
+        group_error(ApiKey::StreamsGroupDescribe, &self.network, id, group.error_code, || {
+            format!("describe group {id}")
+        })?;
         let subtopologies = group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default();
         let members = group.members.iter().map(|member| GroupMember {
             id: member.member_id.to_string(),

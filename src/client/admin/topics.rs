@@ -107,11 +107,20 @@ impl Admin {
                     partitions: (answer.num_partitions >= 0).then_some(answer.num_partitions),
                     replication_factor: (answer.replication_factor >= 0).then_some(answer.replication_factor),
                 };
-                outcome(answer.error_code, answer.error_message.as_ref(), context, created)
+                outcome(ApiKey::CreateTopics, answer.error_code, answer.error_message.as_ref(), context, created)
             });
             (topic.name.clone(), result)
         });
         Ok(each.collect())
+    }
+
+    /// Returns whether a topic whose creation failed with `error` exists. Brokers check permissions before existence.
+    pub async fn already_exists(&self, name: &str, error: &ClientError) -> bool {
+        if !error.is_unavailable() {
+            return error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS);
+        }
+        let described = self.describe_topics(&[name.to_owned()]).await;
+        described.is_ok_and(|topics| topics.iter().all(|(_, topic)| topic.is_ok()))
     }
 
     /// Deletes topics.
@@ -137,9 +146,9 @@ impl Admin {
         let each = names.iter().map(|name| {
             let context = || format!("delete topic {name}");
             let answer = response.responses.iter().find(|answer| answer.name.as_deref() == Some(name));
-            let result = answer
-                .ok_or_else(|| unanswered(context()))
-                .and_then(|answer| outcome(answer.error_code, answer.error_message.as_ref(), context, ()));
+            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
+                outcome(ApiKey::DeleteTopics, answer.error_code, answer.error_message.as_ref(), context, ())
+            });
             (name.clone(), result)
         });
         Ok(each.collect())
@@ -178,7 +187,7 @@ impl Admin {
                 (Some(topic), None) => Ok(topic.clone()),
                 (_, error) => {
                     let code = error.unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                    Err(ClientError::kafka(code, format!("topic {name}")))
+                    Err(ClientError::kafka(code, format!("topic {name}")).for_request(ApiKey::Metadata))
                 }
             };
             (name.clone(), result)
@@ -218,9 +227,9 @@ impl Admin {
         let each = totals.iter().map(|(name, count)| {
             let context = || format!("grow topic {name} to {count} partitions");
             let answer = response.results.iter().find(|answer| *answer.name == **name);
-            let result = answer
-                .ok_or_else(|| unanswered(context()))
-                .and_then(|answer| outcome(answer.error_code, answer.error_message.as_ref(), context, ()));
+            let result = answer.ok_or_else(|| unanswered(context())).and_then(|answer| {
+                outcome(ApiKey::CreatePartitions, answer.error_code, answer.error_message.as_ref(), context, ())
+            });
             (name.clone(), result)
         });
         Ok(each.collect())
@@ -266,7 +275,10 @@ impl Admin {
             let Some((leader, _)) = view.leader(&partition.topic, partition.partition) else {
                 let code = view.errors.get(partition.topic.as_str()).copied();
                 let code = code.unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-                done.lock().insert(partition.clone(), Err(ClientError::kafka(code, format!("records of {partition}"))));
+                done.lock().insert(
+                    partition.clone(),
+                    Err(ClientError::kafka(code, format!("records of {partition}")).for_request(ApiKey::DeleteRecords)),
+                );
                 continue;
             };
             let partitions = requests.entry(leader).or_default().entry(&partition.topic).or_default();
@@ -280,7 +292,7 @@ impl Admin {
                 for answer in topic.partitions {
                     let partition = TopicPartition::new(topic.name.to_string(), answer.partition_index);
                     let context = || format!("delete records of {partition}");
-                    match outcome(answer.error_code, None, context, answer.low_watermark) {
+                    match outcome(ApiKey::DeleteRecords, answer.error_code, None, context, answer.low_watermark) {
                         Err(error) if error.retriable() => again = Some(error),
                         result => {
                             done.lock().insert(partition, result);

@@ -15,7 +15,7 @@ use strandline_protocol::messages::list_transactions::ListTransactionsRequest;
 use strandline_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
-use strandline_protocol::{ErrorCode, Request};
+use strandline_protocol::{ApiKey, ErrorCode, Request};
 
 use super::{Admin, PerItemResults, outcome, unanswered};
 
@@ -97,7 +97,7 @@ impl Admin {
                     "{state} is not a valid transaction state (for example, {OPEN})"
                 )));
             }
-            outcome(response.error_code, None, context, response.transaction_states)
+            outcome(ApiKey::ListTransactions, response.error_code, None, context, response.transaction_states)
         });
         let found = listed.await?.into_iter().map(|one| TransactionListing {
             id: one.transactional_id.to_string(),
@@ -131,7 +131,7 @@ impl Admin {
             let context = || format!("describe the transaction of {id}");
             let response = self.ask_transaction_coordinator(id, &request).await?;
             let found = response.transaction_states.into_iter().next().ok_or_else(|| unanswered(context()))?;
-            outcome(found.error_code, None, context, ())?;
+            outcome(ApiKey::DescribeTransactions, found.error_code, None, context, ())?;
             let partitions = found.topics.iter().flat_map(|topic| {
                 topic.partitions.iter().map(|index| TopicPartition::new(topic.topic.to_string(), *index))
             });
@@ -157,6 +157,12 @@ impl Admin {
         if self.describe_transaction(id).await?.state != OPEN {
             return Ok(false);
         }
+        self.fence_producer(id).await?;
+        Ok(true)
+    }
+
+    /// Fences the producer with this transactional id, which aborts its open transaction.
+    pub(crate) async fn fence_producer(&self, id: &str) -> Result<()> {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.into()),
             transaction_timeout_ms: TIMEOUT_MS,
@@ -164,7 +170,7 @@ impl Admin {
         };
         offsets::retrying(&self.network, self.timeout, || async {
             let response = self.ask_transaction_coordinator(id, &request).await?;
-            outcome(response.error_code, None, || format!("abort the transaction of {id}"), true)
+            outcome(ApiKey::InitProducerId, response.error_code, None, || format!("abort the transaction of {id}"), ())
         })
         .await
     }
@@ -222,7 +228,7 @@ impl Admin {
             let response = self.network.call(leader, &request).await?;
             let written = response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
             let code = written.map(|partition| partition.error_code).next().ok_or_else(|| unanswered(context()))?;
-            outcome(code, None, context, ())
+            outcome(ApiKey::WriteTxnMarkers, code, None, context, ())
         })
         .await
     }
@@ -255,7 +261,13 @@ impl Admin {
                     let name = TopicPartition::new(topic.name.to_string(), partition.partition_index);
                     let context = || format!("producers of {name}");
                     let message = partition.error_message.as_ref();
-                    let producers = outcome(partition.error_code, message, context, partition.active_producers)?;
+                    let producers = outcome(
+                        ApiKey::DescribeProducers,
+                        partition.error_code,
+                        message,
+                        context,
+                        partition.active_producers,
+                    )?;
                     let producers = producers.into_iter().filter(|producer| producer.current_txn_start_offset >= 0);
                     open.extend(producers.map(|producer| HangingTransaction {
                         partition: name.clone(),
@@ -273,7 +285,7 @@ impl Admin {
     }
 
     async fn ask_transaction_coordinator<R: Request>(&self, id: &str, request: &R) -> Result<R::Response> {
-        let node = self.network.transaction_coordinator(id).await?;
+        let node = self.network.transaction_coordinator(id).await.map_err(|error| error.for_request(R::KEY))?;
         if !self.network.view().brokers.contains_key(&node) {
             self.network.refresh(MetadataRequestScope::Topics(&[]), false).await?;
         }

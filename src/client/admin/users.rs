@@ -6,11 +6,11 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use strandline_connection::{ClientError, Result};
-use strandline_protocol::Str;
 use strandline_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
 use strandline_protocol::messages::describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, UserName};
+use strandline_protocol::{ApiKey, Str};
 use strandline_security::Secret;
 use strandline_security::sasl::SaslMechanism;
 use strandline_security::sasl::scram::{LEAST_ITERATIONS, ScramHashAlgorithm};
@@ -35,13 +35,25 @@ impl Admin {
         let names = users.iter().map(|user| UserName { name: Str::from(user.as_str()) }).collect();
         let request = DescribeUserScramCredentialsRequest { users: (!users.is_empty()).then_some(names) };
         let response = self.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(response.error_code, response.error_message.as_ref(), || "describe users".to_owned(), ())?;
+        outcome(
+            ApiKey::DescribeUserScramCredentials,
+            response.error_code,
+            response.error_message.as_ref(),
+            || "describe users".to_owned(),
+            (),
+        )?;
         let each = response.results.into_iter().map(|found| {
             let known = |code: i8| MECHANISMS.iter().find(|(.., known)| *known == code).map(|(name, ..)| *name);
             let infos = found.credential_infos.iter();
             let mechanisms = infos.filter_map(|info| Some((known(info.mechanism)?, info.iterations))).collect();
             let context = || format!("describe user {}", found.user);
-            let result = outcome(found.error_code, found.error_message.as_ref(), context, mechanisms);
+            let result = outcome(
+                ApiKey::DescribeUserScramCredentials,
+                found.error_code,
+                found.error_message.as_ref(),
+                context,
+                mechanisms,
+            );
             (found.user.to_string(), result)
         });
         Ok(each.collect())
@@ -125,6 +137,6 @@ impl Admin {
         let response = self.ask_until(&request, first).await?;
         let context = || format!("alter user {user}");
         let result = response.results.into_iter().next().ok_or_else(|| unanswered(context()))?;
-        outcome(result.error_code, result.error_message.as_ref(), context, ())
+        outcome(ApiKey::AlterUserScramCredentials, result.error_code, result.error_message.as_ref(), context, ())
     }
 }

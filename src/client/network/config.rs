@@ -43,6 +43,8 @@ pub struct NetworkConfig {
     pub connect_timeout: Duration,
     /// TLS and authentication.
     pub security: ClientSecurity,
+    /// `partitioner`, for key lookups.
+    pub partitioner: Partitioner,
 }
 
 /// A delay that doubles with each failure, up to a limit, with 20 percent of jitter.
@@ -131,6 +133,7 @@ impl NetworkConfig {
             metadata_max_age: ms(values.get(client::METADATA_MAX_AGE_MS)),
             max_idle: (idle >= 0).then(|| ms(idle)),
             connect_timeout: ms(values.get(client::SOCKET_CONNECTION_SETUP_TIMEOUT_MS)),
+            partitioner: Partitioner::new(values),
             security: security.map_err(|error| ClientError::invalid(error.to_string()))?,
         })
     }
@@ -156,6 +159,40 @@ fn parse_server(server: &str) -> Option<(String, u16)> {
         return None;
     }
     Some((host.to_owned(), port.parse().ok().filter(|port| *port != 0)?))
+}
+
+/// The values of `partitioner`, which behave as in librdkafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Partitioner {
+    /// Java's murmur2 hash. Null keys go to any partition.
+    Murmur2Random,
+    /// Java's murmur2 hash. A null key counts as empty.
+    Murmur2,
+    /// CRC-32. Null and empty keys go to any partition.
+    ConsistentRandom,
+    /// CRC-32. A null key counts as empty.
+    Consistent,
+    /// Sarama's FNV-1a hash. Null keys go to any partition.
+    Fnv1aRandom,
+    /// Sarama's FNV-1a hash. A null key counts as empty.
+    Fnv1a,
+    /// Keys are ignored.
+    Random,
+}
+
+impl Partitioner {
+    fn new(values: &ConfigValues) -> Partitioner {
+        match values.get(client::PARTITIONER).to_ascii_lowercase().as_str() {
+            "murmur2" => Partitioner::Murmur2,
+            "consistent_random" => Partitioner::ConsistentRandom,
+            "consistent" => Partitioner::Consistent,
+            "fnv1a_random" => Partitioner::Fnv1aRandom,
+            "fnv1a" => Partitioner::Fnv1a,
+            "random" => Partitioner::Random,
+            // The table of keys allows no other names.
+            _ => Partitioner::Murmur2Random,
+        }
+    }
 }
 
 /// The configuration of a producer.
@@ -187,8 +224,8 @@ pub struct ProducerConfig {
     pub request_timeout: Duration,
     /// `max.in.flight.requests.per.connection`
     pub max_in_flight: usize,
-    /// `partitioner.ignore.keys`
-    pub ignore_keys: bool,
+    /// `partitioner` and `partitioner.ignore.keys`
+    pub partitioner: Partitioner,
     /// `retry.backoff.ms` and `retry.backoff.max.ms`
     pub retry: Backoff,
     /// `transactional.id` and `transaction.timeout.ms`
@@ -231,7 +268,11 @@ impl ProducerConfig {
             delivery_timeout: ms(rules::delivery_timeout_ms(values)),
             request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
             max_in_flight: values.get(producer::MAX_IN_FLIGHT_REQUESTS_PER_CONNECTION) as usize,
-            ignore_keys: values.get(producer::PARTITIONER_IGNORE_KEYS),
+            partitioner: if values.get(producer::PARTITIONER_IGNORE_KEYS) {
+                Partitioner::Random
+            } else {
+                Partitioner::new(values)
+            },
             retry: Backoff::of_retries(values),
             transactional: values
                 .get(producer::TRANSACTIONAL_ID)

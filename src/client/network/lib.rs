@@ -25,5 +25,7 @@ pub mod metadata;
 mod network;
 pub mod notices;
 pub mod offsets;
+#[cfg(test)]
+mod slow_link_tests;
 
 pub use network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};

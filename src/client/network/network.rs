@@ -161,7 +161,9 @@ impl NetworkClient {
     /// Returns who lacks a permission, if a request was refused for that reason.
     fn lacks(&self, code: ErrorCode) -> Option<String> {
         let user = self.user().filter(|_| code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
-        Some(format!("this client is user {user}"))
+        Some(format!(
+            "user {user} needs a permission on the topic: READ to consume, WRITE to produce, or CREATE to create it"
+        ))
     }
 
     /// Returns the current failures that keep this client from its cluster.
@@ -424,7 +426,7 @@ impl NetworkClient {
         }
     }
 
-    /// Opens a connection, and logs early if it takes long.
+    /// Opens a connection, and logs early if the broker stops responding.
     async fn open(
         &self,
         (host, port, _): &(String, u16, BrokerConnectionPurpose),
@@ -440,19 +442,26 @@ impl NetworkClient {
             }
             _ => String::new(),
         };
-        let stage = Mutex::new(ConnectStage::Connecting);
+        let (progress, mut stage) = tokio::sync::watch::channel(ConnectStage::Connecting);
+        let on_progress = |reached| _ = progress.send_replace(reached);
         let opening = async {
             let options = self.config.connections();
-            let opened = Connection::dial_watched(&self.connector, host, *port, options, &stage).await;
-            let stage = *stage.lock();
+            let opened = Connection::dial_watched(&self.connector, host, *port, options, &on_progress).await;
+            let stage = *progress.borrow();
             opened.map_err(|error| if stage <= ConnectStage::Handshaking { error.with(&origin) } else { error })
         };
         let mut opening = std::pin::pin!(opening);
-        tokio::select! {
-            opened = &mut opening => return opened,
-            () = clock.sleep(2 * EARLY) => {}
+        loop {
+            // The earlier steps show how distant the broker is.
+            let patience = 2 * EARLY + clock.monotonic().saturating_sub(began);
+            tokio::select! {
+                biased;
+                opened = &mut opening => return opened,
+                _ = stage.changed() => {}
+                () = clock.sleep(patience) => break,
+            }
         }
-        let late = stage.lock().silence();
+        let late = stage.borrow().silence();
         self.troubles.failed_since(
             address,
             began,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
-use strandline_connection::{ClientError, Result};
+use strandline_connection::{ClientError, Result, TransferProgress};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
@@ -51,7 +51,7 @@ pub struct ListedOffset {
 }
 
 /// Retries `attempt` until it succeeds, fails with an error that is not retriable, or `within` is over. Logs early why
-/// it fails.
+/// it fails. An attempt outlasts `within` while its transfer is making progress.
 pub async fn retrying<T, F>(network: &NetworkClient, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -59,12 +59,13 @@ where
     let began = network.connector().clock.monotonic();
     let mut attempts = RetryState { network, within, began, failures: 0, logged: false, last: None };
     loop {
+        let progress = TransferProgress::current();
         let error = tokio::select! {
-            result = attempt() => match result {
+            result = progress.track(attempt()) => match result {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             },
-            () = attempts.late() => return Err(attempts.timed_out()),
+            () = attempts.late(&progress) => return Err(attempts.timed_out()),
         };
         attempts.failed(error).await?;
     }
@@ -87,11 +88,15 @@ impl RetryState<'_> {
     }
 
     /// Returns when the time is over.
-    async fn late(&self) {
+    async fn late(&self, progress: &TransferProgress) {
         let clock = &self.network.connector().clock;
-        clock.sleep(self.left()).await;
-        while !self.left().is_zero() {
-            clock.sleep(self.left()).await;
+        let remaining = || {
+            let deadline = self.network.deadline(self.began.max(progress.latest()), self.within);
+            deadline.saturating_sub(clock.monotonic())
+        };
+        clock.sleep(remaining()).await;
+        while !remaining().is_zero() {
+            clock.sleep(remaining()).await;
         }
     }
 
@@ -254,7 +259,8 @@ pub fn list_offsets_each<'a>(
             let (leader, epoch) = match view.leader_or_error(partition) {
                 Ok(leader) => leader,
                 Err(code) => {
-                    let error = ClientError::kafka(code, format!("offsets of {partition}"));
+                    let error =
+                        ClientError::kafka(code, format!("offsets of {partition}")).for_request(ApiKey::ListOffsets);
                     leaderless.push((partition.clone(), Err(error)));
                     continue;
                 }
@@ -309,7 +315,8 @@ pub fn list_offsets_each<'a>(
                             timestamp: answer.timestamp,
                             leader_epoch: answer.leader_epoch,
                         }),
-                        code => Err(ClientError::kafka(code, format!("offsets of {partition}"))),
+                        code => Err(ClientError::kafka(code, format!("offsets of {partition}"))
+                            .for_request(ApiKey::ListOffsets)),
                     };
                     results.push((partition, result));
                 }

@@ -9,7 +9,7 @@ use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::NetworkClient;
-use strandline_network::config::{Backoff, NetworkConfig};
+use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
 use strandline_network::offsets::{EARLIEST, LATEST, epoch_end, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
 use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
@@ -179,6 +179,7 @@ impl IcebergTables {
                 metadata_max_age: Duration::from_secs(300),
                 max_idle: None,
                 connect_timeout: Duration::from_secs(10),
+                partitioner: Partitioner::Murmur2Random,
                 security: connector.security.clone(),
             };
             NetworkClient::new(connector, config)

@@ -11,6 +11,7 @@ use strandline_admin::configs::ConfigResource;
 use strandline_admin::health::ClusterHealth;
 use strandline_admin::quorum::{QuorumDescription, QuorumReplica};
 use strandline_admin::reassign::Reassignment;
+use strandline_client::ClientError;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_config::ConfigScope;
 use strandline_metadata::topic_name::is_internal;
@@ -131,7 +132,11 @@ struct Status {
     id: Option<String>,
     controller: Option<NodeId>,
     brokers: Vec<DescribedBroker>,
-    quorum: QuorumDescription,
+    quorum: Option<QuorumDescription>,
+    /// The optional requests that the cluster denied or does not support.
+    omissions: Vec<ClientError>,
+    has_reassignments: bool,
+    has_all_min_isrs: bool,
     partitions: Vec<Partition>,
     topics: usize,
     health: ClusterHealth,
@@ -195,11 +200,18 @@ impl Status {
         let admin = source.as_ref().unwrap_or(admin);
         let cluster = admin.describe_cluster().await?;
         let brokers = admin.describe_brokers().await?;
-        let quorum = admin.describe_quorum().await?;
+        let mut omissions = Vec::new();
+        let described = admin.describe_quorum().await;
+        let uses_zookeeper = described.as_ref().is_err_and(ClientError::is_unsupported);
+        let quorum = optional(described, &mut omissions)?;
         let topics = admin.list_topics(true).await?;
-        let moving = admin.list_reassignments(None).await?;
-        let moving: HashMap<&TopicPartition, &Reassignment> = moving.iter().map(|one| (&one.partition, one)).collect();
-        let mins = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
+        let moving = optional(admin.list_reassignments(None).await, &mut omissions)?;
+        let has_reassignments = moving.is_some();
+        let moving: HashMap<&TopicPartition, &Reassignment> =
+            moving.iter().flatten().map(|one| (&one.partition, one)).collect();
+        let (mins, denial) = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
+        let has_all_min_isrs = denial.is_none();
+        omissions.extend(denial);
         let mut partitions = Vec::new();
         for topic in &topics {
             for (index, view) in (0..).zip(&topic.partitions) {
@@ -209,9 +221,24 @@ impl Status {
             }
         }
         let topics = topics.len();
-        // The controller in the metadata for clients may be any broker.
-        let controller = Some(quorum.leader).filter(|leader| *leader >= 0);
-        Ok(Status { id: cluster.id, controller, brokers, quorum, partitions, topics, health })
+        let controller = match &quorum {
+            Some(quorum) => Some(quorum.leader).filter(|leader| *leader >= 0),
+            None if uses_zookeeper => cluster.controller,
+            // With KRaft, the controller in the metadata for clients may be any broker.
+            None => health.controller(),
+        };
+        Ok(Status {
+            id: cluster.id,
+            controller,
+            brokers,
+            quorum,
+            omissions,
+            has_reassignments,
+            has_all_min_isrs,
+            partitions,
+            topics,
+            health,
+        })
     }
 
     /// Waits until all brokers are active and all replicas are in sync, and prints what it waits for when that changes.
@@ -261,18 +288,23 @@ impl Status {
         self.partitions.iter().filter(|partition| is_so(partition)).count()
     }
 
-    /// Returns the number of partitions with each problem, with its label.
-    fn counts(&self) -> [(&'static str, usize); 5] {
+    /// Returns the number of partitions with each problem, with its label. The number is `None` if it could not be checked.
+    fn counts(&self) -> [(&'static str, Option<usize>); 5] {
+        let checked = |count: usize| (count > 0 || self.has_all_min_isrs).then_some(count);
         [
-            ("without leader", self.count(|partition| partition.view.leader.is_none())),
-            ("under-replicated", self.count(|partition| partition.is_under_replicated)),
-            ("under min ISR", self.count(Partition::is_under_min_isr)),
-            ("at min ISR", self.count(Partition::is_at_min_isr)),
-            ("moving", self.count(|partition| partition.is_moving)),
+            ("without leader", Some(self.count(|partition| partition.view.leader.is_none()))),
+            ("under-replicated", Some(self.count(|partition| partition.is_under_replicated))),
+            ("under min ISR", checked(self.count(Partition::is_under_min_isr))),
+            ("at min ISR", checked(self.count(Partition::is_at_min_isr))),
+            ("moving", self.has_reassignments.then(|| self.count(|partition| partition.is_moving))),
         ]
     }
 
     fn write(&self, output: &mut Output, as_json: bool) -> Result<(), Failure> {
+        for error in &self.omissions {
+            eprintln!("strandline: not shown: {error}");
+        }
+
         let broker_columns = ["broker", "address", "rack", "state", "leads", "replicas", "in_sync"];
         let quorum_columns = ["node", "part", "directory", "log_end_offset", "lag"];
         let partition_columns = ["topic", "partition", "leader", "replicas", "isr", "min_isr", "trouble"];
@@ -288,7 +320,7 @@ impl Status {
                 "partitions": self.partitions.len(),
                 "counts": counts.collect::<serde_json::Map<_, _>>(),
                 "brokers": named(&broker_columns, self.broker_rows()),
-                "quorum": named(&quorum_columns, self.quorum_rows()),
+                "quorum": self.quorum.as_ref().map(|quorum| named(&quorum_columns, Status::quorum_rows(quorum))),
                 "troubles": named(&partition_columns, self.partitions.iter().filter_map(trouble_row).collect()),
                 "health": named(&health::COLUMNS, health::rows(&self.health)),
                 "problems": health::problems(&self.health),
@@ -297,18 +329,22 @@ impl Status {
             return Ok(());
         }
         let id = self.id.as_deref().unwrap_or("without id");
-        let controller = self.controller.map_or("no controller".to_owned(), |id| format!("controller {id}"));
+        let absent = if self.quorum.is_some() { "no controller" } else { "controller unknown" };
+        let controller = self.controller.map_or(absent.to_owned(), |id| format!("controller {id}"));
         let brokers = counted(self.brokers.len() as u64, "broker", "brokers");
         writeln!(output, "Cluster {id}: {brokers}, {controller}")?;
         write_table(output, &broker_columns, self.broker_rows())?;
-        let voters = counted(self.quorum.voters.len() as u64, "voter", "voters");
-        let observers = counted(self.quorum.observers.len() as u64, "observer", "observers");
-        writeln!(output, "\nQuorum of {voters} and {observers}, epoch {}", self.quorum.epoch)?;
-        write_table(output, &quorum_columns, self.quorum_rows())?;
+        if let Some(quorum) = &self.quorum {
+            let voters = counted(quorum.voters.len() as u64, "voter", "voters");
+            let observers = counted(quorum.observers.len() as u64, "observer", "observers");
+            writeln!(output, "\nQuorum of {voters} and {observers}, epoch {}", quorum.epoch)?;
+            write_table(output, &quorum_columns, Status::quorum_rows(quorum))?;
+        }
         health::write(&self.health, output)?;
         let partitions = counted(self.partitions.len() as u64, "partition", "partitions");
         let topics = counted(self.topics as u64, "topic", "topics");
-        let counts = self.counts().into_iter().filter(|(_, count)| *count > 0);
+        let counts =
+            self.counts().into_iter().filter_map(|(word, count)| Some((word, count.filter(|count| *count > 0)?)));
         let counts: Vec<String> = counts.map(|(word, count)| format!("{count} {word}")).collect();
         let well = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
         writeln!(output, "\n{partitions} of {topics}: {well}")?;
@@ -337,8 +373,7 @@ impl Status {
     }
 
     /// Returns the rows of controllers and observers, with their lag behind the leader.
-    fn quorum_rows(&self) -> Vec<Vec<Value>> {
-        let quorum = &self.quorum;
+    fn quorum_rows(quorum: &QuorumDescription) -> Vec<Vec<Value>> {
         let end = quorum.voters.iter().find(|one| one.id == quorum.leader).and_then(|leader| leader.log_end_offset);
         let row = |one: &QuorumReplica, part: &str| {
             let part = if one.id == quorum.leader { "leader" } else { part };
@@ -381,6 +416,17 @@ impl Status {
     }
 }
 
+/// Returns `None`, and records why, if the cluster denies or does not support a request.
+fn optional<T>(result: Result<T, ClientError>, omissions: &mut Vec<ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.is_unavailable() => {
+            omissions.push(error);
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
 /// Returns the row of a partition, if it has a problem.
 fn trouble_row(partition: &Partition) -> Option<Vec<Value>> {
     let (Partition { id, view, min_isr, .. }, troubles) = (partition, partition.troubles());
@@ -403,22 +449,25 @@ pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<V
     table.write(output, false)
 }
 
-/// Returns `min.insync.replicas` of the topics with several replicas.
+/// Returns `min.insync.replicas` of the topics with several replicas, and the first denial.
 async fn min_isrs<'a>(
     admin: &Admin,
     topics: impl Iterator<Item = &'a CachedTopicMetadata>,
-) -> Result<BTreeMap<String, usize>, Failure> {
+) -> Result<(BTreeMap<String, usize>, Option<ClientError>), Failure> {
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
     let resources: Vec<ConfigResource> =
         replicated.map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
     let mut mins = BTreeMap::new();
+    let mut denials = Vec::new();
     for (resource, configs) in admin.describe_configs(&resources, false).await? {
         // A topic that was deleted meanwhile has no configs.
-        let (ConfigResource::Topic(name), Ok(configs)) = (resource, configs) else { continue };
+        let (ConfigResource::Topic(name), Ok(Some(configs))) = (resource, optional(configs, &mut denials)) else {
+            continue;
+        };
         let min = configs.into_iter().find(|config| config.name == "min.insync.replicas");
         if let Some(min) = min.and_then(|min| min.value?.parse().ok()) {
             mins.insert(name, min);
         }
     }
-    Ok(mins)
+    Ok((mins, denials.into_iter().next()))
 }

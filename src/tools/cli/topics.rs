@@ -15,7 +15,6 @@ use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{
     EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED, MAX_TIMESTAMP,
 };
-use strandline_protocol::ErrorCode;
 
 use super::Failure;
 use super::connect::{self, Connect, pair};
@@ -148,10 +147,12 @@ impl Topics {
                 };
                 let mut table = Table::new(&["topic", "partitions", "replication_factor", "topic_id"]);
                 let mut results = admin.create_topics(&[topic], false).await?;
-                results.retain(|(_, result)| {
-                    let code = result.as_ref().err().and_then(|error| error.code());
-                    !(*if_not_exists && code == Some(ErrorCode::TOPIC_ALREADY_EXISTS))
-                });
+                if *if_not_exists
+                    && let [(_, Err(error))] = results.as_slice()
+                    && admin.already_exists(name, error).await
+                {
+                    results.clear();
+                }
                 let done = each(results, |name, created| {
                     let id = (!created.id.is_zero()).then(|| created.id.to_string());
                     table.row([json!(name), json!(created.partitions), json!(created.replication_factor), json!(id)]);
@@ -188,8 +189,16 @@ impl Topics {
         let resources: Vec<_> = topics.iter().map(|topic| ConfigResource::Topic(topic.name.to_string())).collect();
         let configs = admin.describe_configs(&resources, false).await?;
         for (index, (topic, (_, configs))) in topics.iter().zip(configs).enumerate() {
+            let configs = match configs {
+                Err(error) if error.is_unavailable() => {
+                    eprintln!("strandline: not shown: {error}");
+                    None
+                }
+                configs => Some(configs?),
+            };
+            let has_configs = configs.is_some();
             // The configs that are set for this topic; the others are defaults of the broker or of Kafka.
-            let set = configs?.into_iter().filter(|config| config.source == SET_FOR_TOPIC);
+            let set = configs.into_iter().flatten().filter(|config| config.source == SET_FOR_TOPIC);
             let set: Vec<_> = set.map(|config| (config.name, config.value.unwrap_or_default())).collect();
             let columns = &["partition", "leader", "leader_epoch", "replicas", "isr"];
             let rows = topic.partitions.iter().enumerate().map(|(index, partition)| {
@@ -199,7 +208,7 @@ impl Topics {
             if self.json {
                 let names = columns.map(str::to_owned);
                 let partitions: Vec<Value> = rows.map(|row| names.iter().cloned().zip(row).collect()).collect();
-                let configs: Value = set.into_iter().collect();
+                let configs: Option<Value> = has_configs.then(|| set.into_iter().collect());
                 let topic = json!({
                     "topic": &*topic.name,
                     "topic_id": topic.id.to_string(),

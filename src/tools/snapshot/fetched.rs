@@ -321,6 +321,18 @@ impl Fetched<'_> {
         let added = FetchedTopic { ids: (topic.id, id), tombstone_ms: u128::MAX, has_gaps: false };
         let added = self.topics.entry(topic.name.to_string()).or_insert(added);
         for (_, configs) in described {
+            if let Err(error) = &configs
+                && error.is_unavailable()
+            {
+                self.copy.notes.push(format!(
+    "the snapshot does not include the configs of topic {}, so it is restored without a retention limit or \
+                     compaction: {error}",
+    topic.name
+));
+                // The default retention could delete records that the source keeps.
+                self.copy.image.set_config((ResourceType::Topic, &topic.name), key::RETENTION_MS.name(), Some("-1"))?;
+                continue;
+            }
             for config in configs? {
                 let (name, value) = (&config.name, config.value.as_deref());
                 if name == key::DELETE_RETENTION_MS.name() {

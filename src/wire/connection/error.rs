@@ -9,6 +9,8 @@ use strandline_config::ConfigError;
 use strandline_protocol::{ApiKey, DecodeError, EncodeError, ErrorCode};
 use strandline_record::BatchError;
 
+use crate::requirements;
+
 /// Returns the message about this error with the name of its code. The code's general text, which may name another
 /// cause, is used only if there is no message.
 fn explanation(code: ErrorCode, message: Option<&str>) -> String {
@@ -26,9 +28,18 @@ pub fn lost(end: Offset, position: Offset) -> String {
     }
 }
 
-/// Returns the reason for a timeout, as the end of its sentence.
+/// Returns an optional reason, as the end of a sentence.
 fn reason(cause: Option<&str>) -> String {
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+}
+
+fn buffer_full(waited: Option<Duration>) -> String {
+    match waited {
+        Some(waited) => format!("has been full for {} ms (max.block.ms)", waited.as_millis()),
+        None => "is full, and an asynchronous send cannot block: await earlier deliveries before sending more, or \
+                 raise buffer.memory"
+            .to_owned(),
+    }
 }
 
 /// An error of a client.
@@ -75,7 +86,7 @@ pub enum ClientError {
         cause: Arc<str>,
     },
     /// The broker and this client have no common version of an API.
-    #[error("{address} supports {api} versions {broker}, but this client supports {client}")]
+    #[error("{address} supports {api} versions {broker}, but this client supports {client}{}", reason(requirements::release(*api)))]
     UnsupportedVersion {
         /// The broker.
         address: Arc<str>,
@@ -136,13 +147,13 @@ pub enum ClientError {
         /// The consumer's position: the offset after the last record that it has read.
         position: Offset,
     },
-    /// `buffer.memory` was used up for `max.block.ms`.
-    #[error("buffer.memory ({limit} bytes) has been full for {} ms (max.block.ms)", after.as_millis())]
+    /// `buffer.memory` is used up.
+    #[error("buffer.memory ({limit} bytes) {}", buffer_full(*after))]
     BufferFull {
         /// `buffer.memory`, in bytes.
         limit: usize,
-        /// How long the producer waited.
-        after: Duration,
+        /// How long the producer waited; `None` for an asynchronous send, which cannot wait.
+        after: Option<Duration>,
     },
     /// The producer, consumer or client was closed.
     #[error("the {0} is closed")]
@@ -174,7 +185,50 @@ impl ClientError {
         if code == ErrorCode::CORRUPT_MESSAGE {
             return ClientError::CorruptLog { partition: partition.clone(), message: message.map(Into::into) };
         }
-        ClientError::with_message(code, format!("fetch of {partition}"), message)
+        ClientError::with_message(code, format!("fetch of {partition}"), message).for_request(ApiKey::Fetch)
+    }
+
+    /// Adds the permission or Kafka release that `api` requires, if the broker rejected the request for lack of it.
+    pub fn for_request(mut self, api: ApiKey) -> ClientError {
+        let ClientError::Kafka { code, message, .. } = &mut self else { return self };
+        let requirement = match (*code, api) {
+            // Some releases advertise these APIs, but have them disabled.
+            (ErrorCode::UNSUPPORTED_VERSION, ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat) => {
+                requirements::release(api).map(str::to_owned)
+            }
+            _ => requirements::permission(api, *code),
+        };
+        let Some(requirement) = requirement else { return self };
+
+        let text = match message.as_deref().filter(|text| !text.is_empty() && *text != code.message()) {
+            Some(text) => format!("{}; {requirement}", text.trim_end_matches('.')),
+            None => requirement,
+        };
+        *message = Some(text.into());
+        self
+    }
+
+    /// Returns whether the user lacks a permission.
+    pub fn is_denied(&self) -> bool {
+        matches!(
+            self.code(),
+            Some(
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED
+                    | ErrorCode::GROUP_AUTHORIZATION_FAILED
+                    | ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+                    | ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+            )
+        )
+    }
+
+    /// Returns whether the cluster does not support the request.
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, ClientError::UnsupportedVersion { .. }) || self.code() == Some(ErrorCode::UNSUPPORTED_VERSION)
+    }
+
+    /// Returns whether the request is denied, unsupported or against a policy. Callers then omit optional information.
+    pub fn is_unavailable(&self) -> bool {
+        self.is_denied() || self.is_unsupported() || self.code() == Some(ErrorCode::POLICY_VIOLATION)
     }
 
     /// Creates the error of a user who may write to none of these topics.

@@ -4,6 +4,9 @@
 //! oldest request without one. A caller may give up at any time; its response is then read and dropped. If the stream
 //! ends, or a response is late, the whole connection is closed and every caller gets an error.
 //!
+//! A timeout counts from the last progress: bytes received, or bytes of the oldest request sent. Later requests do not count,
+//! because the send buffer accepts them even if the broker is gone.
+//!
 //! The first request is ApiVersions. A broker that does not support its version answers in version 0 with its supported
 //! versions; the request is then repeated in one of these. Each later request uses the highest version that both sides
 //! support. If the client's configuration has TLS or authentication, these come first (`login`).
@@ -14,7 +17,9 @@ mod connector;
 mod error;
 mod login;
 mod probe;
+mod progress;
 mod read;
+mod requirements;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 
@@ -25,7 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
@@ -42,6 +47,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 pub use connector::ConnectionFactory;
 pub use error::{ClientError, Result, lost};
 use login::{Reauthentication, renew};
+pub use progress::TransferProgress;
 use read::{is_other_server, read};
 
 /// The configuration of a connection.
@@ -89,8 +95,10 @@ struct ConnectionState {
     is_ordered: AtomicBool,
     /// Milliseconds on the monotonic clock.
     last_used: AtomicU64,
-    /// Since when the next response is awaited, in milliseconds on the monotonic clock.
+    /// Since when the next response has been awaited without progress, in milliseconds on the monotonic clock.
     awaited_since: AtomicU64,
+    /// When a partly transferred message last advanced, in milliseconds on the monotonic clock.
+    partial_transfer_at: AtomicU64,
     /// Until when no request is sent, because a quota is exceeded; in milliseconds on the monotonic clock.
     muted_until: AtomicU64,
 }
@@ -156,10 +164,10 @@ impl Connection {
         port: u16,
         options: ConnectionOptions,
     ) -> Result<Arc<Connection>> {
-        Connection::dial_watched(connector, host, port, options, &Mutex::default()).await
+        Connection::dial_watched(connector, host, port, options, &|_| {}).await
     }
 
-    /// Like [`Connection::dial`]; `stage` says at any time how far the attempt has come.
+    /// Like [`Connection::dial`], and calls `on_progress` with the current stage after each step.
     ///
     /// # Errors
     /// The errors of [`Connection::dial`].
@@ -168,7 +176,7 @@ impl Connection {
         host: &'a str,
         port: u16,
         options: ConnectionOptions,
-        stage: &'a Mutex<ConnectStage>,
+        on_progress: &'a (dyn Fn(ConnectStage) + Sync),
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
             let address: Arc<str> = format!("{host}:{port}").into();
@@ -184,7 +192,7 @@ impl Connection {
                 }
             };
             if let Some(tls) = &connector.security.tls {
-                *stage.lock() = ConnectStage::Handshaking;
+                on_progress(ConnectStage::Handshaking);
                 let within = options.request_timeout;
                 stream = tokio::select! {
                     stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
@@ -193,10 +201,10 @@ impl Connection {
                     }
                 };
             }
-            *stage.lock() = ConnectStage::Asking;
+            on_progress(ConnectStage::Asking);
             let connection = Connection::open(connector, stream, address, options).await?;
-            *stage.lock() = ConnectStage::LoggingIn;
-            connection.log_in().await?;
+            on_progress(ConnectStage::LoggingIn);
+            connection.log_in(&|| on_progress(ConnectStage::LoggingIn)).await?;
             Ok(connection)
         })
     }
@@ -225,6 +233,7 @@ impl Connection {
             is_ordered: AtomicBool::new(false),
             last_used: AtomicU64::new(connector.clock.monotonic().as_millis() as u64),
             awaited_since: AtomicU64::new(0),
+            partial_transfer_at: AtomicU64::new(0),
             muted_until: AtomicU64::new(0),
         });
         let (renewals, due) = mpsc::unbounded_channel();
@@ -288,11 +297,12 @@ impl Connection {
     /// Returns whether the connection is open, and has not owed a response for as long as `patience`. Requests whose callers
     /// have given up count too. After a network cut, TCP resumes a connection up to two minutes later than a new one would work.
     pub fn is_responsive(&self, patience: Duration) -> bool {
-        let is_late = || {
-            let since = Duration::from_millis(self.shared.awaited_since.load(Ordering::Relaxed));
-            self.connector.clock.monotonic().saturating_sub(since) >= patience
-        };
+        let is_late = || self.connector.clock.monotonic().saturating_sub(self.awaited_since()) >= patience;
         !self.is_closed() && (self.shared.in_flight.load(Ordering::Acquire) == 0 || !is_late())
+    }
+
+    fn awaited_since(&self) -> Duration {
+        Duration::from_millis(self.shared.awaited_since.load(Ordering::Relaxed))
     }
 
     /// Returns whether later requests are better sent on a new connection: the next response has been owed for as long as
@@ -360,7 +370,7 @@ impl Connection {
         self.call_at(request, self.version(R::KEY)?, self.options.request_timeout).await
     }
 
-    /// Sends a request in `version`, and waits up to `timeout` for the response.
+    /// Sends a request in `version`, and waits for the response until there has been no progress for `timeout`.
     ///
     /// # Errors
     /// The errors of [`Connection::call`].
@@ -409,6 +419,7 @@ impl Connection {
     async fn reply(&self, api: ApiKey, mut receiver: oneshot::Receiver<Bytes>, timeout: Duration) -> Result<Bytes> {
         let clock = &self.connector.clock;
         let began = clock.monotonic();
+        TransferProgress::register(&self.shared);
         let mut left = timeout;
         loop {
             tokio::select! {
@@ -421,7 +432,8 @@ impl Connection {
                 () = clock.sleep(left) => {}
             }
             // The time for which a quota keeps the connection still does not count.
-            left = (began.max(self.muted_until()) + timeout).saturating_sub(clock.monotonic());
+            let silent_since = began.max(self.muted_until()).max(self.awaited_since());
+            left = (silent_since + timeout).saturating_sub(clock.monotonic());
             if left.is_zero() {
                 break;
             }
@@ -528,6 +540,12 @@ impl ConnectionState {
         self.awaited_since.store(self.last_used.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
+    fn record_partial_transfer(&self, connector: &ConnectionFactory) {
+        let now = connector.clock.monotonic().as_millis() as u64;
+        self.awaited_since.store(now, Ordering::Relaxed);
+        self.partial_transfer_at.store(now, Ordering::Relaxed);
+    }
+
     fn touch(&self, connector: &ConnectionFactory) {
         self.last_used.store(connector.clock.monotonic().as_millis() as u64, Ordering::Relaxed);
     }
@@ -617,7 +635,15 @@ async fn write(
             }
             RequestCompletionSender::Write(written) => Some(written),
         };
-        writer.write_all_buf(&mut frame).await?;
+        while frame.has_remaining() {
+            if writer.write_buf(&mut frame).await? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            let is_oldest = shared.in_flight.load(Ordering::Relaxed) <= usize::from(written.is_none());
+            if is_oldest && frame.has_remaining() {
+                shared.record_partial_transfer(connector);
+            }
+        }
         // TLS may keep the end of the data until it is flushed.
         if written.is_some() || queue.is_empty() {
             writer.flush().await?;

@@ -34,7 +34,7 @@ pub(super) async fn renew(
         connector.clock.sleep(after).await;
         let Some(connection) = connection.upgrade() else { break };
         let _held = connection.hold();
-        if let Err(error) = connection.log_in().await {
+        if let Err(error) = connection.log_in(&|| {}).await {
             // The listener has authentication, so the credentials are not at fault, and a new connection can log in.
             if error.code() == Some(ErrorCode::ILLEGAL_SASL_STATE) {
                 return ClientError::disconnected(connection.address(), "the broker refused to renew its session");
@@ -80,9 +80,9 @@ impl Connection {
     }
 
     /// Logs in, if the client's configuration has a login, and schedules the next login.
-    pub(super) async fn log_in(self: &Arc<Self>) -> Result<()> {
+    pub(super) async fn log_in(self: &Arc<Self>, on_progress: &(dyn Fn() + Sync)) -> Result<()> {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
-        let lifetime = self.exchange_login(login).await?;
+        let lifetime = self.exchange_login(login, on_progress).await?;
         if !lifetime.is_zero() {
             let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(SOONEST);
             // The receiver exists as long as the connection is open.
@@ -92,7 +92,7 @@ impl Connection {
     }
 
     /// Returns how long the session lasts; zero if it has no end.
-    async fn exchange_login(&self, login: &SaslClientLogin) -> Result<Duration> {
+    async fn exchange_login(&self, login: &SaslClientLogin, on_progress: &(dyn Fn() + Sync)) -> Result<Duration> {
         let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
         let refused = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
@@ -121,6 +121,7 @@ impl Connection {
                 false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
             })?;
         loop {
+            on_progress();
             let request = SaslAuthenticateRequest { auth_bytes: message.into() };
             let response = self.ask_login(&request, version).await?;
             if response.error_code != ErrorCode::NONE {

@@ -42,7 +42,8 @@ pub(super) async fn read(
     let pool = BufferPool::new(POOL);
     let mut is_first = true;
     loop {
-        let frame = match read_frame(&mut reader, &mut buffer, &pool, is_first).await {
+        let on_progress = || shared.record_partial_transfer(connector);
+        let frame = match read_frame(&mut reader, &mut buffer, &pool, is_first, on_progress).await {
             Ok(frame) => frame,
             Err(error) => return error,
         };
@@ -63,11 +64,13 @@ pub(super) async fn read(
     }
 }
 
+/// Reads one response. Calls `on_progress` whenever bytes arrive that do not complete it.
 async fn read_frame(
     reader: &mut (impl AsyncReadExt + Unpin),
     buffer: &mut BytesMut,
     pool: &BufferPool,
     is_first: bool,
+    on_progress: impl Fn(),
 ) -> io::Result<Bytes> {
     let size = loop {
         if let Some(size) = buffer.first_chunk() {
@@ -93,6 +96,7 @@ async fn read_frame(
         whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);
         buffer.advance(filled);
         while filled < 4 + size {
+            on_progress();
             match reader.read(&mut whole.bytes_mut()[filled..]).await? {
                 0 => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the broker closed it")),
                 read => filled += read,
@@ -101,6 +105,7 @@ async fn read_frame(
         return Ok(whole.freeze().slice(4..));
     }
     while buffer.len() < 4 + size {
+        on_progress();
         let missing = 4 + size - buffer.len();
         if buffer.capacity() == buffer.len() || missing <= TRUSTED_RESPONSE {
             buffer.reserve(missing.min(TRUSTED_RESPONSE));

@@ -48,6 +48,8 @@ pub struct FakeBroker {
     pub connects: AtomicUsize,
     /// Whether it refuses connections.
     pub refuses: AtomicBool,
+    /// If set, the broker waits this long after each read, and before each byte that it writes.
+    pub transfer_delay: Mutex<Option<Duration>>,
     /// The brokers at other hosts.
     others: Mutex<HashMap<String, Arc<FakeBroker>>>,
 }
@@ -68,6 +70,7 @@ impl FakeBroker {
             requests: Mutex::default(),
             connects: AtomicUsize::new(0),
             refuses: AtomicBool::new(false),
+            transfer_delay: Mutex::default(),
             others: Mutex::default(),
         });
         broker.on(|_: ApiVersionsRequest, _| ScriptedResponse::Reply(all_versions()));
@@ -106,6 +109,13 @@ impl FakeBroker {
         self.requests.lock().iter().filter(|(requested, _)| *requested == api).count()
     }
 
+    /// Waits for `transfer_delay`, and returns whether it is set.
+    async fn delay_transfer(&self) -> bool {
+        let Some(delay) = *self.transfer_delay.lock() else { return false };
+        self.clock.sleep(delay).await;
+        true
+    }
+
     async fn serve(self: Arc<Self>, mut stream: DuplexStream) {
         let mut buffer = BytesMut::new();
         loop {
@@ -114,6 +124,7 @@ impl FakeBroker {
                     Ok(0) | Err(_) => return,
                     Ok(_) => {}
                 }
+                self.delay_transfer().await;
             }
             let size = buffer.get_i32() as usize;
             let (header, decoder) = decode_request_header(buffer.split_to(size).freeze()).unwrap();
@@ -129,6 +140,11 @@ impl FakeBroker {
                 ScriptedResponse::HangUp => return,
             };
             self.clock.sleep(after).await;
+            while frame.has_remaining() && self.delay_transfer().await {
+                if stream.write_u8(frame.get_u8()).await.is_err() {
+                    return;
+                }
+            }
             if stream.write_all_buf(&mut frame).await.is_err() {
                 return;
             }

@@ -91,7 +91,7 @@ def test_settings_for_other_programs_are_named_and_have_no_effect(secure: sl.Clu
         ({"sasl.mechansim": "PLAIN"}, r"did you mean sasl\.mechanism\?"),
         ({"ssl.truststore.file": "ca.pem"}, r"ssl\.truststore\.file is not a valid setting"),
         ({"enable.auto.offset.store": False}, r"enable\.auto\.commit=false"),
-        ({"partitioner": "consistent_random"}, r"send\(partition=\.\.\.\)"),
+        ({"partitioner": "crc32"}, "it must be one of .*consistent_random"),
         (
             {"value_deserializer": lambda value: value.decode()},
             "value_deserializer is a function, which is not supported: messages contain raw bytes",

@@ -247,7 +247,8 @@ def batch_sizes(of_topic: dict[str, Any], of_producer: dict[str, Any], *, may_de
         ({}, {"acks": 0, "max_request_size": 400_000}, True, 100_000),
         ({}, {"acks": 0, "buffer_memory": 600_000}, True, 150_000),
         ({}, {"batch_size": 16_384}, True, 16_384),
-        ({}, {}, False, 16_384),
+        ({}, {"acks": 0}, False, 16_384),
+        ({}, {"acks": 1}, False, 16_384),
     ],
 )
 def test_the_batches_of_a_large_table_grow_as_far_as_they_may(

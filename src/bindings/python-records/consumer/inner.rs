@@ -268,6 +268,12 @@ impl Inner {
             let work = async {
                 self.resolve(&mut reader).await?;
                 if to_end && self.is_empty() && self.at_end(&mut reader).await? {
+                    for topic in reader.check_subscription().await? {
+                        log::soon(
+                            log::Level::Warning,
+                            format!("stop_at_end skipped topic {topic:?}, which does not exist"),
+                        );
+                    }
                     self.explain_end(&reader);
                     return Ok(Advanced::AtEnd);
                 }

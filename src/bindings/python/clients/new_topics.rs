@@ -7,7 +7,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use strandline_admin::topics::NewTopic;
 use strandline_client::ClientError;
-use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::Call;
 use strandline_python_source::ClusterSource;
 
@@ -45,12 +44,15 @@ pub(crate) fn create_topics(
             Some(brokers) => brokers.local().create_topics(&admin, &topics).await,
             None => admin.create_topics(&topics, false).await,
         }?;
-        let is_accepted = |error: &ClientError| exist_ok && error.code() == Some(ErrorCode::TOPIC_ALREADY_EXISTS);
-        let names = each.into_iter().map(|(name, created)| match created {
-            Err(error) if !is_accepted(&error) => Err(error),
-            _ => Ok(name),
-        });
-        let names = names.collect::<Result<Vec<_>, ClientError>>()?;
+        let mut names = Vec::new();
+        for (name, created) in each {
+            if let Err(error) = created
+                && !(exist_ok && admin.already_exists(&name, &error).await)
+            {
+                return Err(error);
+            }
+            names.push(name);
+        }
         if brokers.is_none() {
             admin.until_usable(&names).await;
         }

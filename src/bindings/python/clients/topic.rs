@@ -139,6 +139,8 @@ impl Topic {
 
 /// Returns the topic's repr.
 async fn summary(admin: &Client, name: &str) -> Result<String> {
+    // The size is optional, so it must not use up the time for the whole summary.
+    let deadline = tokio::time::Instant::now() + PATIENCE * 9 / 10;
     let view = match only(admin.describe_topics(&[name.to_owned()]).await) {
         Err(error) if error.code() == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => return Ok("not there".to_owned()),
         view => view?,
@@ -151,13 +153,18 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         behind => format!("{behind} of them not in sync"),
     };
     let plural = if count == 1 { "" } else { "s" };
-    let records = grouped(record_count(admin, &view).await?);
-    let size = match sizes(admin, &view).await? {
-        (local, Some(0)) => bytes(local),
-        (local, Some(remote)) => {
+    let (records, sizes) =
+        tokio::join!(record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
+    let records = grouped(records?);
+    let size = match sizes {
+        Ok(Ok((local, Some(0)))) => bytes(local),
+        Ok(Ok((local, Some(remote)))) => {
             format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
         }
-        (local, None) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+        Ok(Ok((local, None))) => format!("{} local, and more in an object store that does not respond", bytes(local)),
+        Ok(Err(error)) if error.is_unavailable() => "size unknown".to_owned(),
+        Ok(Err(error)) => format!("size unknown ({error})"),
+        Err(_) => "size unknown (a broker has not responded)".to_owned(),
     };
     Ok(format!("{count} partition{plural}, {records} records, {size}, replication {replicas}, {state}"))
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_connection::{ClientError, Result};
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::inventory::BalancerClusterModel;
 use super::{PartitionMove, ReassignmentOptions, ReassignmentProgress};
@@ -180,7 +180,7 @@ impl<'a> ReassignmentExecutor<'a> {
             ..Default::default()
         };
         let response = self.admin.ask_until(&request, |response| Some(response.error_code)).await?;
-        outcome(response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
+        outcome(ApiKey::ElectLeaders, response.error_code, None, || "elect preferred leaders".to_owned(), ())?;
         // The partition has changed since the metadata was read.
         let outdated = [
             ErrorCode::ELECTION_NOT_NEEDED,
@@ -190,7 +190,7 @@ impl<'a> ReassignmentExecutor<'a> {
         for topic in response.replica_election_results {
             for one in topic.partition_result.iter().filter(|one| !outdated.contains(&one.error_code)) {
                 let context = || format!("elect the preferred leader of {}-{}", topic.topic, one.partition_id);
-                outcome(one.error_code, one.error_message.as_ref(), context, ())?;
+                outcome(ApiKey::ElectLeaders, one.error_code, one.error_message.as_ref(), context, ())?;
             }
         }
         Ok(())

@@ -166,9 +166,10 @@ impl<'a> DiagnosticsCollector<'a> {
 
     async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
         let (connector, stage) = (self.network.connector(), Mutex::new(ConnectStage::default()));
+        let on_progress = |reached| *stage.lock() = reached;
         let options = self.network.config().connections();
         let failure = tokio::select! {
-            dialed = Connection::dial_watched(connector, host, port, options, &stage) => match dialed {
+            dialed = Connection::dial_watched(connector, host, port, options, &on_progress) => match dialed {
                 Ok(connection) => {
                     self.network.adopt(host, port, connection);
                     None

@@ -167,9 +167,10 @@ impl Admin {
             }
             if job.has_checkpoint {
                 // The open transaction of a killed job would block readers of its outputs until it timed out.
-                let aborted = self.abort_transaction(&job.name).await;
-                if !aborted.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UNSUPPORTED_VERSION)) {
-                    unless_missing(aborted, ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
+                match self.abort_transaction(&job.name).await {
+                    // Before Kafka 3.0, a client cannot check whether a transaction is open.
+                    Err(error) if error.is_unsupported() => self.fence_producer(&job.name).await?,
+                    aborted => unless_missing(aborted, ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?,
                 }
             }
             let view = self.network.view();

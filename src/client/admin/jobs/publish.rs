@@ -8,8 +8,8 @@ use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_connection::ClientError;
 use strandline_network::BrokerConnectionPurpose;
 use strandline_network::offsets::retrying;
-use strandline_protocol::Records;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use strandline_protocol::{ApiKey, Records};
 use strandline_record::{BatchBuilder, BatchOptions};
 
 use super::status::{JobStatusRecord, is_topic};
@@ -167,6 +167,6 @@ impl Admin {
         let response = self.network.connection_for(leader, BrokerConnectionPurpose::Join).await?.call(&request).await?;
         let answer = response.responses.into_iter().flat_map(|topic| topic.partition_responses).next();
         let answer = answer.ok_or_else(|| unanswered(context()))?;
-        outcome(answer.error_code, answer.error_message.as_ref(), context, ())
+        outcome(ApiKey::Produce, answer.error_code, answer.error_message.as_ref(), context, ())
     }
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rand::seq::SliceRandom;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::CachedBrokerMetadata;
@@ -22,6 +23,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::Notify;
 
 use super::batch::{FetchDecodeOptions, FetchedPartition};
+use super::fetch_size::FetchSizeEstimate;
 use super::session::{FetchSession, FetchSessionRequest, PartitionFetchParams, Watermarks};
 use super::subscription::Assignment;
 use crate::{ClientError, Result};
@@ -38,6 +40,7 @@ pub(super) struct Fetcher {
     /// Wakes the caller.
     pub(super) arrived: Arc<Notify>,
     sessions: Arc<Mutex<HashMap<NodeId, FetchSession>>>,
+    sizes: Arc<Mutex<HashMap<NodeId, FetchSizeEstimate>>>,
     busy: Arc<Mutex<HashSet<NodeId>>>,
     refreshing: Arc<AtomicBool>,
 }
@@ -59,7 +62,7 @@ impl Fetcher {
         arrived: Arc<Notify>,
     ) -> Fetcher {
         let (sessions, busy, refreshing) = (Arc::default(), Arc::default(), Arc::default());
-        Fetcher { network, config, assignment, arrived, sessions, busy, refreshing }
+        Fetcher { network, config, assignment, arrived, sessions, sizes: Arc::default(), busy, refreshing }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -209,9 +212,16 @@ impl Fetcher {
         let wanted =
             requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.params)).collect();
         let session_request = self.sessions.lock().entry(node).or_default().next(wanted);
-        let request = self.request(session_request);
+        let max_bytes =
+            self.sizes.lock().entry(node).or_default().limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
+        let request = self.request(session_request, max_bytes);
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
+        let sent_at = self.now();
         let response = connection.call_at(&request, version, timeout).await?;
+
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let bytes = partitions.filter_map(|partition| partition.records.as_ref()).map(|records| records.len()).sum();
+        self.sizes.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
         self.sessions.lock().entry(node).or_default().answered(response.error_code, response.session_id);
         match response.error_code {
             ErrorCode::NONE => Ok(response),
@@ -219,7 +229,7 @@ impl Fetcher {
         }
     }
 
-    fn request(&self, session_request: FetchSessionRequest) -> FetchRequest {
+    fn request(&self, session_request: FetchSessionRequest, max_bytes: i32) -> FetchRequest {
         let mut topics: BTreeMap<String, FetchTopic> = BTreeMap::new();
         for (name, params) in session_request.to_send {
             let topic = topics.entry(name.topic).or_insert_with_key(|topic| FetchTopic {
@@ -244,14 +254,19 @@ impl Fetcher {
             });
             topic.partitions.push(name.partition);
         }
+        // Without a session, the broker fills each response in request order, which would starve the last topics.
+        let mut topics: Vec<FetchTopic> = topics.into_values().collect();
+        if session_request.epoch == 0 {
+            topics.shuffle(&mut rand::rng());
+        }
         FetchRequest {
             max_wait_ms: self.config.fetch_max_wait.as_millis() as i32,
             min_bytes: self.config.fetch_min_bytes,
-            max_bytes: self.config.fetch_max_bytes,
+            max_bytes,
             isolation_level: i8::from(self.config.read_committed),
             session_id: session_request.session_id,
             session_epoch: session_request.epoch,
-            topics: topics.into_values().collect(),
+            topics,
             forgotten_topics_data: forgotten.into_values().collect(),
             rack_id: self.config.rack.as_str().into(),
             ..FetchRequest::default()
@@ -325,18 +340,25 @@ impl Fetcher {
             log_start: answer.log_start_offset,
         };
         self.sessions.lock().entry(node).or_default().note(&requested.name, marks);
+        let preferred = Some(answer.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
+        let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(&requested.name, requested.stamp) else { return };
         (partition.fetching, partition.marks) = (false, marks);
         if partition.failures > 0 {
             self.network.troubles().passed(&requested.name.to_string());
         }
-        if answer.preferred_read_replica >= 0 && answer.preferred_read_replica != node {
-            partition.preferred =
-                Some((answer.preferred_read_replica, self.now() + self.network.config().metadata_max_age));
+        if let Some(replica) = preferred {
+            partition.preferred = Some((replica, self.now() + self.network.config().metadata_max_age));
         }
         match fetched {
-            Ok(fetched) => partition.arrived(fetched),
+            Ok(fetched) => {
+                partition.arrived(fetched);
+                if awaits_metadata {
+                    // The leader would immediately redirect the next fetch too.
+                    partition.not_before = self.now() + self.config.retry.first;
+                }
+            }
             Err(error) => {
                 // It is fetched again if the caller continues.
                 partition.failures += 1;
@@ -344,6 +366,19 @@ impl Fetcher {
                 assignment.fail(&requested.name, error);
             }
         }
+    }
+
+    /// Returns whether a preferred read replica's address is known, and refreshes the metadata otherwise.
+    fn look_up_replica(&self, replica: NodeId) -> bool {
+        let subject = format!("preferred read replica {replica}");
+        let is_known = self.network.view().brokers.contains_key(&replica);
+        if is_known {
+            self.network.troubles().passed(&subject);
+        } else {
+            self.network.note_trouble(&subject, &ClientError::kafka(ErrorCode::BROKER_NOT_AVAILABLE, subject.as_str()));
+            self.refresh_assigned();
+        }
+        is_known
     }
 
     fn failed(&self, requested: &PartitionFetchRequest, error: &ClientError) {

@@ -5,7 +5,7 @@
 //! | `subscription` | the subscription and the position in each partition: state without I/O |
 //! | `locate` | finding positions: committed, looked up by time, validated after a leader change |
 //! | `positions` | seeking, pausing, and reading positions |
-//! | `fetcher`, `session` | fetching ahead, fetch sessions |
+//! | `fetcher`, `session`, `fetch_size` | fetching ahead, fetch sessions, sizing fetches to the link |
 //! | `whole_topics` | reading all partitions of topics without a group |
 //! | `idle` | examining the cluster if no record arrives |
 //! | [`batch`] | the result of a fetch: [`FetchedBatch`] |
@@ -23,6 +23,7 @@
 pub mod assignor;
 pub mod batch;
 mod commit;
+mod fetch_size;
 mod fetcher;
 mod group;
 mod idle;
@@ -89,6 +90,8 @@ pub struct Consumer {
     arrived: Arc<Notify>,
     fetcher: Fetcher,
     subscription: Subscription,
+    /// The subscribed topics for which a poll has returned an authorization error.
+    denied_topics: BTreeSet<String>,
     group: Option<GroupMembershipDriver>,
     /// Partitions that were returned as revoked, to be removed by the next poll.
     revoked: Vec<TopicPartition>,
@@ -135,6 +138,7 @@ impl Consumer {
             arrived,
             fetcher,
             subscription: Subscription::None,
+            denied_topics: BTreeSet::new(),
             group,
             revoked: Vec::new(),
             last_commit: None,
@@ -195,6 +199,7 @@ impl Consumer {
             return Err(ClientError::invalid("partitions were assigned: unsubscribe before subscribing to topics"));
         }
         self.subscription = subscription;
+        self.denied_topics.clear();
         self.whole.clear();
         Ok(())
     }

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use strandline_network::metadata::MetadataSnapshot;
+use strandline_network::{MetadataRequestScope, offsets};
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::group::SharedGroupState;
 use super::subscription::Subscription;
@@ -22,6 +25,7 @@ impl Consumer {
         let view = self.network.view();
         let topics = self.subscription.topics(&view, self.config.exclude_internal);
         self.refresh_metadata(&view, &topics);
+        self.report_denied_topic(&view, &topics)?;
         // The caller has had the chance to commit these.
         for name in std::mem::take(&mut self.revoked) {
             self.assignment.lock().remove(&name);
@@ -38,6 +42,38 @@ impl Consumer {
             None if step.events.is_empty() => Ok(Vec::new()),
             None => Ok(self.apply(step.events)),
         }
+    }
+
+    /// Fails once for each topic that the user may not read. The group assigns none of its partitions, so no fetch would fail.
+    fn report_denied_topic(&mut self, view: &MetadataSnapshot, topics: &BTreeSet<String>) -> Result<()> {
+        for topic in topics {
+            match check_access(view, topic) {
+                Ok(()) => _ = self.denied_topics.remove(topic),
+                Err(error) if self.denied_topics.insert(topic.clone()) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the subscribed topics that do not exist, for a caller that has read its assignment to the end.
+    ///
+    /// # Errors
+    /// TOPIC_AUTHORIZATION_FAILED if the user may not read a subscribed topic; the errors of the metadata request.
+    pub fn check_subscription(&self) -> BoxFuture<'static, Result<Vec<Arc<str>>>> {
+        let network = self.network.clone();
+        let timeout = self.config.api_timeout;
+        let mut missing: Vec<Arc<str>> = self.subscription().into_iter().map(Arc::from).collect();
+        missing.retain(|topic| !network.view().topics.contains_key(topic));
+        Box::pin(async move {
+            if !missing.is_empty() {
+                let refresh = || network.refresh(MetadataRequestScope::Topics(&missing), false);
+                let view = offsets::retrying(&network, timeout, refresh).await?;
+                missing.iter().try_for_each(|topic| check_access(&view, topic))?;
+                missing.retain(|topic| !view.topics.contains_key(topic));
+            }
+            Ok(missing)
+        })
     }
 
     /// Adds and removes partitions. Revoked ones are removed by the next poll.
@@ -90,6 +126,15 @@ impl Consumer {
         }
         self.revoked.clear();
         self.events.clear();
+    }
+}
+
+fn check_access(view: &MetadataSnapshot, topic: &str) -> Result<()> {
+    match view.errors.get(topic).copied() {
+        Some(code @ ErrorCode::TOPIC_AUTHORIZATION_FAILED) if !view.topics.contains_key(topic) => {
+            Err(ClientError::kafka(code, format!("topic {topic}")).for_request(ApiKey::Fetch))
+        }
+        _ => Ok(()),
     }
 }
 

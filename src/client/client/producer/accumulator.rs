@@ -169,11 +169,11 @@ impl RecordAccumulator {
             return Err(RecordAppendRejection::Never(self.too_large(bound)));
         }
         let count = topic.count;
-        let partition = match (record.partition, record.key) {
-            (Some(partition), _) => partition,
-            _ if count == 1 => 0,
-            (None, Some(key)) if !self.config.ignore_keys => partition_of_key(key, count),
-            _ => topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count)),
+        let partition = match record.partition {
+            Some(partition) => partition,
+            None if count == 1 => 0,
+            None => partition_of_key(self.config.partitioner, record.key, count)
+                .unwrap_or_else(|| topic.sticky.next(bound, self.config.batch_size, || draw(view().as_deref(), count))),
         };
         let queue = usize::try_from(partition)
             .ok()
@@ -365,13 +365,13 @@ impl RecordAccumulator {
         FlushInProgressGuard(self)
     }
 
-    /// Lets batches outlive `delivery.timeout.ms` while a quota delays them, until the guard is dropped.
+    /// Lets batches outlive `delivery.timeout.ms` while a quota or a slow link delays them, until the guard is dropped.
     pub(super) fn patience(&self) -> LingerGuard<'_> {
         self.patient.fetch_add(1, Ordering::AcqRel);
         LingerGuard(self)
     }
 
-    /// Returns whether batches outlive `delivery.timeout.ms` while a quota delays them.
+    /// Returns whether batches outlive `delivery.timeout.ms` while a quota or a slow link delays them.
     pub(super) fn is_patient(&self) -> bool {
         self.patient.load(Ordering::Acquire) > 0
     }

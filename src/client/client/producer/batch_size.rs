@@ -4,6 +4,9 @@
 //! If `batch.size` is not set, the batches grow once a table has proved to be large. The configs of the topic and of its brokers
 //! are requested first, because a batch that a broker refuses is lost with `acks` 0, and can be overtaken without idempotence.
 //! The sending does not wait for the answers, and without one the size stays.
+//!
+//! An ordinary user may not read these configs. A producer that receives acknowledgements then assumes Kafka's default request
+//! limit. If it can split a rejected batch without reordering records, it also joins batches up to Kafka's default batch limit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +33,29 @@ const LARGEST_JOINED: usize = 1_000_000;
 const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 /// The configs of a broker that limit a request.
 const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
+
+/// Kafka's default for `max.message.bytes`.
+const DEFAULT_BATCH_LIMIT: usize = 1_048_588;
+/// Kafka's default for `socket.request.max.bytes`.
+const DEFAULT_REQUEST_LIMIT: usize = 100 << 20;
+
+/// The limits to use if the cluster does not disclose them.
+#[derive(Clone, Copy)]
+struct AssumedLimits {
+    batch: Option<usize>,
+    request: Option<usize>,
+}
+
+impl AssumedLimits {
+    fn new(config: &ProducerConfig) -> AssumedLimits {
+        let is_acknowledged = config.acks != 0;
+        let splits_in_order = is_acknowledged && (config.idempotent || config.max_in_flight == 1);
+        AssumedLimits {
+            batch: splits_in_order.then_some(DEFAULT_BATCH_LIMIT),
+            request: is_acknowledged.then_some(DEFAULT_REQUEST_LIMIT),
+        }
+    }
+}
 
 /// See the module.
 pub(super) struct AdaptiveBatchSize {
@@ -62,7 +88,9 @@ impl AdaptiveBatchSize {
         match &mut self.state {
             AdaptiveBatchSizeState::Small if batches >= MANY_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
-                let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers));
+                // Unlike the size of joined batches, this size does not shrink after a rejection.
+                let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
+                let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers, assumed));
                 self.state = brokers(&producer.network.view(), topic)
                     .map(ask)
                     .map_or(AdaptiveBatchSizeState::Settled, AdaptiveBatchSizeState::Asking);
@@ -87,10 +115,12 @@ impl Drop for AdaptiveBatchSize {
     }
 }
 
-/// Returns the size before compression up to which the batches of a topic may be joined; 0 if its limits cannot be read.
+/// Returns the size before compression up to which the batches of a topic may be joined; 0 if its limits are unknown.
 pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: ProducerConfig, topic: Arc<str>) -> usize {
     let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
-    match limits(Admin::with_network(network, config.request_timeout), topic, brokers).await {
+    match limits(Admin::with_network(network, config.request_timeout), topic, brokers, AssumedLimits::new(&config))
+        .await
+    {
         // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
         Some(ProduceSizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
             LARGEST_JOINED.min(batch.min(config.max_request_size) / 32 * 31)
@@ -105,21 +135,31 @@ fn brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<NodeId>> {
     replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }
 
-/// Returns `None` if any of the configs cannot be read.
-async fn limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<ProduceSizeLimits> {
-    let requests = brokers.into_iter().map(|id| least(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS));
+/// Returns `None` if a limit can be neither read nor assumed.
+async fn limits(
+    admin: Admin,
+    topic: Arc<str>,
+    brokers: BTreeSet<NodeId>,
+    assumed: AssumedLimits,
+) -> Option<ProduceSizeLimits> {
+    let requests =
+        brokers.into_iter().map(|id| least(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, assumed.request));
     let (batch, requests) =
-        join(least(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS), join_all(requests)).await;
+        join(least(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch), join_all(requests))
+            .await;
     // `None` is less than any number.
     Some(ProduceSizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }
 
-/// Returns the least value of these configs; `None` if one cannot be read.
-async fn least(admin: &Admin, resource: ConfigResource, names: &[&str]) -> Option<usize> {
-    let described = admin.describe_configs(&[resource], false).await.ok()?;
-    let configs = described.into_iter().next()?.1.ok()?;
+/// Returns the least value of these configs, with `assumed` for each that the cluster does not disclose.
+async fn least(admin: &Admin, resource: ConfigResource, names: &[&str], assumed: Option<usize>) -> Option<usize> {
+    let configs = match admin.configs_of(resource).await {
+        Ok(configs) => configs,
+        Err(error) if error.retriable() => return None,
+        Err(_) => return assumed,
+    };
     let value = |name: &&str| configs.iter().find(|config| config.name == *name)?.value.as_ref()?.parse::<usize>().ok();
-    names.iter().map(value).min()?
+    names.iter().map(|name| value(name).or(assumed)).min()?
 }
 
 /// Returns the size within these limits. It is the size before compression, and leaves most of the memory for batches that are

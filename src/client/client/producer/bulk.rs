@@ -217,7 +217,7 @@ impl<'a> BulkProducer<'a> {
                     let full_until = producer.network.deadline(full_since, max_block);
                     if now >= full_until {
                         let limit = producer.config.buffer_memory;
-                        return Err(ClientError::BufferFull { limit, after: max_block });
+                        return Err(ClientError::BufferFull { limit, after: Some(max_block) });
                     }
                     if now >= deadline {
                         return Ok(false);

@@ -90,9 +90,10 @@ impl ProducerStateMachine {
         std::mem::take(&mut self.news)
     }
 
-    /// Lets batches outlive `delivery.timeout.ms` while a quota keeps the producer still, until `until`.
-    pub(crate) fn set_muted_until(&mut self, until: Duration) {
-        self.partitions.set_muted_until(until);
+    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, it counts from the end of a quota's delay or
+    /// from the partition's last successful write, so that neither a quota nor a slow link fails rows.
+    pub(crate) fn set_bulk_mode(&mut self, muted_until: Option<Duration>) {
+        self.partitions.set_bulk_mode(muted_until);
     }
 
     /// Sets the size up to which the batches of a topic may be joined.

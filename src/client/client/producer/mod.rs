@@ -206,7 +206,7 @@ impl Producer {
                     () = freed => {}
                     () = clock.sleep(left) => {
                         let limit = self.config.buffer_memory;
-                        return Err(ClientError::BufferFull { limit, after: self.config.max_block });
+                        return Err(ClientError::BufferFull { limit, after: Some(self.config.max_block) });
                     }
                 },
             }

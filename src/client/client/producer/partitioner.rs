@@ -1,8 +1,9 @@
-//! Chooses the partition of a record: Kafka's murmur2 for keys. Records without a key stay with one partition until it
+//! Chooses the partition of a record by hashing its key. Records without a key stay with one partition until it
 //! has received a batch's worth of bytes (KIP-794).
 
 use parking_lot::Mutex;
 
+use strandline_network::config::Partitioner;
 use strandline_network::metadata::CachedTopicMetadata;
 
 /// Kafka's murmur2 (32 bits, seed 0x9747b28c).
@@ -26,9 +27,26 @@ pub fn murmur2(data: &[u8]) -> u32 {
     hash ^ (hash >> 15)
 }
 
-/// Returns the partition of a key, out of `count`.
-pub fn partition_of_key(key: &[u8], count: usize) -> i32 {
-    ((murmur2(key) & 0x7fff_ffff) as usize % count.max(1)) as i32
+/// The 32-bit FNV-1a hash.
+fn fnv1a(data: &[u8]) -> u32 {
+    data.iter().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
+}
+
+/// Returns the partition of a key, out of `count`, or `None` if its records may go to any partition.
+#[inline]
+pub fn partition_of_key(partitioner: Partitioner, key: Option<&[u8]>, count: usize) -> Option<i32> {
+    use Partitioner::*;
+
+    let bytes = key.unwrap_or_default();
+    let hash = match partitioner {
+        Random => return None,
+        Murmur2Random | Fnv1aRandom if key.is_none() => return None,
+        ConsistentRandom if bytes.is_empty() => return None,
+        Murmur2 | Murmur2Random => murmur2(bytes) & 0x7fff_ffff,
+        Consistent | ConsistentRandom => crc_fast::crc32_iso_hdlc(bytes),
+        Fnv1a | Fnv1aRandom => fnv1a(bytes).cast_signed().unsigned_abs(),
+    };
+    Some((hash as usize % count.max(1)) as i32)
 }
 
 /// The current partition for records without a key.

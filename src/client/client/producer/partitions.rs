@@ -108,8 +108,8 @@ pub(crate) struct ProduceBatchScheduler {
     /// Whether any partition may need a new epoch.
     has_gaps: bool,
     wake_at: Option<Duration>,
-    /// Until when a quota keeps the producer still, if that time does not count for `delivery.timeout.ms`.
-    muted_until: Duration,
+    /// See [`ProduceBatchScheduler::set_bulk_mode`].
+    bulk_muted_until: Option<Duration>,
     results: BatchSchedulerOutput,
 }
 
@@ -135,7 +135,7 @@ impl ProduceBatchScheduler {
             identifying: ProducerIdRequest::default(),
             has_gaps: false,
             wake_at: None,
-            muted_until: Duration::ZERO,
+            bulk_muted_until: None,
             results: BatchSchedulerOutput::default(),
         }
     }
@@ -145,14 +145,16 @@ impl ProduceBatchScheduler {
         std::mem::take(&mut self.results)
     }
 
-    /// Lets batches outlive `delivery.timeout.ms` while a quota keeps the producer still, until `until`.
-    pub(crate) fn set_muted_until(&mut self, until: Duration) {
-        self.muted_until = until;
+    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, it counts from the end of a quota's delay or
+    /// from the partition's last successful write, so that neither a quota nor a slow link fails rows.
+    pub(crate) fn set_bulk_mode(&mut self, muted_until: Option<Duration>) {
+        self.bulk_muted_until = muted_until;
     }
 
-    /// Returns when a batch of this age fails.
-    fn expires_at(&self, created: Duration) -> Duration {
-        created.max(self.muted_until) + self.config.delivery_timeout
+    /// Returns when a partition's batch of this age fails.
+    fn expires_at(&self, slot: usize, created: Duration) -> Duration {
+        let progress = self.bulk_muted_until.map(|muted_until| muted_until.max(self.all[slot].written_at));
+        created.max(progress.unwrap_or_default()) + self.config.delivery_timeout
     }
 
     /// Returns whether no partition has batches.
@@ -188,19 +190,19 @@ impl ProduceBatchScheduler {
         now: Duration,
         cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
     ) {
-        let Some(oldest) = now.checked_sub(self.config.delivery_timeout).filter(|oldest| self.muted_until <= *oldest)
-        else {
+        let Some(oldest) = now.checked_sub(self.config.delivery_timeout) else {
             return;
         };
         for index in 0..self.active.len() {
-            let partition = &mut self.all[self.active[index]];
-            if partition.oldest().is_none_or(|created| created > oldest) {
+            let slot = self.active[index];
+            let partition = &self.all[slot];
+            if partition.oldest().is_none_or(|created| now < self.expires_at(slot, created)) {
                 continue;
             }
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.trouble.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).because(cause);
-            self.fail_older(self.active[index], oldest, &error, false);
+            self.fail_older(slot, oldest, &error, false);
         }
     }
 
@@ -351,17 +353,15 @@ impl ProduceBatchScheduler {
     /// sent without waiting for `linger.ms`.
     pub(crate) fn wake_at(&mut self, hurry: bool) -> Option<Duration> {
         self.first = self.first.wrapping_add(1);
-        let (linger, all, mut expiry) = (self.config.linger, &mut self.all, None::<Duration>);
+        let linger = self.config.linger;
         self.active.retain(|slot| {
-            let partition = &mut all[*slot];
+            let partition = &mut self.all[*slot];
             partition.active = partition.queue.due(linger, hurry).is_some() || !partition.is_idle();
-            if let Some(oldest) = partition.active.then(|| partition.oldest()).flatten() {
-                expiry = Some(expiry.map_or(oldest, |known| known.min(oldest)));
-            }
             partition.active
         });
-        if let Some(oldest) = expiry {
-            self.wake(self.expires_at(oldest) + Duration::from_millis(1));
+        let expiries = self.active.iter().filter_map(|slot| Some(self.expires_at(*slot, self.all[*slot].oldest()?)));
+        if let Some(expiry) = expiries.min() {
+            self.wake(expiry + Duration::from_millis(1));
         }
         self.wake_at.take()
     }

@@ -158,7 +158,7 @@ impl ProducerBacklog {
         let mut lines = self.lines.lock();
         if lines.bytes > 0 && lines.bytes + size > limit {
             drop(lines);
-            return Err(self.producer.refused(ClientError::BufferFull { limit, after: Duration::ZERO }));
+            return Err(self.producer.refused(ClientError::BufferFull { limit, after: None }));
         }
         lines.bytes += size;
         if let Some(line) = lines.by_topic.get_mut(record.topic) {

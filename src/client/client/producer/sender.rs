@@ -126,8 +126,7 @@ impl ProducerSender {
     /// Sends everything that can be sent now, and returns when there may be more.
     fn turn(&mut self, now: Duration) -> Option<Duration> {
         let view = self.network.view();
-        let muted_until = if self.accumulator.is_patient() { self.network.muted_until() } else { Duration::ZERO };
-        self.machine.set_muted_until(muted_until);
+        self.machine.set_bulk_mode(self.accumulator.is_patient().then(|| self.network.muted_until()));
         self.machine.turn(now, |queue, trouble| {
             let cause = match view.leader_or_error(&TopicPartition::new(&*queue.topic, queue.partition)) {
                 Ok((leader, _)) => self.brokers.trouble(leader),

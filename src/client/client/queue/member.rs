@@ -7,7 +7,7 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope};
 use strandline_protocol::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
-use strandline_protocol::{ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 use tokio::task::JoinHandle;
 
 use super::{PartitionId, ShareConsumerInner, reader, start};
@@ -135,6 +135,8 @@ impl ShareConsumerInner {
                 self.network.topic(&Arc::from(topic.as_str()), true, self.network.config().request_timeout).await?;
             }
             if !member.is_prepared {
+                // An older cluster rejects the group's configs with an error that hides the cause.
+                self.network.any().await?.version(ApiKey::ShareGroupHeartbeat)?;
                 let limit = start::prepare(&self.network, &self.config).await?;
                 self.state.lock().delivery_limit = limit;
                 member.is_prepared = true;
@@ -171,7 +173,8 @@ impl ShareConsumerInner {
                     self.network.forget_coordinator(&self.config.group_id);
                 }
                 let what = format!("share group {}", self.config.group_id);
-                return Err(ClientError::with_message(code, what, response.error_message.as_deref()));
+                return Err(ClientError::with_message(code, what, response.error_message.as_deref())
+                    .for_request(ApiKey::ShareGroupHeartbeat));
             }
         }
         member.epoch = response.member_epoch;

@@ -235,7 +235,8 @@ impl ShareConsumerInner {
                         return Err(ClientError::fetch_failed(code, &name, Some(message)));
                     }
                     ErrorCode::TOPIC_AUTHORIZATION_FAILED => {
-                        return Err(ClientError::kafka(partition.error_code, format!("topic {}", known.name)));
+                        return Err(ClientError::kafka(partition.error_code, format!("topic {}", known.name))
+                            .for_request(ApiKey::ShareFetch));
                     }
                     code => {
                         self.network.note_trouble(&subject, &ClientError::kafka(code, subject.as_str()));

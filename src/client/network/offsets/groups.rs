@@ -157,11 +157,11 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
             }
         }
     }
-    check(code, || format!("offsets of group {group}"))?;
+    check(ApiKey::OffsetFetch, code, || format!("offsets of group {group}"))?;
     let mut found = HashMap::new();
     for (topic, partition, offset, leader_epoch, metadata, code) in answers {
         let partition = TopicPartition::new(topic.to_string(), partition);
-        check(code, || format!("offset of group {group} in {partition}"))?;
+        check(ApiKey::OffsetFetch, code, || format!("offset of group {group} in {partition}"))?;
         if offset >= 0 {
             let metadata = metadata.map(String::from).unwrap_or_default();
             found.insert(partition, CommittedOffset { offset, leader_epoch, metadata, topic_id: Uuid::ZERO });
@@ -267,7 +267,7 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
                 ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 code => code,
             };
-            check(code, || format!("commit of group {group} in {name}-{index}"))?;
+            check(ApiKey::OffsetCommit, code, || format!("commit of group {group} in {name}-{index}"))?;
         }
     }
     Ok(())
@@ -331,16 +331,17 @@ pub fn explained(error: ClientError) -> ClientError {
 /// Converts a coordinator's error code to an error, and removes the coordinator from the cache if the broker is not the
 /// coordinator.
 pub fn group_error(
+    api: ApiKey,
     network: &NetworkClient,
     group: &str,
     code: ErrorCode,
     context: impl FnOnce() -> String,
 ) -> Result<()> {
-    check(code, context).inspect_err(|error| forget_if_moved(network, group, error))
+    check(api, code, context).inspect_err(|error| forget_if_moved(network, group, error))
 }
 
-fn check(code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
-    if code == ErrorCode::NONE { Ok(()) } else { Err(ClientError::kafka(code, context())) }
+fn check(api: ApiKey, code: ErrorCode, context: impl FnOnce() -> String) -> Result<()> {
+    if code == ErrorCode::NONE { Ok(()) } else { Err(ClientError::kafka(code, context()).for_request(api)) }
 }
 
 fn forget_if_moved(network: &NetworkClient, group: &str, error: &ClientError) {

@@ -32,7 +32,7 @@ use strandline_config::{ConfigScope, ConfigValues};
 use strandline_security::http::{HttpProxy, HttpUrl};
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_security::token::OAuthTokenCache;
-use strandline_security::{Secret, SecurityConfigError};
+use strandline_security::{Secret, SecurityConfigError, jaas};
 
 use super::oauth::Issuer;
 use crate::percent;
@@ -120,6 +120,24 @@ impl SubjectNames {
     }
 }
 
+/// Returns the Kafka client's credentials as `user:password`.
+fn inherited_user_info(kafka: &[(String, String)]) -> Result<String, SecurityConfigError> {
+    let setting = |name: &str| kafka.iter().rfind(|(key, _)| key == name).map(|(_, value)| value.as_str());
+    let module = setting("sasl.jaas.config").map(jaas::parse).transpose();
+    let module = module.map_err(|problem| SecurityConfigError(format!("sasl.jaas.config: {problem}")))?;
+    let credential =
+        |name: &str| setting(&format!("sasl.{name}")).or_else(|| Some(module.as_ref()?.option(name)?.reveal()));
+
+    match (credential("username"), credential("password")) {
+        (Some(user), Some(password)) => Ok(format!("{user}:{password}")),
+        _ => Err(SecurityConfigError(
+            "basic.auth.credentials.source is SASL_INHERIT: sasl.username and sasl.password must be set, or both in \
+             sasl.jaas.config"
+                .to_owned(),
+        )),
+    }
+}
+
 /// The settings of a client; see the module.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -182,17 +200,9 @@ if url.contains('@') {
                 ))
             })?);
         }
-        let kafka_key = |name: &str| kafka.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
         let source = keys.get("basic.auth.credentials.source").copied().unwrap_or("USER_INFO");
         let user_info = match source {
-            "SASL_INHERIT" => match (kafka_key("sasl.username"), kafka_key("sasl.password")) {
-                (Some(user), Some(password)) => Some(format!("{user}:{password}")),
-                _ => {
-                    let sentence =
-                        "basic.auth.credentials.source is SASL_INHERIT: sasl.username and sasl.password must be set";
-                    return Err(SecurityConfigError(sentence.to_owned()));
-                }
-            },
+            "SASL_INHERIT" => Some(inherited_user_info(kafka)?),
             _ => keys.get("basic.auth.user.info").map(|info| (*info).to_owned()).or(user_info),
         };
         let mut headers = Vec::new();

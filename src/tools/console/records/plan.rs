@@ -9,6 +9,7 @@ use std::collections::HashMap;
 
 use strandline_client::producer::partitioner::partition_of_key;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::config::Partitioner;
 use strandline_network::metadata::CachedTopicMetadata;
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset, MAX_TIMESTAMP};
 
@@ -42,7 +43,8 @@ impl Plan {
     pub(super) async fn new(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<Plan, Problem> {
         let cursor: Option<Cursor> =
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
-        let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic)?;
+        let partitioner = console.admin().network().config().partitioner;
+        let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic, partitioner)?;
         let at = match (search.start, search.at) {
             (Start::Offset | Start::Time, None) => {
                 return Err(Problem::invalid("at is missing: specify the start position"));
@@ -111,11 +113,12 @@ fn partitions(
     search: &Search,
     cursor: Option<&Cursor>,
     topic: &CachedTopicMetadata,
+    partitioner: Partitioner,
 ) -> Result<(Vec<i32>, Option<i32>), Problem> {
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let key_partition = match (&search.key, search.partition) {
         (Some(key), None) if !search.everywhere.unwrap_or(false) => {
-            Some(partition_of_key(key.as_bytes(), topic.partitions.len()))
+            partition_of_key(partitioner, Some(key.as_bytes()), topic.partitions.len())
         }
         _ => None,
     };

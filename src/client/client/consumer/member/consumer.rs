@@ -29,7 +29,7 @@ use strandline_network::offsets::{self, ConsumerGroupMetadata};
 use strandline_protocol::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, TopicPartitions,
 };
-use strandline_protocol::{ErrorCode, Str};
+use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::{
     CommitErrorAction, CommonGroupMemberState, GroupMemberConfig, GroupMemberEffects, GroupMemberRequest,
@@ -228,7 +228,8 @@ impl ConsumerMember {
     ) {
         let code = response.error_code;
         let context = format!("heartbeat to group {}", self.common.settings.group);
-        let error = ClientError::with_message(code, context, response.error_message.as_deref());
+        let error = ClientError::with_message(code, context, response.error_message.as_deref())
+            .for_request(ApiKey::ConsumerGroupHeartbeat);
         self.postpone(now);
         self.may_be_listed = heartbeat.was_listed;
         match code {

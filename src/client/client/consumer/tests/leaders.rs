@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use strandline_connection::testing::metadata;
 use strandline_network::MetadataRequestScope;
-use strandline_protocol::messages::metadata::MetadataRequest;
+use strandline_protocol::messages::metadata::{MetadataRequest, MetadataResponseBroker};
 use strandline_protocol::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
 };
@@ -120,4 +120,29 @@ async fn a_poll_waits_for_a_commit_only_until_its_timeout() {
     while_time_passes(&clock, consumer.poll(None, Duration::from_secs(8))).await.unwrap();
     let took = strandline_common::clock::Clock::monotonic(&*clock) - began;
     assert!(took < Duration::from_secs(10), "{took:?}");
+}
+
+#[tokio::test]
+async fn a_preferred_replica_that_is_missing_from_the_metadata_is_looked_up() {
+    let leader = FakeBroker::new(1);
+    let follower = FakeBroker::new(1);
+    leader.join("follower", &follower);
+    serve(&follower, logs(&[(0, 8)]));
+    leader.on(|_: FetchRequest, _| {
+        let partitions = vec![PartitionData { preferred_read_replica: 2, ..Default::default() }];
+        let topic = FetchableTopicResponse { topic_id: TOPIC_ID, partitions, ..Default::default() };
+        ScriptedResponse::Reply(FetchResponse { responses: vec![topic], ..Default::default() })
+    });
+    let (connector, clock) = connector(&leader);
+    let mut consumer = consumer(&connector, &[("client.rack", "b")]);
+    consumer.partitions("t").await.unwrap();
+
+    leader.on(|request: MetadataRequest, _| {
+        let mut response = metadata(&request, 1);
+        response.brokers.push(MetadataResponseBroker { node_id: 2, host: "follower".into(), port: 9092, rack: None });
+        ScriptedResponse::Reply(response)
+    });
+    consumer.assign_from([(name(0), Some(0))]).unwrap();
+    assert_eq!(read(&clock, &mut consumer, 8).await, (0..8).collect::<Vec<_>>());
+    assert_eq!(leader.count(ApiKey::Fetch), 1);
 }

@@ -4,9 +4,10 @@
 //! carry less than 1 MB/s.
 //!
 //! Rules
-//!   - Batches are joined only if `batch.size` is not set, `acks` is not 0, and the topic's limits were read (`batch_size`).
+//!   - Batches are joined only if `batch.size` is not set, `acks` is not 0, and the topic's limits are known (`batch_size`).
 //!   - Only full batches are joined, when the first of them is sent. So no record waits longer.
 //!   - The size grows after each slow answer. It shrinks after a very slow one, because the link may limit the rate.
+//!   - After a batch is rejected as too large, the limit is half its size.
 //!   - Nothing is joined after a quick answer, or ever after one with a quota's delay.
 //!
 //! With a fast broker no batches wait, but a request per 16 KiB is expensive in CPU time. So once a partition has filled many
@@ -73,6 +74,11 @@ impl BatchCoalescingLimit {
     /// Returns whether the limit must be requested. `has_backlog` returns whether full batches are waiting.
     pub(super) fn lacks_limit(&self, has_backlog: impl FnOnce() -> bool) -> bool {
         self.limit.is_none() && (self.is_busy() || self.wanted > 0 && has_backlog())
+    }
+
+    /// Lowers the limit after the broker has rejected a batch of this size.
+    pub(super) fn record_too_large(&mut self, bytes: usize) {
+        self.limit = self.limit.map(|limit| limit.min(bytes / 2));
     }
 
     pub(super) fn set_limit(&mut self, limit: usize) {

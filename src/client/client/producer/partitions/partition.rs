@@ -94,6 +94,8 @@ pub(crate) struct PartitionProduceState {
     pub(super) active: bool,
     /// Nothing is sent before this time, on the monotonic clock.
     pub(super) not_before: Duration,
+    /// When a batch was last written, on the monotonic clock.
+    pub(super) written_at: Duration,
     /// Why its last batch was not written.
     pub(super) trouble: Option<ClientError>,
     pub(super) joining: BatchCoalescingLimit,
@@ -156,6 +158,7 @@ impl PartitionProduceState {
             queue,
             active: false,
             not_before: Duration::ZERO,
+            written_at: Duration::ZERO,
             trouble: None,
             joining: BatchCoalescingLimit::default(),
             joined: Vec::new(),

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::Timestamp;
-use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
+use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchOptions, Codec};
 
 use super::super::delivery::{BatchDeliveryOutcome, BatchRecordErrors, BatchSplitPoint};
@@ -38,6 +38,7 @@ impl ProduceBatchScheduler {
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let response = match &answer {
                 Ok(_) if self.config.acks == 0 => {
+                    self.all[slot].written_at = now;
                     self.written(slot, sealed, None, None);
                     continue;
                 }
@@ -92,9 +93,12 @@ impl ProduceBatchScheduler {
             // The offset of an old duplicate is not known.
             let base_offset = (result.base_offset >= 0).then_some(result.base_offset);
             let append_time = (result.log_append_time_ms >= 0).then_some(result.log_append_time_ms);
+            self.all[slot].written_at = now;
             return self.written(slot, sealed, base_offset, append_time);
         }
-        if code == ErrorCode::MESSAGE_TOO_LARGE && sealed.count > 1 {
+        let is_too_large = matches!(code, ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE);
+        if is_too_large && sealed.count > 1 {
+            self.all[slot].joining.record_too_large(sealed.bytes.len());
             let half = BatchSplitPoint::Before(sealed.count.unsigned_abs() / 2);
             for part in self.split(slot, sealed, half).into_iter().flatten() {
                 self.all[slot].repeat(part);
@@ -114,9 +118,11 @@ impl ProduceBatchScheduler {
         }
         let error = match culprits.values().next() {
             Some(first) => first.clone(),
-            None => ClientError::with_message(code, context, result.error_message.as_deref()),
+            None => {
+                ClientError::with_message(code, context, result.error_message.as_deref()).for_request(ApiKey::Produce)
+            }
         };
-        if code == ErrorCode::MESSAGE_TOO_LARGE {
+        if is_too_large {
             // Larger batches were split, so the only record is at fault.
             culprits.insert(0, error.clone());
         }
@@ -197,7 +203,7 @@ impl ProduceBatchScheduler {
     fn unwritten(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
         sealed.may_be_written |= leaves_open(&error);
-        let in_time = now < self.expires_at(sealed.created);
+        let in_time = now < self.expires_at(slot, sealed.created);
         let partition = &mut self.all[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
         if is_out_of_sequence && let Some(cause) = partition.hole_before(&sealed) {

@@ -190,6 +190,28 @@ fn batches_that_wait_for_a_slow_broker_are_joined_unless_their_size_is_set() {
 }
 
 #[test]
+fn batches_stay_smaller_after_one_was_too_large() {
+    let sizes = sizes_of_batches(true, 100, 3);
+    assert!(sizes[5..].iter().all(|size| *size <= sizes[2] / 2), "{sizes:?}");
+}
+
+#[test]
+fn the_rows_of_a_table_expire_only_once_their_partition_stops_advancing() {
+    let mut bench = Bench::new(&[]);
+    bench.partitions.set_bulk_mode(Some(Duration::ZERO));
+    let deliveries = ["0", "1", "2", "3"].map(|value| bench.send(value));
+    for index in 0..3 {
+        let (_, sent) = bench.next().unwrap();
+        bench.pass(4000);
+        bench.answer(sent, Ok(index));
+    }
+    assert!(!deliveries[3].is_done());
+
+    bench.pass(5001);
+    assert!(matches!(error(&deliveries[3]), ClientError::Timeout { .. }));
+}
+
+#[test]
 fn batches_behind_an_expired_one_keep_their_numbers() {
     let mut bench = Bench::new(&[]);
     bench.begin();

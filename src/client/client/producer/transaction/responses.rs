@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use strandline_network::config::Backoff;
 use strandline_network::offsets;
-use strandline_protocol::ErrorCode;
+use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::requests::raises_epoch;
 use super::{InFlightTxnRequest, ProducerIdAndEpoch, SOON, SOONER, TransactionPhase, TxnResponse, TxnStateMachine};
@@ -31,7 +31,7 @@ impl TxnStateMachine {
         let is_answer = answer.is_ok();
         let answer = answer.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
-            code => Err(offsets::explained(ClientError::kafka(code, self.context(&step)))),
+            code => Err(offsets::explained(ClientError::kafka(code, self.context(&step)).for_request(api_of(&step)))),
         });
         match answer {
             Ok(response) => {
@@ -55,15 +55,7 @@ impl TxnStateMachine {
     }
 
     fn context(&self, step: &InFlightTxnRequest) -> String {
-        let request = match step {
-            InFlightTxnRequest::Features => "ApiVersions",
-            InFlightTxnRequest::Init => "InitProducerId",
-            InFlightTxnRequest::AddPartitions(_) => "AddPartitionsToTxn",
-            InFlightTxnRequest::AddOffsets => "AddOffsetsToTxn",
-            InFlightTxnRequest::CommitOffsets => "TxnOffsetCommit",
-            InFlightTxnRequest::End { .. } => "EndTxn",
-        };
-        format!("{request} of transactional.id {}", self.id)
+        format!("{} of transactional.id {}", api_of(step), self.id)
     }
 
     fn reset_backoff(&mut self) {
@@ -310,5 +302,16 @@ pub(super) fn for_other_records(error: ClientError) -> ClientError {
         ClientError::Invalid(_) => error.collateral(),
         ClientError::Kafka { code, .. } if RECORD_ERRORS.contains(code) => error.collateral(),
         _ => error,
+    }
+}
+
+fn api_of(step: &InFlightTxnRequest) -> ApiKey {
+    match step {
+        InFlightTxnRequest::Features => ApiKey::ApiVersions,
+        InFlightTxnRequest::Init => ApiKey::InitProducerId,
+        InFlightTxnRequest::AddPartitions(_) => ApiKey::AddPartitionsToTxn,
+        InFlightTxnRequest::AddOffsets => ApiKey::AddOffsetsToTxn,
+        InFlightTxnRequest::CommitOffsets => ApiKey::TxnOffsetCommit,
+        InFlightTxnRequest::End { .. } => ApiKey::EndTxn,
     }
 }
