@@ -6,7 +6,7 @@
 //! | failures that keep a client from its cluster | [`connection_errors`], shown by [`notices`] |
 //! | config keys as typed values | [`config`] |
 //! | the ends of logs, and the commits of groups | [`offsets`] |
-//! | reading one partition as bytes | [`fetch`] |
+//! | reading offset ranges as bytes | [`scheduler`]; [`fetch`] for a single request |
 //!
 //! All clients run on the runtime, the clock and the transport that they are given
 //! ([`ConnectionFactory`](strandline_connection::ConnectionFactory)). This crate does not depend on the broker's code: it uses the Kafka
@@ -21,10 +21,12 @@ mod connection_tests;
 #[cfg(test)]
 mod failover_tests;
 pub mod fetch;
+mod leader_fetch;
 pub mod metadata;
 mod network;
 pub mod notices;
 pub mod offsets;
+pub mod scheduler;
 #[cfg(test)]
 mod slow_link_tests;
 

@@ -1,0 +1,85 @@
+//! Sizes fetches and the read-ahead window from the responses so far.
+
+use std::time::Duration;
+
+use strandline_record::Batch;
+
+/// The initial and the maximum read-ahead, in bytes.
+const MIN_WINDOW: usize = 1 << 20;
+pub(super) const MAX_WINDOW: usize = 16 << 20;
+/// The window grows while responses arrive within this time, and shrinks if they take twice as long. Responses in flight
+/// cannot be cancelled, so this bounds how long an abandoned read occupies a slow link.
+const TARGET_LATENCY: Duration = Duration::from_millis(1500);
+/// The smallest fetch. It fits one batch of Kafka's default `batch.size`.
+const MIN_FETCH: usize = 17 << 10;
+/// The assumed bytes per offset before the first response.
+const INITIAL_OFFSET_BYTES: f64 = 128.0;
+
+/// Statistics of record batches.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct BatchSizes {
+    bytes: usize,
+    offsets: u64,
+    /// Excludes transaction markers.
+    data_batches: usize,
+    largest: usize,
+}
+
+impl BatchSizes {
+    pub(super) fn add(&mut self, batch: &Batch<'_>) {
+        self.bytes += batch.size_in_bytes();
+        self.offsets += batch.next_offset().abs_diff(batch.base_offset());
+        self.data_batches += usize::from(!batch.is_control());
+        self.largest = self.largest.max(batch.size_in_bytes());
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.data_batches == 0
+    }
+
+    /// Returns a limit that fits a typical batch. A single outlier does not inflate it.
+    pub(super) fn batch_bytes(&self) -> usize {
+        let typical = self.largest.min(2 * self.bytes / self.data_batches.max(1));
+        MIN_FETCH.max(typical + typical / 16)
+    }
+
+    /// Returns whether two offsets this far apart are probably in one batch.
+    pub(super) fn may_share_batch(&self, distance: u64) -> bool {
+        self.is_empty() || distance < self.offsets / self.data_batches as u64
+    }
+
+    /// Estimates the size of this many offsets. A short range gets little slack for the batches that straddle its ends,
+    /// because one more round trip, shared by all ranges, costs less than an unneeded batch for each range.
+    pub(super) fn estimate(&self, offsets: u64) -> usize {
+        let offset_bytes =
+            if self.is_empty() { INITIAL_OFFSET_BYTES } else { self.bytes as f64 / self.offsets.max(1) as f64 };
+        let bytes = (offsets as f64 * offset_bytes) as usize;
+        bytes.saturating_add((bytes / 8).min(2 * self.batch_bytes()))
+    }
+}
+
+/// What a scheduler has learned about the data and the link. Pass it to a later read of the same topic to skip the slow start.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchEstimates {
+    pub(super) sizes: BatchSizes,
+    pub(super) window: usize,
+}
+
+impl Default for FetchEstimates {
+    fn default() -> FetchEstimates {
+        FetchEstimates { sizes: BatchSizes::default(), window: MIN_WINDOW }
+    }
+}
+
+impl FetchEstimates {
+    /// Adjusts the window after a response of this size.
+    pub(super) fn observe(&mut self, bytes: usize, latency: Duration) {
+        if latency < TARGET_LATENCY {
+            // The sooner a response arrives, the more spare capacity the link has.
+            let growth = if latency < TARGET_LATENCY / 3 { 3 * bytes } else { bytes };
+            self.window = MAX_WINDOW.min(self.window + growth);
+        } else if latency > 2 * TARGET_LATENCY {
+            self.window = MIN_WINDOW.max(self.window.saturating_sub(bytes / 2));
+        }
+    }
+}
