@@ -1,17 +1,22 @@
 //! One HTTP request: for a token endpoint, for the keys that tokens are signed with, and for a schema registry.
 //!
-//! It is HTTP/1.1 with one request a connection, by hyper over the caller's transport. The caller follows redirects.
+//! It is HTTP/1.1, by hyper over the caller's transport. The caller follows redirects. A caller that sends many requests
+//! keeps its connections in an [`HttpPool`].
+
+mod pool;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
-use hyper::header::PROXY_AUTHORIZATION;
+use hyper::header::{CONNECTION, HeaderValue, PROXY_AUTHORIZATION};
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strandline_common::transport::{BoxStream, SharedTransport, TransportStream};
 
+pub use self::pool::HttpPool;
 use super::tls::TlsClient;
 use super::{Secret, tls_errors};
 
@@ -135,34 +140,60 @@ pub fn exchange_through<'a>(
     content: HttpRequestSpec<'a>,
 ) -> BoxFuture<'a, Result<(HttpClientResponse, HeaderMap), String>> {
     Box::pin(async move {
-        let at = url.authority();
-        let fail = |problem: String| match proxy {
-            Some(proxy) => format!("{at}, through the proxy {}: {problem}", proxy.url.authority()),
-            None => format!("{at}: {problem}"),
-        };
-        let first = proxy.map_or(url, |proxy| &proxy.url);
-        let stream = transport.connect(&first.host, first.port).await.map_err(|cause| fail(cause.to_string()))?;
-        let mut stream = secured(stream, tls, first).await.map_err(fail)?;
-        let mut request = Request::builder().method(content.method).header("host", &at).header("connection", "close");
-        let authorization = proxy.and_then(|proxy| proxy.authorization.as_ref());
-        if proxy.is_some() && !url.is_secure {
-            request = request.uri(format!("http://{at}{}", url.path));
-            request =
-                authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
-        } else {
-            request = request.uri(&url.path);
-        }
-        if proxy.is_some() && url.is_secure {
-            stream = secured(tunnel(stream, &at, authorization).await.map_err(fail)?, tls, url).await.map_err(fail)?;
-        }
-        let kind = content.body.map(|(kind, _)| ("content-type", kind));
-        for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
-            request = request.header(name, value);
-        }
-        let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
-        let request = request.body(body).map_err(|error| fail(explained(&error)))?;
-        round_trip(stream, request, content.largest).await.map_err(fail)
+        let fail = |problem| describe_failure(proxy, url, problem);
+        let mut request = build_request(proxy, url, headers, content).map_err(fail)?;
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        let mut connection = connect(proxy, transport, tls, url).await.map_err(fail)?;
+        connection.round_trip(request, content.largest).await.map_err(fail)
     })
+}
+
+fn describe_failure(proxy: Option<&HttpProxy>, url: &HttpUrl, problem: String) -> String {
+    match proxy {
+        Some(proxy) => format!("{}, through the proxy {}: {problem}", url.authority(), proxy.url.authority()),
+        None => format!("{}: {problem}", url.authority()),
+    }
+}
+
+fn build_request(
+    proxy: Option<&HttpProxy>,
+    url: &HttpUrl,
+    headers: &[(&str, String)],
+    content: HttpRequestSpec<'_>,
+) -> Result<Request<Full<Bytes>>, String> {
+    let authority = url.authority();
+    let mut request = Request::builder().method(content.method).header("host", &authority);
+    if let Some(proxy) = proxy.filter(|_| !url.is_secure) {
+        request = request.uri(format!("http://{authority}{}", url.path));
+        if let Some(authorization) = &proxy.authorization {
+            request = request.header(PROXY_AUTHORIZATION, authorization.reveal());
+        }
+    } else {
+        request = request.uri(&url.path);
+    }
+
+    let kind = content.body.map(|(kind, _)| ("content-type", kind));
+    for (name, value) in headers.iter().map(|(name, value)| (*name, value.as_str())).chain(kind) {
+        request = request.header(name, value);
+    }
+    let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
+    request.body(body).map_err(|error| explained(&error))
+}
+
+async fn connect(
+    proxy: Option<&HttpProxy>,
+    transport: &SharedTransport,
+    tls: Option<&TlsClient>,
+    url: &HttpUrl,
+) -> Result<HttpConnection, String> {
+    let first = proxy.map_or(url, |proxy| &proxy.url);
+    let stream = transport.connect(&first.host, first.port).await.map_err(|cause| cause.to_string())?;
+    let mut stream = secured(stream, tls, first).await?;
+    if let Some(proxy) = proxy.filter(|_| url.is_secure) {
+        stream = tunnel(stream, &url.authority(), proxy.authorization.as_ref()).await?;
+        stream = secured(stream, tls, url).await?;
+    }
+    HttpConnection::handshake(stream).await
 }
 
 /// Returns the connection with TLS if the URL needs it.
@@ -189,15 +220,28 @@ fn lenient() -> http1::Builder {
     builder
 }
 
-/// Returns the response to a request, with at most `largest` bytes.
-fn round_trip(
-    stream: impl TransportStream,
-    request: Request<Full<Bytes>>,
-    largest: usize,
-) -> HttpFuture<(HttpClientResponse, HeaderMap)> {
-    Box::pin(async move {
-        let (mut sender, connection) =
-            lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+/// A connection without a task of its own: each request drives it.
+struct HttpConnection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    driver: Fuse<BoxFuture<'static, ()>>,
+}
+
+impl HttpConnection {
+    fn handshake(stream: impl TransportStream) -> HttpFuture<HttpConnection> {
+        Box::pin(async move {
+            let (sender, connection) =
+                lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+            Ok(HttpConnection { sender, driver: connection.map(drop).boxed().fuse() })
+        })
+    }
+
+    /// Returns the response to a request, with at most `largest` bytes.
+    async fn round_trip(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        largest: usize,
+    ) -> Result<(HttpClientResponse, HeaderMap), String> {
+        let HttpConnection { sender, driver } = self;
         let receiving = async move {
             let (head, mut frames) =
                 sender.send_request(request).await.map_err(|error| explained(&error))?.into_parts();
@@ -210,8 +254,8 @@ fn round_trip(
             }
             Ok((HttpClientResponse { status: head.status.as_u16(), body }, head.headers))
         };
-        beside(connection, receiving).await
-    })
+        beside(driver, receiving).await
+    }
 }
 
 /// Returns a connection to `at` through the proxy at the other end of `stream`.

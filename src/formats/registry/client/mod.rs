@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
+use strandline_security::http::HttpPool;
 
 use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
@@ -99,6 +100,7 @@ impl LatestVersion {
 pub struct RegistryClient {
     settings: Settings,
     transport: SharedTransport,
+    connections: HttpPool,
     clock: SharedClock,
     /// The schemas by subject and id. Ids count in each context, and the subject decides which one is meant.
     known: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
@@ -115,7 +117,15 @@ impl fmt::Debug for RegistryClient {
 impl RegistryClient {
     /// Creates a client. The first request opens the first connection.
     pub fn new(settings: Settings, transport: SharedTransport, clock: SharedClock) -> RegistryClient {
-        RegistryClient { settings, transport, clock, known: Mutex::default(), registered: Mutex::default() }
+        let connections = HttpPool::new(transport.clone(), clock.clone());
+        RegistryClient {
+            settings,
+            transport,
+            connections,
+            clock,
+            known: Mutex::default(),
+            registered: Mutex::default(),
+        }
     }
 
     /// Returns the settings.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::HeaderMap;
 use serde_json::Value;
-use strandline_security::http::{self, HttpClientResponse, HttpRequestSpec, HttpUrl};
+use strandline_security::http::{HttpClientResponse, HttpRequestSpec, HttpUrl};
 
 use super::{RegistryClient, RegistryError, Result};
 
@@ -85,8 +85,7 @@ impl RegistryClient {
                 headers.extend(token.map(|token| ("authorization", token.to_owned())));
             }
             let (proxy, tls) = (settings.proxy.as_ref(), settings.tls.as_ref());
-            let (response, headers) =
-                http::exchange_through(proxy, &self.transport, tls, &url, &headers, content).await?;
+            let (response, headers) = self.connections.exchange(proxy, tls, &url, &headers, content).await?;
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             let next = header(&headers, "location").filter(|_| is_moved).and_then(|location| {
