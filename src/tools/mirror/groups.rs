@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_config::topic as key;
 use strandline_connection::{ClientError, Result as ClientResult};
@@ -22,6 +23,8 @@ use super::{CALL, Mirror, MirrorError, State};
 
 /// How long a round waits before it names the partition that holds it up.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The number of groups whose requests are in flight together.
+const CONCURRENT_GROUPS: usize = 256;
 
 type Offsets = HashMap<TopicPartition, CommittedOffset>;
 
@@ -48,6 +51,16 @@ async fn offsets_of(cluster: &strandline_admin::Admin, id: &str, is_share_group:
         Err(error) if error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Offsets::new()),
         found => found,
     }
+}
+
+/// Runs one request per group, and returns the results in order. Stops early after a retriable error, which ends the round.
+async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -> Vec<ClientResult<T>> {
+    let mut results: Vec<ClientResult<T>> = Vec::new();
+    let mut requests = requests.into_iter();
+    while requests.len() > 0 && !results.iter().any(|result| result.as_ref().is_err_and(ClientError::retriable)) {
+        results.extend(join_all(requests.by_ref().take(CONCURRENT_GROUPS)).await);
+    }
+    results
 }
 
 /// Returns the offsets to commit in the target, which has `current`. `before` are the source's in the last round.
@@ -111,12 +124,15 @@ impl Run {
             return Ok(());
         }
         self.save_synced(&marks, began).await?;
-        for (id, group) in &mut groups {
+        for group in groups.values_mut() {
             group.offsets.retain(|id, _| has_state(id, State::Mirroring) && marks.contains_key(id));
             for (id, committed) in &mut group.offsets {
                 committed.offset = committed.offset.min(marks.get(id).copied().unwrap_or(0));
             }
-            match self.commit(id, group, before.get(id)).await {
+        }
+        let commits = groups.iter().map(|(id, group)| self.commit(id, group, before.get(id))).collect();
+        for (id, committed) in groups.keys().zip(concurrently(commits).await) {
+            match committed {
                 Err(error) if error.retriable() => return Err(MirrorError::Target(error)),
                 // It has members in the target, which commit by themselves.
                 Err(error)
@@ -141,10 +157,14 @@ impl Run {
 
     async fn read_groups(&self) -> Result<Groups, MirrorError> {
         let mut groups = Groups::new();
-        for listed in self.mirror.source.list_groups().await.map_err(MirrorError::Source)? {
+        let source = &self.mirror.source;
+        let listings = source.list_groups().await.map_err(MirrorError::Source)?;
+        let requests = listings.iter().map(|listed| offsets_of(source, &listed.id, listed.is_share_group())).collect();
+        let results = concurrently(requests).await;
+        for (listed, offsets) in listings.into_iter().zip(results) {
             let (is_share_group, is_active) =
                 (listed.is_share_group(), !["", "Empty", "Dead"].contains(&&*listed.state));
-            match offsets_of(&self.mirror.source, &listed.id, is_share_group).await {
+            match offsets {
                 Ok(offsets) => drop(groups.insert(listed.id, Group { is_share_group, is_active, offsets })),
                 Err(error) if error.retriable() => return Err(MirrorError::Source(error)),
                 Err(error) => self.left_out(&listed.id, ("source", "Describe"), &error),
