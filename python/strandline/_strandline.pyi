@@ -4675,7 +4675,7 @@ class _Scannable:
         Preview
             A scan of those rows that displays as a table.
         """
-    def to_pandas(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pandas.DataFrame:
+    def to_pandas(self, *, progress: Progress | None = None, **options: Unpack[ScanOptions]) -> pandas.DataFrame:
         """Read the topic into a pandas DataFrame.
 
         Shorthand for `scan(...).to_pandas()`.
@@ -4743,7 +4743,7 @@ class _Scannable:
         0      UA     11
         1      AA      4
         """
-    def to_polars(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> polars.DataFrame:
+    def to_polars(self, *, progress: Progress | None = None, **options: Unpack[ScanOptions]) -> polars.DataFrame:
         """Read the topic into a polars DataFrame.
 
         Shorthand for `scan(...).to_polars()`.
@@ -4809,7 +4809,7 @@ class _Scannable:
         >>> df.select("carrier", "delay").rows()
         [('UA', 11), ('AA', 4)]
         """
-    def to_pyarrow(self, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> pyarrow.Table:
+    def to_pyarrow(self, *, progress: Progress | None = None, **options: Unpack[ScanOptions]) -> pyarrow.Table:
         """Read the topic into a pyarrow Table.
 
         Shorthand for `scan(...).to_pyarrow()`.
@@ -4920,7 +4920,7 @@ class _Scannable:
         duckdb.DuckDBPyRelation
             A lazy relation with one row per record.
         """
-    def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Unpack[ScanOptions]) -> int:
+    def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Unpack[ScanOptions]) -> int:
         """Write the topic to a Parquet file.
 
         Shorthand for `scan(...).write_parquet(path)`.
@@ -6707,6 +6707,7 @@ class Admin(_Admins):
     def redrive(
         self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
     ) -> Redriven: ...
+    def _preconnect(self, partitions: Partitions) -> None: ...
     def count_records(self, ranges: OffsetRanges) -> dict[TopicPartition, int]: ...
     def offsets_for_times(self, timestamps: Moments) -> dict[TopicPartition, OffsetAndTimestamp | None]: ...
     def delete_records(
@@ -7002,6 +7003,10 @@ class NativeScan:
         """
     def estimated_size(self) -> int:
         """Return about how many bytes of the log it has."""
+    def trimmed(self) -> NativeScan:
+        """Return the same rows, without the offsets after the limit."""
+    def tails(self, rows: int) -> NativeScan:
+        """Return the scan of the last rows of each partition."""
     def infer_keeping(self, kept: Any) -> bytes:
         """Return the serialized schema of all JSON values, in which the lists and objects of `kept` stay."""
     def widened(self) -> NativeScan:

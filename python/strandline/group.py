@@ -119,6 +119,7 @@ class Group:
                 return self._lag_of(self.jobs())
         known = set(self._admin.list_topics(internal=True))
         there = [name for name in committed if name.topic in known]
+        self._admin._preconnect(there)
         ends = self._admin.latest_offsets(there) if there else {}
         ranges = {name: (committed[name].offset, ends[name]) for name in there}
         records = self._admin.count_records(ranges) if ranges else {}

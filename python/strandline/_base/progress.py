@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from strandline._base.clock import monotonic
 from strandline._base.optional import needs
 
 if TYPE_CHECKING:
@@ -18,18 +20,74 @@ if TYPE_CHECKING:
 Progress: TypeAlias = bool | Callable[[int, int], object]
 
 
+# After how many seconds the status line appears, and how often it is updated.
+_QUIET, _UPDATE = 1.0, 0.25
+
+
 def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator[NativeBatch]:
     """Yield the batches, and report after each how many offsets were read, and the total."""
-    if callable(progress):
-        yield from _called(batches, progress)
-    elif progress:
-        # In a notebook the bar is a widget, in a terminal a line.
-        bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
-        _, total = batches.progress
-        with bars.tqdm(total=total, desc=topic, unit=" offsets", unit_scale=True) as bar:
-            yield from _called(batches, lambda read, _: _moved(bar, read))
-    else:
+    if not progress:
         yield from batches
+        return
+    with offsets_reporter(progress, topic, "read") as report:
+        yield from _called(batches, report)
+
+
+@contextmanager
+def offsets_reporter(progress: Progress | None, name: str, verb: str) -> Iterator[Callable[[int, int], object]]:
+    """Return the function that takes the number of offsets so far, and their total.
+
+    `None` shows a status line after a second, in terminals and notebooks only.
+    """
+    if callable(progress):
+        yield progress
+    elif progress:
+        yield from _bar(name)
+    elif progress is None and _is_interactive():
+        yield from _status_line(verb)
+    else:
+        yield lambda _done, _total: None
+
+
+def _is_interactive() -> bool:
+    try:
+        return "ipykernel" in sys.modules or sys.stderr.isatty()
+    except (AttributeError, ValueError):
+        # The host program has removed, replaced or closed stderr.
+        return False
+
+
+def _bar(name: str) -> Iterator[Callable[[int, int], object]]:
+    # In a notebook the bar is a widget, in a terminal a line.
+    bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
+    bar = None
+    with ExitStack() as cleanup:
+
+        def move(done: int, total: int) -> None:
+            nonlocal bar
+            if bar is None:
+                bar = cleanup.enter_context(bars.tqdm(total=total, desc=name, unit=" offsets", unit_scale=True))
+            _moved(bar, done)
+
+        yield move
+
+
+def _status_line(verb: str) -> Iterator[Callable[[int, int], object]]:
+    due = monotonic() + _QUIET
+    line = ""
+
+    def show(done: int, total: int) -> None:
+        nonlocal due, line
+        if monotonic() >= due:
+            due = monotonic() + _UPDATE
+            line = f"{verb} {done:,} of {total:,} offsets".ljust(len(line))
+            print(f"\r{line}", end="", file=sys.stderr, flush=True)
+
+    try:
+        yield show
+    finally:
+        if line:
+            print(f"\r{' ' * len(line)}\r", end="", file=sys.stderr, flush=True)
 
 
 @contextmanager

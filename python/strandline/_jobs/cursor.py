@@ -68,6 +68,8 @@ class InputCursor:
         self._error_for = error_for
         self._partitions = partitions
         self._saved_id = saved_id
+        # The last lookup of all committed offsets. Reads within it need no lookup of their own.
+        self._last_log: Scan | None = None
 
     @property
     def lineage(self) -> Lineage:
@@ -95,7 +97,11 @@ class InputCursor:
 
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
         """Return the offsets of the cursor's partitions between two positions."""
-        return self._verified(self.topic.scan(start, end, partitions=self._partitions, columns=["offset"], **options))
+        log = self._verified(self.topic.scan(start, end, partitions=self._partitions, columns=["offset"], **options))
+        is_whole = isinstance(start, str) and isinstance(end, str) and (start, end) == ("earliest", "latest")
+        if is_whole and options.get("isolation_level", "read_committed") == "read_committed":
+            self._last_log = log
+        return log
 
     def offsets_at(self, position: Any) -> dict[int, int]:
         """Resolve a `start=` argument to offsets."""
@@ -103,6 +109,13 @@ class InputCursor:
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
         """Return a scan of exactly these offsets, with the given options of `Topic.scan`."""
+        needs_lookup = allow_expired or not options.keys().isdisjoint(latest.RECORD_OPTIONS)
+        if self._last_log is not None and not needs_lookup:
+            offsets = [(partition, first, end) for partition, (first, end) in sorted(ranges.items())]
+            records = self._last_log._native.within(offsets)
+            if records.ranges == offsets:
+                return latest.shaped(self.topic, records, **options)
+
         starts = {partition: first for partition, (first, _) in ranges.items()}
         ends = scan_ends.UncheckedEnds({partition: end for partition, (_, end) in ranges.items()})
         scan = self._verified(self.topic.scan(starts, ends, partitions=sorted(ranges), **options))
@@ -187,12 +200,9 @@ class InputCursor:
 
     def last_records(self, offsets: Mapping[int, int]) -> list[dict[str, Any]]:
         """Return the offset, timestamp, key and value of the last record before each offset."""
-        log = self.log()._native
-        records = []
-        for partition, offset in sorted(offsets.items()):
-            last = scan_ends.last(log.within([(partition, 0, offset)]), 1)
-            rows = latest.shaped(self.topic, last, columns=["offset", "timestamp", "key", "value"]).to_pyarrow()
-            records += rows.set_column(1, "timestamp", rows["timestamp"].cast("int64")).to_pylist()
+        last = self.log()._native.within([(partition, 0, offset) for partition, offset in offsets.items()]).tails(1)
+        rows = latest.shaped(self.topic, last, columns=["offset", "timestamp", "key", "value"]).to_pyarrow()
+        records: list[dict[str, Any]] = rows.set_column(1, "timestamp", rows["timestamp"].cast("int64")).to_pylist()
         return records
 
     def fingerprint(self, offsets: Mapping[int, int]) -> int:

@@ -6,11 +6,12 @@ import difflib
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
+from strandline._jobs.identity import state_topic_of
 from strandline._sql import syntax
 from strandline._sql.job_tables import why_missing
 from strandline._sql.tables import quoted
-from strandline._strandline import DataDirTopic, Topic
-from strandline.errors import UnknownTopicOrPartitionError
+from strandline._strandline import DataDir, DataDirTopic, Topic
+from strandline.errors import InvalidTopicError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -90,6 +91,7 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
         if (reason := why_missing(client, name, known)) is not None:
             raise UnknownTopicOrPartitionError(reason) from None
         if len(name) == 2 and name[0].lower() == "views":
+            _check_permission(client, name, known)
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
             raise UnknownTopicOrPartitionError(message) from None
         wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
@@ -105,7 +107,41 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
             advice = f"the topics are {', '.join(listed)}{more}"
         else:
             advice = "the cluster has no topics"
+        _check_permission(client, name, known, f" ({advice})" if similar else "")
         raise UnknownTopicOrPartitionError(f'topic "{wanted}" not found ({advice})') from None
+
+
+def _check_permission(client: Readable, name: Name, known: Collection[str], advice: str = "") -> None:
+    """Raise if the cluster hides a topic that this name may refer to. A broker lists only the permitted topics."""
+    if isinstance(client, DataDir):
+        return
+    prefix = name[0].lower() if len(name) > 1 else None
+    if prefix == "views":
+        candidates = [state_topic_of(name[1])]
+    elif prefix == "latest":
+        candidates = [".".join(name[1:])]
+    else:
+        candidates = [".".join(name), state_topic_of(name[0])] if prefix else [name[0]]
+
+    for topic in candidates:
+        if topic in known:
+            continue
+        try:
+            client.admin().describe_topics([topic])
+        except (UnknownTopicOrPartitionError, InvalidTopicError):
+            continue
+        except TopicAuthorizationFailedError:
+            raise TopicAuthorizationFailedError(
+                f'cannot read table {".".join(name)}: this client is not authorized to access topic "{topic}". '
+                f"Ask for the READ permission on it, or check the name{advice}"
+            ) from None
+
+
+def check_reported_table(client: Readable, names: Collection[Name], known: Collection[str], error: Exception) -> None:
+    """Raise if the table that DuckDB reports as missing is forbidden. For statements without a syntax tree."""
+    for name in names:
+        if f"Table with name {name[-1]} " in str(error):
+            _check_permission(client, name, known)
 
 
 def own_name(name: Name) -> str:

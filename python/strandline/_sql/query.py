@@ -14,6 +14,7 @@ from strandline._sql import changelogs, hints, job_tables, names, stale, syntax
 from strandline._sql.pushdown import Pushdown
 from strandline._strandline import DataDirTopic, Topic
 from strandline.scan import Scan, _latest as latest, _reading as reading
+from strandline.scan._progress import Display
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -27,6 +28,8 @@ _SHARED: dict[int, Any] = {}
 _OPTIONS = ("params", "partitions", "columns", "key_format", "value_format", "schema", "parse_dates", "errors")
 # The table that takes the place of SHOW TABLES.
 _LISTING = "__strandline_tables"
+# The rows per batch of a table that is only counted.
+_COUNT_BLOCK_ROWS = 1 << 20
 
 
 def sql(
@@ -61,26 +64,31 @@ def sql(
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
     stale.warn(client, found.of_jobs, known)
     changelogs.warn(client, found, given, known)
-    topics = found.topics
-    tables = found.given | _scans(topics, start, end, options)
-    for key, of_job in found.of_jobs.items():
-        tables[key] = job_tables.relation(connection, client, of_job, read.columns)
-    scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
-    hints.warn_of_times_as_text(duckdb, query, params, scans.values())
-    pushdown = Pushdown(duckdb, connection, read, params, limit)
-    narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
-    if read.columns is not None or narrowed != scans:
-        with suppress(duckdb.BinderException):
-            needed = {name: Scan(scan) for name, scan in narrowed.items()}
-            return _relation(connection, query, tables | needed, read.columns, params)
-    try:
-        # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
-        return _relation(connection, query, tables, None, params)
-    except duckdb.BinderException as error:
-        chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
-        if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
-            raise duckdb.BinderException("\n".join([str(error), *advice])) from None
-        raise
+    with Display():
+        topics = found.topics
+        tables = found.given | _scans(topics, start, end, options)
+        for key, of_job in found.of_jobs.items():
+            tables[key] = job_tables.relation(connection, client, of_job, read.columns)
+        scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
+        hints.warn_of_times_as_text(duckdb, query, params, scans.values())
+        pushdown = Pushdown(duckdb, connection, read, params, limit)
+        narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
+        if read.columns is not None or narrowed != scans:
+            with suppress(duckdb.BinderException):
+                needed = {name: Scan(scan) for name, scan in narrowed.items()}
+                return _relation(connection, query, tables | needed, read.columns, params)
+        try:
+            # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
+            return _relation(connection, query, tables, None, params)
+        except duckdb.BinderException as error:
+            chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
+            if advice := [*dict.fromkeys(hints.for_binding(duckdb, query, read, [*scans.values()], chosen, options))]:
+                raise duckdb.BinderException("\n".join([str(error), *advice])) from None
+            raise
+        except duckdb.CatalogException as error:
+            if not read.is_exact:
+                names.check_reported_table(client, read.tables, known, error)
+            raise
 
 
 def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -167,6 +175,12 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
 
+    if columns is not None and not columns and scan.columns:
+        # A query such as count(*) needs only the number of rows, which the batch headers contain.
+        pa = needs("pyarrow", "sql")
+        block = pa.record_batch({scan.columns[0][0]: pa.nulls(_COUNT_BLOCK_ROWS)})
+        blocks, rest = divmod(scan.count(), _COUNT_BLOCK_ROWS)
+        return pa.Table.from_batches([block] * blocks + [block[:rest]])
     scan, table = reading.held_for_queries(reading.for_names(scan, columns))
     if alike := next(alike_names(reading.schema(scan)), None):
         warnings.warn(

@@ -8,6 +8,7 @@ from strandline._base.arguments import older_names
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
 from strandline.scan import _reading as reading
+from strandline.scan._progress import Display
 from strandline.scan._warnings import warn_case_collision
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ class ScanConversions:
         """
         return self._native.stream(requested_schema, True)
 
-    def to_pyarrow(self, *, progress: Progress = False) -> pyarrow.Table:
+    def to_pyarrow(self, *, progress: Progress | None = None) -> pyarrow.Table:
         """Read the scan into a pyarrow Table.
 
         JSON columns are inferred from a sample. If other records contain additional fields or different
@@ -52,9 +53,10 @@ class ScanConversions:
 
         Parameters
         ----------
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------
@@ -72,7 +74,8 @@ class ScanConversions:
         >>> table.to_pydict()
         {'offset': [0, 1], 'value': [b'tea', b'jam']}
         """
-        return reading.table(self._native, False, progress)
+        with Display(progress, self._native.topic) as report:
+            return reading.table(self._native, False, report)
 
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
         """Iterate over the scan in record batches, keeping only a few in memory at a time.
@@ -105,14 +108,15 @@ class ScanConversions:
         module = needs("pyarrow", "Scan.to_batches")
         return (module.record_batch(batch) for batch in reading.batches(self._native, False, progress))
 
-    def to_pandas(self, *, progress: Progress = False, **options: Any) -> pandas.DataFrame:
+    def to_pandas(self, *, progress: Progress | None = None, **options: Any) -> pandas.DataFrame:
         """Read the scan into a pandas DataFrame.
 
         Parameters
         ----------
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
         **options : object
             Keyword arguments passed to `pyarrow.Table.to_pandas`.
 
@@ -140,18 +144,20 @@ class ScanConversions:
 
         if "nrows" in options:
             raise TypeError(f"unexpected keyword argument 'nrows': use limit({options['nrows']}).to_pandas()")
-        table = reading.table(self._native, True, progress)
+        with Display(progress, self._native.topic) as report:
+            table = reading.table(self._native, True, report)
         frame = to_frame(table, **options)
         return frame if options.get("types_mapper") else restore_dtypes(frame, table, self._native)
 
-    def to_polars(self, *, progress: Progress = False) -> polars.DataFrame:
+    def to_polars(self, *, progress: Progress | None = None) -> polars.DataFrame:
         """Read the scan into a polars DataFrame.
 
         Parameters
         ----------
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------
@@ -172,7 +178,8 @@ class ScanConversions:
         needs("polars", "Scan.to_polars")
         from strandline.scan._for_polars import to_polars
 
-        return to_polars(self._native, progress)
+        with Display(progress, self._native.topic) as report:
+            return to_polars(self._native, report)
 
     def to_numpy(self, dtype: DTypeLike, shape: int | Sequence[int] | None = None) -> NDArray[Any]:
         """Read the raw record values into one NumPy array, with a single copy.
@@ -282,7 +289,7 @@ class ScanConversions:
         return ScanDataset(reading.for_queries(self._native))
 
     @older_names(where="path")
-    def write_parquet(self, path: PathName, *, progress: Progress = False, **options: Any) -> int:
+    def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Any) -> int:
         """Write the scan to a Parquet file, one batch at a time.
 
         The write is atomic: if it fails, any existing file is left unchanged.
@@ -291,9 +298,10 @@ class ScanConversions:
         ----------
         path : str or path-like
             File to write.
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
         **options : object
             Keyword arguments passed to `pyarrow.parquet.ParquetWriter`.
 
@@ -305,4 +313,5 @@ class ScanConversions:
         needs("pyarrow.parquet", "Scan.write_parquet")
         from strandline.scan._parquet import write
 
-        return write(self._native, path, progress, options)
+        with Display(progress, self._native.topic) as report:
+            return write(self._native, path, report, options)

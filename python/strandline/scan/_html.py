@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from strandline._base.html import MAX_ROWS, in_time, page, size_text, table
 from strandline.errors import KafkaError
 from strandline.scan import _preview as preview
+from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -46,6 +47,7 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
     sizes = _sizes(admin, topics)
     shown = topics[:MAX_ROWS]
     names = [(topic.name, partition.partition) for topic in shown for partition in topic.partitions]
+    admin._preconnect(names)
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
     counts: dict[str, int] = {}
     for name, records in admin.count_records({name: (starts[name], end) for name, end in ends.items()}).items():
@@ -109,10 +111,11 @@ def cells(read: Callable[[], preview.Cells]) -> str:
 
 def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     [described] = admin.describe_topics([topic.name])
-    starts, ends = topic.earliest_offsets(), topic.latest_offsets()
-    # Partitions may be added between the requests.
-    ranges = enumerate(zip(starts, ends, strict=False))
-    counted = admin.count_records({(topic.name, partition): offsets for partition, offsets in ranges})
+    names = [TopicPartition(topic.name, known.partition) for known in described.partitions]
+    admin._preconnect(names)
+    starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
+    ranges = {name: (starts[name], ends[name]) for name in names}
+    counted = admin.count_records(ranges)
     counts = {name.partition: records for name, records in counted.items()}
     sizes = _sizes(admin, [described])
     return [
@@ -125,7 +128,7 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
             known.leader,
             ", ".join(map(str, known.isr)),
         )
-        for known, start, end in zip(described.partitions, starts, ends, strict=False)
+        for known, (start, end) in zip(described.partitions, ranges.values(), strict=True)
     ]
 
 

@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 from strandline._strandline import Topic
 from strandline.errors import KafkaError
 from strandline.scan import _cleared as cleared
+from strandline.scan._progress import Display
 
 if TYPE_CHECKING:
     from strandline._strandline import DataDirTopic, NativeScan
     from strandline.scan import Scan
 
 # The options of a scan that decide which records are read, and how. The others describe the result's columns.
-_OF_RECORDS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
+RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
@@ -26,10 +27,11 @@ def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> 
 def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, Any] | None) -> Scan:
     """Return the scan of the last record of each key before a time in milliseconds."""
     options = dict(options or {})
-    of_records = {name: options.pop(name) for name in _OF_RECORDS if name in options}
+    of_records = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
     records = topic.scan(**of_records)._native
     is_whole = of_records.get("start") in (None, "earliest")
-    return shaped(topic, select(topic, records, as_of, is_whole=is_whole), **options)
+    with Display():
+        return shaped(topic, select(topic, records, as_of, is_whole=is_whole), **options)
 
 
 def select(topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool) -> NativeScan:

@@ -82,6 +82,7 @@ names! {
     schemas = "strandline._schemas": declaration, for_scan;
     scan = "strandline.scan": Committed, Scan, _left_out;
     scan_html = "strandline.scan._html": cluster, topic;
+    scan_progress = "strandline.scan._progress": Display, report, report_sampling;
     sql = "strandline._sql.query": sql;
     sql_command = "strandline._sql_command": of_command;
     stream = "strandline.stream": Stream;

@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_python_names as names;
-use strandline_python_runtime as runtime;
-use strandline_python_runtime::{BackgroundWork, ProcessLocal, errors, foreign};
+use strandline_python_runtime::{ProcessLocal, errors, foreign};
 use strandline_python_source as source;
 use strandline_scan::{DecodeWarnings, ScanError, ScanProgress, ScanReader, TopicScan};
 
 use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
+use crate::work::ScanWork;
 
 /// Warns about fields that have no column, if there are any.
 pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
@@ -115,8 +115,8 @@ type Next = Result<Option<RecordBatch>, ScanError>;
 
 struct Batches {
     reader: Arc<Mutex<ScanReader>>,
-    /// The batch that was being read when Ctrl-C ended the wait: it is the next one.
-    coming: Mutex<Option<BackgroundWork<Next>>>,
+    /// The batch that was being read when Ctrl-C ended the wait: it is the next one, or an error if its download was cancelled.
+    coming: Mutex<Option<ScanWork<Next>>>,
 }
 
 impl Batches {
@@ -130,12 +130,14 @@ impl Batches {
             Some(coming) => coming,
             None => {
                 let reader = self.reader.clone();
-                runtime::apart(move || reader.lock().next_batch())?
+                ScanWork::start(move || reader.lock().next_batch())?
             }
         };
-        let next = runtime::join(py, &mut coming);
+        let next = coming.join(py);
         if next.is_err() {
             *self.coming.lock() = Some(coming);
+        } else {
+            coming.report(py)?;
         }
         next
     }

@@ -8,7 +8,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, errors};
 use strandline_python_source::ClusterSource;
 use strandline_scan::ScanError;
-use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, TopicSearcher};
+use strandline_scan::find::{GroupOffsetsByTopic, LIMIT, SearchedTopic, TopicSearcher};
 use strandline_scan::scan::ScanBound;
 
 use crate::batches::NativeBatch;
@@ -22,6 +22,8 @@ pub type SearchOutcome = (NativeBatch, Vec<String>, Vec<String>);
 #[pyclass(frozen, module = "strandline._strandline")]
 pub struct NativeSearch {
     finder: ProcessLocal<Arc<Mutex<TopicSearcher>>>,
+    /// The topics whose offsets the next step looks up.
+    added: Mutex<Vec<SearchedTopic>>,
     start: Option<Py<PyAny>>,
     end: Option<Py<PyAny>>,
 }
@@ -34,10 +36,10 @@ impl NativeSearch {
         work: impl FnOnce(&mut TopicSearcher) -> Result<T, ScanError> + Send + 'static,
     ) -> PyResult<T> {
         let finder = self.finder.get()?.clone();
-        runtime::join(py, &mut runtime::apart(move || work(&mut finder.lock()))?)?.map_err(errors::scan)
+        crate::work::run(py, move || work(&mut finder.lock()))
     }
 
-    /// Adds a topic, and fixes its offsets.
+    /// Adds a topic.
     pub fn add(&self, py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyResult<()> {
         let parse = |given: &Option<Py<PyAny>>, what, default| {
             given.as_ref().map_or(Ok(default), |given| position::parse(origin, (topic, None), given.bind(py), what))
@@ -45,7 +47,8 @@ impl NativeSearch {
         let positions =
             [parse(&self.start, "start", ScanBound::Earliest)?, parse(&self.end, "end", ScanBound::Latest)?];
         let (source, catalog) = (scan::open(py, origin, topic)?, origin.catalog()?);
-        self.run(py, move |finder| finder.add(source, &catalog, positions))
+        self.added.lock().push((source, catalog, positions));
+        Ok(())
     }
 
     /// Returns the result. `groups` is called only if there are hits.
@@ -71,11 +74,20 @@ impl NativeSearch {
     #[pyo3(signature = (text, start, end, limit))]
     fn new(text: &str, start: Option<Py<PyAny>>, end: Option<Py<PyAny>>, limit: Option<usize>) -> PyResult<Self> {
         let finder = TopicSearcher::new(text, limit.unwrap_or(LIMIT)).map_err(errors::scan)?;
-        Ok(NativeSearch { finder: ProcessLocal::new("search", Arc::new(Mutex::new(finder))), start, end })
+        Ok(NativeSearch {
+            finder: ProcessLocal::new("search", Arc::new(Mutex::new(finder))),
+            added: Mutex::default(),
+            start,
+            end,
+        })
     }
 
     /// Search the next record batches; return the number of offsets so far and their total, or `None` at the end.
     fn step(&self, py: Python<'_>) -> PyResult<Option<(u64, u64)>> {
-        self.run(py, |finder| Ok(finder.step()?.then(|| finder.progress())))
+        let added = std::mem::take(&mut *self.added.lock());
+        self.run(py, |finder| {
+            finder.add_all(added)?;
+            Ok(finder.step()?.then(|| finder.progress()))
+        })
     }
 }

@@ -22,3 +22,4 @@ pub mod scannable;
 pub(crate) mod store_logs;
 pub mod stream;
 pub mod table_spec;
+mod work;

@@ -22,10 +22,9 @@ pub(crate) fn stack<'py>(
     let mut batches = Vec::new();
     loop {
         // Each batch is a separate call, so that Ctrl-C interrupts the read.
-        let mut step = runtime::apart(move || (reader.next_batch(), reader))?;
         let next;
-        (next, reader) = runtime::join(py, &mut step)?;
-        let Some(batch) = next.map_err(errors::scan)? else { break };
+        (next, reader) = crate::work::run(py, move || Ok((reader.next_batch()?, reader)))?;
+        let Some(batch) = next else { break };
         check_sizes(scan.topic(), &batch, unit, &mut row_size)?;
         batches.push(batch);
     }

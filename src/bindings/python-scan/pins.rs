@@ -133,8 +133,7 @@ impl RangeCheck {
             return Ok(());
         }
 
-        let gaps =
-            runtime::join(py, &mut runtime::apart(move || scan.offsets_without_rows())?)?.map_err(errors::scan)?;
+        let gaps = crate::work::run(py, move || scan.offsets_without_rows())?;
         let warning = (gaps > 0).then(|| format!(
             "topic {topic} is compacted, and {gaps} of the requested offsets have no record, so compaction may have \
              removed rows: for reproducible reads, copy the rows to a topic without compaction"
@@ -155,7 +154,7 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
     }
 
     let source = scan.source().clone();
-    let logs = runtime::join(py, &mut runtime::apart(move || source.bounds(false))?)?.map_err(errors::scan)?;
+    let logs = crate::work::run(py, move || source.bounds(false))?;
     let topic = scan.topic();
     let advice = "if the topic was recreated, saved offsets belong to the old topic, so save the ranges of a new scan";
     let mut problems = Vec::new();

@@ -363,9 +363,10 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             #[doc = $crate::scan_options_doc!()]
-            /// progress : bool or callable, default False
+            /// progress : bool or callable, optional
             ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            ///     `progress(offsets_read, total)` after each batch.
+            ///     `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            ///     progress after one second.
             ///
             /// Returns
             /// -------
@@ -390,7 +391,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=False)"
+                    strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pandas<'py>(
                 slf: &Bound<'py, Self>,
@@ -406,9 +407,10 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             #[doc = $crate::scan_options_doc!()]
-            /// progress : bool or callable, default False
+            /// progress : bool or callable, optional
             ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            ///     `progress(offsets_read, total)` after each batch.
+            ///     `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            ///     progress after one second.
             ///
             /// Returns
             /// -------
@@ -431,7 +433,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=False)"
+                    strict=False, check_crcs=True, progress=None)"
             )]
             fn read_polars<'py>(
                 slf: &Bound<'py, Self>,
@@ -447,9 +449,10 @@ macro_rules! scannable {
             /// Parameters
             /// ----------
             #[doc = $crate::scan_options_doc!()]
-            /// progress : bool or callable, default False
+            /// progress : bool or callable, optional
             ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            ///     `progress(offsets_read, total)` after each batch.
+            ///     `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            ///     progress after one second.
             ///
             /// Returns
             /// -------
@@ -461,7 +464,7 @@ macro_rules! scannable {
                 text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=False)"
+                    strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pyarrow<'py>(
                 slf: &Bound<'py, Self>,
@@ -509,9 +512,10 @@ macro_rules! scannable {
             /// path : str or path-like
             ///     File to write.
             #[doc = $crate::scan_options_doc!()]
-            /// progress : bool or callable, default False
+            /// progress : bool or callable, optional
             ///     Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            ///     `progress(offsets_read, total)` after each batch.
+            ///     `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            ///     progress after one second.
             ///
             /// Returns
             /// -------
@@ -522,7 +526,7 @@ macro_rules! scannable {
                 text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, parse_dates=False, binary='auto', errors='raise', \
                     batch_rows=None, limit=None, isolation_level='read_committed', read_to_end=False, tombstones=None, \
-                    strict=False, check_crcs=True, progress=False)"
+                    strict=False, check_crcs=True, progress=None)"
             )]
             fn write_parquet<'py>(
                 slf: &Bound<'py, Self>,
@@ -544,10 +548,19 @@ pub fn read<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let (options, own) =
         (options.map_or_else(|| Ok(PyDict::new(topic.py())), PyDictMethods::copy)?, PyDict::new(topic.py()));
-    if let Some(progress) = options.get_item("progress")? {
-        options.del_item("progress")?;
-        own.set_item("progress", progress)?;
-    }
     let arguments = PyTuple::new(topic.py(), argument)?;
-    topic.call_method("scan", (), Some(&options))?.call_method(method, arguments, Some(&own))
+    let progress = options.get_item("progress")?;
+    let display =
+        strandline_python_names::scan_progress::Display.call(topic.py(), (&progress, topic.getattr("name")?))?;
+    if progress.is_some() {
+        options.del_item("progress")?;
+        own.set_item("progress", display.getattr("for_batches")?)?;
+    }
+
+    // The display also covers `scan`, which downloads the sample.
+    display.call_method0("__enter__")?;
+    let result =
+        topic.call_method("scan", (), Some(&options)).and_then(|scan| scan.call_method(method, arguments, Some(&own)));
+    display.call_method0("__exit__")?;
+    result
 }

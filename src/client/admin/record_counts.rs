@@ -4,30 +4,31 @@
 //! No request returns such a number. So the batches are fetched, and the numbers in their headers are added: for ranges
 //! of up to `MAX_OFFSETS`, and up to `MAX_BYTES` in `MAX_RANGES` for a call. The results are kept, and the next
 //! call continues there. Offsets that were not counted yet are assumed to be records, which is right for most topics.
+//!
+//! Each range is probed first. If the probe finds only plain records, and the range is far too large to finish, fetching more of
+//! it would still leave an estimate, so it is skipped.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{self, StreamExt};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, ProducerId, TopicPartition, Uuid};
 use strandline_network::NetworkClient;
-use strandline_network::fetch::FetchBatchesRequest;
+use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler, FetchedChunk};
 use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 use super::Admin;
 
 /// The largest range whose batches are fetched.
 const MAX_OFFSETS: Offset = 100_000;
-/// How many bytes one call fetches, for all its ranges together.
-const MAX_BYTES: usize = 8 << 20;
+/// How many bytes one call fetches, in equal shares for its ranges.
+const MAX_BYTES: usize = 16 << 20;
+/// How many bytes the probes of one call fetch before that.
+const PROBE_BYTES: usize = 3 << 19;
 /// How many ranges one call reads. It returns the kept results of others.
 const MAX_RANGES: usize = 500;
-/// The size of one fetch in bytes.
-const CHUNK: i32 = 1 << 20;
-/// The number of ranges that are counted at the same time.
-const AT_ONCE: usize = 8;
 /// The number of ranges whose results are kept.
 const MAX_KNOWN: usize = 50_000;
 /// The largest size to which a batch may decompress, in bytes. Only a batch with gaps that the range cuts is decompressed.
@@ -83,6 +84,32 @@ struct CachedRecordCounts {
     tally: RecordCounter,
     /// The next offset to count.
     at: Offset,
+    /// The size of the batches so far, and the offsets that they span.
+    bytes: usize,
+    batch_offsets: u64,
+}
+
+impl CachedRecordCounts {
+    /// Adds the next chunk of the range that begins at `start`.
+    fn add(&mut self, chunk: &FetchedChunk, start: Offset) -> Result<(), BatchError> {
+        for batch in batches(&chunk.batches) {
+            let batch = batch?;
+            if batch.next_offset() > self.at {
+                self.tally.add(&batch, start)?;
+                self.bytes += batch.size_in_bytes();
+                self.batch_offsets += batch.next_offset().abs_diff(batch.base_offset());
+            }
+        }
+        self.at = chunk.next_offset;
+        Ok(())
+    }
+
+    /// Returns whether to continue after the probe, with `share` bytes for each call.
+    fn is_worth_counting(&self, start: Offset, end: Offset, share: usize) -> bool {
+        let is_plain = self.tally.records == self.at - start;
+        let remaining_bytes = end.abs_diff(self.at).saturating_mul(self.bytes as u64) / self.batch_offsets.max(1);
+        !is_plain || remaining_bytes <= 2 * share as u64
+    }
 }
 
 /// A partition of the topic with this id, and the first offset of the range.
@@ -98,7 +125,7 @@ impl RecordCountCache {
         // The log may have been truncated since.
         known
             .filter(|known| known.at <= end)
-            .unwrap_or(CachedRecordCounts { tally: RecordCounter::default(), at: key.2 })
+            .unwrap_or(CachedRecordCounts { at: key.2, ..CachedRecordCounts::default() })
     }
 
     fn set(&self, key: &RecordCountCacheKey, known: CachedRecordCounts) {
@@ -109,43 +136,59 @@ impl RecordCountCache {
         all.insert(key.clone(), known);
     }
 
-    /// Counts up to `end`, or until `budget` bytes were fetched. Ends early at an error.
-    async fn advance(
+    /// Counts each range up to its end, or until its share of the bytes is fetched. An error ends only its own range.
+    async fn advance(&self, network: &Arc<NetworkClient>, ranges: &[(RecordCountCacheKey, Offset)], timeout: Duration) {
+        let share = MAX_BYTES / ranges.len().max(1);
+        let probe = PROBE_BYTES / ranges.len().max(1);
+        let view = network.view();
+        let mut by_leader: HashMap<_, Vec<_>> = HashMap::new();
+        for range @ ((_, name, _), _) in ranges {
+            let leader = view.leader(&name.topic, name.partition).map(|(leader, _)| leader);
+            by_leader.entry(leader).or_default().push(range.clone());
+        }
+
+        // An unavailable leader must not keep the others from continuing after their probes.
+        let mut leaders = Vec::new();
+        for ranges in by_leader.into_values() {
+            leaders.push(self.advance_on_leader(network, ranges, [probe, share], timeout));
+        }
+        join_all(leaders).await;
+    }
+
+    async fn advance_on_leader(
         &self,
         network: &Arc<NetworkClient>,
-        key: &RecordCountCacheKey,
-        end: Offset,
-        budget: usize,
-        within: Duration,
+        ranges: Vec<(RecordCountCacheKey, Offset)>,
+        [probe, share]: [usize; 2],
+        timeout: Duration,
     ) {
-        let (_, partition, start) = key;
-        let mut known = self.get(key, end);
-        let mut bytes = 0;
-        while known.at < end && bytes < budget {
-            let fetch = FetchBatchesRequest {
-                partition: partition.clone(),
-                offset: known.at,
-                max_bytes: CHUNK.min(i32::try_from(budget).unwrap_or(CHUNK)),
-                read_committed: false,
-                check_crcs: false,
-            };
-            let Ok(fetched) = fetch.fetch(network, within).await else { return };
-            bytes += fetched.batches.len();
-            // If nothing comes, compaction has removed all records up to the end.
-            let mut next = end;
-            for batch in batches(&fetched.batches) {
-                let Ok(batch) = batch else { return };
-                if batch.base_offset() >= end {
-                    next = end;
-                    break;
-                }
-                if known.tally.add(&batch, *start).is_err() {
-                    return;
-                }
-                next = batch.next_offset();
+        let mut options =
+            FetchOptions { read_committed: false, check_crcs: false, ..FetchOptions::new(FetchMode::Survey, timeout) };
+        for is_probe in [true, false] {
+            let mut counts = Vec::new();
+            let mut unread = Vec::new();
+            for (key @ (_, partition, start), end) in &ranges {
+                let known = self.get(key, *end);
+                let byte_limit = match is_probe {
+                    true => probe.saturating_sub(known.bytes),
+                    false if known.is_worth_counting(*start, *end, share) => share,
+                    false => 0,
+                };
+                unread.push(FetchRange { partition: partition.clone(), start: known.at, end: *end, byte_limit });
+                counts.push(Some(known));
             }
-            known.at = next;
-            self.set(key, known.clone());
+
+            let mut scheduler = FetchScheduler::new(network.clone(), unread, options);
+            while let Ok(Some((index, chunk))) = scheduler.next().await {
+                let (key @ (_, _, start), _) = &ranges[index];
+                if let (Some(mut known), Ok(chunk)) = (counts[index].take(), chunk)
+                    && known.add(&chunk, *start).is_ok()
+                {
+                    self.set(key, known.clone());
+                    counts[index] = Some(known);
+                }
+            }
+            options.estimates = scheduler.estimates();
         }
     }
 }
@@ -160,10 +203,7 @@ impl Admin {
         let short = ranges.iter().filter(counted).map(|range| (key(range), range.2));
         let short = short.filter(|(key, end)| self.counts.get(key, *end).at < *end);
         let short: Vec<(RecordCountCacheKey, Offset)> = short.take(MAX_RANGES).collect();
-        let budget = MAX_BYTES / short.len().max(1);
-        let counting = stream::iter(&short).for_each_concurrent(AT_ONCE, |(key, end)| {
-            self.counts.advance(&self.network, key, *end, budget.max(1), within)
-        });
+        let counting = Box::pin(self.counts.advance(&self.network, &short, self.timeout));
         tokio::select! {
             () = counting => {}
             () = self.network.connector().clock.sleep(within) => {}

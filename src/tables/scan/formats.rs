@@ -118,21 +118,19 @@ impl TopicScan {
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<DetectedPayloadFormat, ScanError> {
-        let survey = |scans: Vec<TopicScan>| {
+        let survey = |scan: TopicScan| {
             let mut survey = PayloadFormatDetector::default();
-            for scan in scans {
-                scan.look(form, &mut |data, header| {
-                    survey.add(data, header);
-                    Ok(())
-                })?;
-            }
+            scan.look(form, &mut |data, header| {
+                survey.add(data, header);
+                Ok(())
+            })?;
             Ok::<_, ScanError>(survey)
         };
         let mut surveyed = self.clone();
         let mut found = survey(self.sample_or_all(rows))?;
         if !found.has_data {
             surveyed = self.whole_topic()?;
-            found = survey(surveyed.samples(INFERRED_FROM as u64))?;
+            found = survey(surveyed.sample(INFERRED_FROM as u64))?;
         }
         if !found.has_data || found.lacks_ids {
             return Ok(found.plain_format());
@@ -168,18 +166,26 @@ impl TopicScan {
                 scan_schema.choose(None)?
             }
         };
-        for part in self.sample_or_all(rows) {
-            let mut reader = part.with_shape(scan_schema.clone())?.reader_of_all();
-            loop {
-                match reader.next_batch() {
-                    Ok(Some(_)) => {}
-                    Ok(None) | Err(ScanError::Outgrown) => break,
-                    Err(ScanError::Decode { .. }) => return Ok(false),
-                    Err(error) => return Err(error),
-                }
-            }
+        let decode = |scan: &TopicScan| {
+            let mut reader = scan.reader_of_all().sampling();
+            while reader.next_batch()?.is_some() {}
+            Ok(())
+        };
+
+        let sample = self.sample_or_all(rows).with_shape(scan_schema)?;
+        let mut result = decode(&sample);
+        if matches!(result, Err(ScanError::Outgrown)) {
+            // A value that outgrows the types must not hide an undecodable value in another range.
+            result = sample
+                .each_range()
+                .map(|part| decode(&part))
+                .filter(|result| !matches!(result, Err(ScanError::Outgrown)))
+                .collect();
         }
-        Ok(true)
+        match result {
+            Err(ScanError::Decode { .. }) => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Returns the format for a reader that needs fields, from about `rows` records, or from all if it is `None`. It is JSON if
@@ -195,7 +201,10 @@ impl TopicScan {
     ) -> Result<Option<DetectedPayloadFormat>, ScanError> {
         let mut has_object = false;
         let mut ids = HashSet::new();
-        for part in self.sample_or_all(rows) {
+        let sample = self.sample_or_all(rows);
+        // The first range usually decides.
+        let first = sample.each_range().next().filter(|_| sample.ranges.len() > 1);
+        for part in first.into_iter().chain([sample]) {
             part.look(ColumnForm::Value, &mut |value, header| {
                 has_object = has_object || is_object(data(value));
                 ids.extend(framing::split(value, header).ok().map(|(id, _)| id));
@@ -274,11 +283,6 @@ impl TopicScan {
             self.source.clone(),
             ScanOptions { read_committed: self.read_committed, ..ScanOptions::default() },
         )
-    }
-
-    /// Returns scans of about `rows` records in total, or of all if it is `None`.
-    pub(super) fn sample_or_all(&self, rows: Option<usize>) -> Vec<TopicScan> {
-        rows.map_or_else(|| vec![self.clone()], |rows| self.samples(rows as u64))
     }
 }
 

@@ -3,20 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use arrow_array::Array;
-use arrow_array::cast::AsArray;
 use arrow_schema::{DataType, FieldRef, Fields, Schema};
 use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
-use strandline_codecs::infer::{PIECE, Sample, SampleVisitor, header};
+use strandline_codecs::infer::{PIECE, Sample};
 use strandline_codecs::json_schema::annotations::with_untyped;
 use strandline_codecs::json_schema::settles;
 use strandline_columns::{DateFields, Inference, settled};
-use strandline_common::ids::Offset;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, TopicScan};
-use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin};
-use super::source::PartitionOffsetRange;
+use super::schema::{DecodeErrorPolicy, ScanSchema, SchemaOrigin};
 
 impl TopicScan {
     /// Infers the schema of JSON values from about `rows` records. They are from the beginning, the end and between of
@@ -29,15 +25,16 @@ impl TopicScan {
     /// [`ScanError::Invalid`] if the records have values and none of them is a JSON object, or they have too many
     /// fields; and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json(&self, rows: usize) -> Result<Schema, ScanError> {
-        let own = self.samples(rows as u64);
+        let own = self.sample(rows as u64);
         let schema = self.infer(&own, Inference::default(), if rows == usize::MAX { 0 } else { self.offsets() })?;
         if !schema.fields().is_empty() {
             return Ok(schema);
         }
-        let all = self.whole_topic()?.samples(rows.min(INFERRED_FROM) as u64);
+        let all = self.whole_topic()?.sample(rows.min(INFERRED_FROM) as u64);
         let schema = self.infer(&all, Inference::default(), 0)?;
         if schema.fields().is_empty() {
-            own.iter().chain(&all).try_for_each(TopicScan::check_json)?;
+            own.check_json()?;
+            all.check_json()?;
         }
         Ok(schema)
     }
@@ -58,7 +55,7 @@ impl TopicScan {
         let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..scan_schema.clone() })?;
         let names = known.fields().iter().map(|field| field.name().as_str());
         // The known fields keep their indexes, so the columns stay valid.
-        let found = parsing.infer(&self.samples(INFERRED_FROM as u64), Inference::new(names), 0)?;
+        let found = parsing.infer(&self.sample(INFERRED_FROM as u64), Inference::new(names), 0)?;
         let parsed = ScanSchema { json: Some(Arc::new(found)), ..scan_schema.clone() };
         let mut paths = Vec::new();
         for (column, (_, content)) in parsed.schema().fields().iter().zip(&scan_schema.columns) {
@@ -116,7 +113,7 @@ impl TopicScan {
         let known = self.scan_schema.json.iter().flat_map(|json| json.fields());
         let mut inference = Inference::new(known.map(|field| field.name().as_str()));
         inference.keep(kept);
-        self.infer(std::slice::from_ref(self), inference, 0)
+        self.infer(self, inference, 0)
     }
 
     fn widened_value(&self) -> Result<TopicScan, ScanError> {
@@ -135,44 +132,18 @@ impl TopicScan {
                 let fields: Vec<FieldRef> = old.chain(new).cloned().collect();
                 Schema::new(fields)
             }
-            None => self.infer(std::slice::from_ref(self), Inference::new(names.into_iter()), 0)?,
+            None => self.infer(self, Inference::new(names.into_iter()), 0)?,
         };
         self.with_shape(self.scan_schema.widened(json))
     }
 
-    /// Returns scans of about `rows` records in total.
-    pub(super) fn samples(&self, rows: u64) -> Vec<TopicScan> {
-        if self.limit.is_some_and(|limit| limit <= rows) {
-            return vec![self.clone()];
-        }
-        let filled: Vec<_> = self.ranges.iter().filter(|range| range.start < range.end).collect();
-        // The end may have only transaction markers, so a sample is not too small.
-        let share = (rows / filled.len().max(1) as u64).max(30);
-        let some = |range: PartitionOffsetRange, most| self.within(&[range]).with_limit(most);
-        let of_range = |range: &&PartitionOffsetRange| {
-            if let Some(parts) = self.selected_samples(**range, usize::try_from(share).unwrap_or(usize::MAX)) {
-                return parts.into_iter().map(|part| some(part, share)).collect();
-            }
-            let PartitionOffsetRange { partition, start, end } = **range;
-            if (end - start) as u64 <= share {
-                return vec![some(**range, share)];
-            }
-            let third = (share / 3) as Offset;
-            let starts = [start, start + (end - start - third) / 2, end - third];
-            starts.map(|start| some(PartitionOffsetRange { partition, start, end: start + third }, third as u64)).into()
-        };
-        filled.iter().flat_map(of_range).collect()
-    }
-
-    /// Infers the schema of the JSON values of these scans. If they are a sample, `rows` is the size of the whole table.
-    fn infer(&self, scans: &[TopicScan], inference: Inference, rows: u64) -> Result<Schema, ScanError> {
+    /// Infers the schema of the JSON values of `scan`. If it is a sample, `rows` is the size of the whole table.
+    fn infer(&self, scan: &TopicScan, inference: Inference, rows: u64) -> Result<Schema, ScanError> {
         let mut inference = inference.parsing_dates(self.scan_schema.date_fields.clone());
-        for scan in scans {
-            let mut reader = scan.with_shape(ScanSchema::of(&[ScanColumn::Value]))?.reader();
-            while let Some(batch) = reader.next_batch()? {
-                batch.column(0).as_binary_view().iter().flatten().for_each(|value| inference.push(value));
-            }
-        }
+        scan.look(ColumnForm::Value, &mut |value, _| {
+            inference.push(value);
+            Ok(())
+        })?;
         let (schema, untyped) = inference.finish(rows, &Fields::empty()).map_err(ScanError::Invalid)?;
         Ok(Schema::new(with_untyped(schema.fields(), &untyped)))
     }
@@ -190,17 +161,15 @@ impl TopicScan {
         let (mut sample, mut size) = (Vec::new(), 0);
         match rows {
             None => self.look(form, &mut |data, header| seen.add(data, header))?,
-            Some(rows) => self.samples(rows as u64).iter().try_for_each(|scan| {
-                scan.look(form, &mut |data, header| {
-                    size += data.len();
-                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
-                    seen.add(data, header)
-                })
+            Some(rows) => self.sample(rows as u64).look(form, &mut |data, header| {
+                size += data.len();
+                sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
+                seen.add(data, header)
             })?,
         }
         if !seen.has_schema(self.topic(), rows.is_none())? {
-            let all = self.whole_topic()?.samples(INFERRED_FROM as u64);
-            all.iter().try_for_each(|scan| scan.look(form, &mut |data, header| seen.add(data, header)))?;
+            let all = self.whole_topic()?.sample(INFERRED_FROM as u64);
+            all.look(form, &mut |data, header| seen.add(data, header))?;
         }
         seen.finish((self.topic(), rows.map_or(0, |_| self.offsets())), |look| match rows {
             None => self.look(form, look),
@@ -218,19 +187,6 @@ impl TopicScan {
         Ok(schema.fields().first().map_or(DataType::Null, |key| {
             if settles(key) { settled(key.data_type()) } else { key.data_type().clone() }
         }))
-    }
-
-    /// Looks at the records of this scan.
-    pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
-        let shown = if form == ColumnForm::Key { ScanColumn::Key } else { ScanColumn::Value };
-        let mut reader = self.with_shape(ScanSchema::of(&[shown, ScanColumn::Headers]))?.reader();
-        while let Some(batch) = reader.next_batch()? {
-            let (data, headers) = (batch.column(0).as_binary_view(), batch.column(1).as_list::<i32>());
-            for row in (0..batch.num_rows()).filter(|row| data.is_valid(*row)) {
-                look(data.value(row), header(headers, row, form.header()))?;
-            }
-        }
-        Ok(())
     }
 }
 

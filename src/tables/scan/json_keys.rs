@@ -21,21 +21,19 @@ impl TopicScan {
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
         let own = infer(&self.sample_or_all(rows), &self.scan_schema.date_fields)?;
         if own.is_empty() {
-            infer(&self.whole_topic()?.samples(INFERRED_FROM as u64), &self.scan_schema.date_fields)
+            infer(&self.whole_topic()?.sample(INFERRED_FROM as u64), &self.scan_schema.date_fields)
         } else {
             Ok(own)
         }
     }
 }
 
-fn infer(scans: &[TopicScan], date_fields: &DateFields) -> Result<Fields, ScanError> {
+fn infer(scan: &TopicScan, date_fields: &DateFields) -> Result<Fields, ScanError> {
     let mut inference = Inference::default().parsing_dates(date_fields.clone());
-    for scan in scans {
-        scan.look(ColumnForm::Key, &mut |key, _| {
-            inference.push(key);
-            Ok(())
-        })?;
-    }
+    scan.look(ColumnForm::Key, &mut |key, _| {
+        inference.push(key);
+        Ok(())
+    })?;
     let (schema, _) = inference.finish(0, &Fields::empty()).map_err(ScanError::Invalid)?;
     Ok(schema.fields().iter().map(|field| Field::new(field.name(), settled(field.data_type()), true)).collect())
 }

@@ -6,11 +6,15 @@
 //! | [`schema`] | the columns of a scan and their types: [`ScanSchema`] |
 //! | [`source`] | the sources of record batches: [`ScanSource`], [`PartitionCursor`], a log in this process ([`LocalLogSource`]) |
 //! | [`fetch`] | the same over a socket, from any Kafka cluster ([`KafkaFetchSource`]) |
+//! | `ranges` | one cursor over many ranges of a source |
+//! | `monitor` | progress and cancellation from another thread ([`ScanMonitor`]) |
 //! | `paths` | columns that are fields within objects: [`FieldPath`] |
 //! | `rows`, `column`, `headers`, `decode_failures` | from chunks of batches to the columns of a `RecordBatch` |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `parallel` | the reader of its rows ([`ScanReader`]), which decodes values on all cores |
 //! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
+//! | `ends` | the offsets of the first and last rows |
+//! | `sample` | the records from which formats and types are inferred |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
@@ -43,6 +47,7 @@ mod column;
 mod declared_types;
 mod decode_failures;
 mod encode;
+mod ends;
 mod error;
 mod fetch;
 pub mod find;
@@ -53,6 +58,7 @@ pub mod index;
 mod infer;
 mod json_keys;
 mod last_records;
+mod monitor;
 mod objects;
 mod pace;
 mod parallel;
@@ -60,8 +66,10 @@ mod parts;
 mod paths;
 pub mod plan;
 mod plan_schemas;
+mod ranges;
 mod reader;
 mod rows;
+mod sample;
 pub mod scan;
 pub mod schema;
 mod selection;
@@ -77,6 +85,7 @@ pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
 pub use follow::TopicTailReader;
 pub use last_records::LatestByKeySearch;
+pub use monitor::ScanMonitor;
 pub use pace::ReplayRate;
 pub use parts::TopicScanSpec;
 pub use paths::FieldPath;

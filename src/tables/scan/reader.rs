@@ -12,18 +12,20 @@ use arrow_cast::{CastOptions, can_cast_types, cast_with_options};
 use arrow_schema::{ArrowError, DataType, Schema, SchemaRef};
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
-use super::ScanError;
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
 use super::parallel::{self, ParallelDecodeCapacity, PartitionBatchRange};
+use super::ranges::open_ranges;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
 use super::selection::SelectedOffsetsByPartition;
-use super::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
+use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, SharedScanSource};
 use super::time_range::TimeRange;
+use super::{ScanError, monitor};
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
@@ -31,6 +33,11 @@ const BATCH_BYTES: usize = 32 << 20;
 const PART_BYTES: usize = 2 << 20;
 /// How many such parts are collected for each thread. With more, a thread waits less for the others.
 const PARTS_PER_THREAD: usize = 4;
+/// How many fetched bytes are collected for decoding. With one more chunk (8 MiB), the read-ahead (16 MiB) and the sample
+/// cache (16 MiB), a remote scan buffers at most 64 MiB.
+const REMOTE_BYTES: usize = 24 << 20;
+/// How many bytes the size of a scan is estimated from.
+const ESTIMATE_BYTES: u64 = 4 << 20;
 
 impl TopicScan {
     /// Reads the scan from its beginning, in its own columns.
@@ -94,6 +101,9 @@ impl TopicScan {
             scan_schema,
             source: self.source.clone(),
             waiting: self.ranges.iter().copied().filter(|range| range.start < range.end).collect(),
+            cursor: None,
+            demand: self.limit.map_or(FetchDemand::All, FetchDemand::Offsets),
+            is_sample: false,
             current: None,
             rest: None,
             decoded: VecDeque::new(),
@@ -117,7 +127,7 @@ impl TopicScan {
     }
 
     /// Returns the number of its offsets, but no more than its limit.
-    pub(super) fn offsets(&self) -> u64 {
+    pub fn offsets(&self) -> u64 {
         let offsets: u64 = self.ranges.iter().map(|range| (range.end - range.start) as u64).sum();
         offsets.min(self.limit.unwrap_or(u64::MAX))
     }
@@ -127,11 +137,27 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn estimated_size(&self) -> Result<u64, ScanError> {
-        let Some(PartitionBatchRange { bytes, .. }) = self.reader().next_chunk()? else { return Ok(0) };
-        let sizes =
-            batches(&bytes).flatten().map(|it| (it.size_in_bytes() as u64, it.last_offset() - it.base_offset() + 1));
-        let (size, offsets) = sizes.fold((0, 0), |all, own| (all.0 + own.0, all.1 + own.1));
-        Ok(size.saturating_mul(self.offsets()) / offsets.unsigned_abs().max(1))
+        let mut size = 0;
+        let mut offsets = 0;
+        for scan in self.each_range() {
+            let mut reader = scan.reader().sampling();
+            if self.limit.is_none() {
+                reader.demand = FetchDemand::Bytes(ESTIMATE_BYTES as usize);
+            }
+            while size < ESTIMATE_BYTES
+                && offsets < self.offsets()
+                && let Some(chunk) = reader.next_chunk()?
+            {
+                for batch in batches(&chunk.bytes).flatten() {
+                    size += batch.size_in_bytes() as u64;
+                    offsets += batch.next_offset().abs_diff(batch.base_offset());
+                }
+            }
+            if size > 0 {
+                break;
+            }
+        }
+        Ok(size.saturating_mul(self.offsets()) / offsets.max(1))
     }
 
     /// Returns the number of rows from the headers of the record batches, without decompressing or decoding them. A scan
@@ -206,7 +232,6 @@ impl ScanProgress {
 struct ActivePartitionScan {
     partition: Arc<TopicPartition>,
     range: PartitionOffsetRange,
-    cursor: Box<dyn PartitionCursor>,
     /// The next offset to read.
     at: Offset,
 }
@@ -219,6 +244,10 @@ pub struct ScanReader {
     scan_schema: ScanSchema,
     source: SharedScanSource,
     waiting: VecDeque<PartitionOffsetRange>,
+    /// Reads all ranges. It is opened by the first read.
+    cursor: Option<Box<dyn PartitionCursor>>,
+    demand: FetchDemand,
+    is_sample: bool,
     current: Option<ActivePartitionScan>,
     /// Whether several threads decode its values.
     is_parallel: bool,
@@ -244,6 +273,11 @@ pub struct ScanReader {
 }
 
 impl ScanReader {
+    /// Marks this read as a [sample](RangeReadOptions::is_sample).
+    pub(super) fn sampling(self) -> ScanReader {
+        ScanReader { is_sample: true, ..self }
+    }
+
     /// Returns the schema of its batches.
     pub fn schema(&self) -> SchemaRef {
         self.schema.clone()
@@ -274,6 +308,9 @@ impl ScanReader {
         if next.is_err() {
             (self.left, self.ready, self.failed) = (0, None, None);
             self.decoded.clear();
+        }
+        if self.left == 0 {
+            self.cursor = None;
         }
         next
     }
@@ -340,9 +377,10 @@ impl ScanReader {
         let most = usize::try_from(self.left).unwrap_or(usize::MAX);
         let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
+        let max_bytes = if self.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
-            && rows.buffered_bytes() < BATCH_BYTES
+            && rows.buffered_bytes() < max_bytes
             && let Some(slice) = self.next_chunk()?
         {
             slice.add_to(&mut rows)?;
@@ -366,12 +404,15 @@ impl ScanReader {
     /// Collects parts for all threads, and decodes them. An error of the source follows the parts before it.
     fn decode_parts(&mut self) {
         let (mut parts, mut error) = (Vec::new(), None);
-        while error.is_none() && parts.len() < PARTS_PER_THREAD * parallel::threads() {
+        let mut bytes = 0;
+        let max_bytes = if self.source.is_local() { usize::MAX } else { REMOTE_BYTES - PART_BYTES };
+        while error.is_none() && parts.len() < PARTS_PER_THREAD * parallel::threads() && bytes < max_bytes {
             let mut part = Vec::new();
             error = self.fill(&mut part).err();
             if part.is_empty() {
                 break;
             }
+            bytes += part.iter().map(|slice| slice.bytes.len()).sum::<usize>();
             parts.push(part);
         }
         let (scan_schema, schema, times, may_outgrow) = (&self.scan_schema, &self.own, self.times, self.may_outgrow);
@@ -402,24 +443,40 @@ impl ScanReader {
         if let Some(rest) = self.rest.take() {
             return Ok(Some(rest));
         }
+        let cursor = match &mut self.cursor {
+            Some(cursor) => cursor,
+            None if self.waiting.is_empty() => return Ok(None),
+            None => {
+                let options = RangeReadOptions {
+                    read_committed: self.read_committed,
+                    demand: self.demand,
+                    is_sample: self.is_sample,
+                };
+                self.cursor.insert(open_ranges(&self.source, self.waiting.make_contiguous(), options)?)
+            }
+        };
         loop {
+            monitor::report(self.progress.done(), self.progress.total());
             let open = match &mut self.current {
                 Some(open) => open,
                 None => {
                     let Some(range) = self.waiting.pop_front() else { return Ok(None) };
                     let partition = Arc::new(TopicPartition::new(self.source.topic(), range.partition));
-                    let cursor = self.source.open(range, self.read_committed)?;
-                    self.current.insert(ActivePartitionScan { partition, range, cursor, at: range.start })
+                    self.current.insert(ActivePartitionScan { partition, range, at: range.start })
                 }
             };
-            let Some(chunk) = open.cursor.next()? else {
+            let Some(chunk) = cursor.next()? else {
                 self.progress.done.fetch_add((open.range.end - open.at) as u64, Ordering::Relaxed);
                 self.progress.has_gaps.fetch_or(open.at < open.range.end, Ordering::Relaxed);
                 self.current = None;
                 continue;
             };
             let (mut end, mut has_gaps) = (open.at, false);
-            for batch in batches(&chunk.batches).map_while(Result::ok) {
+            // A cached chunk may begin with batches that have already been read.
+            let unread = open.at..open.range.end;
+            for batch in
+                batches(&chunk.batches).map_while(Result::ok).filter(|batch| batch.next_offset() > unread.start)
+            {
                 let is_thinned = batch.record_count() <= batch.last_offset_delta();
                 has_gaps |= end < open.range.end && (end < batch.base_offset() || is_thinned);
                 end = batch.next_offset().clamp(open.at, open.range.end);
@@ -429,7 +486,7 @@ impl ScanReader {
             open.at = end;
             return Ok(Some(PartitionBatchRange {
                 partition: open.partition.clone(),
-                range: open.range.start..open.range.end,
+                range: unread,
                 bytes: chunk.batches,
                 aborted: (!chunk.aborted.is_empty()).then(|| AbortedProducers::new(chunk.aborted)),
             }));

@@ -15,7 +15,7 @@ use super::parts::TopicScanSpec;
 use super::schema::ScanSchema;
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
-use super::time_range::{OutOfOrderRecordFinder, TimeRange};
+use super::time_range::{TimeRange, find_late_records};
 
 /// The default of the largest number of rows in a record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -131,16 +131,23 @@ impl TopicScan {
         let begins = resolve(&source, &bounds, &start, |bound| bound.start)?;
         let ends = resolve(&source, &bounds, &end, |bound| bound.end)?;
         let times = TimeRange { start: start.time(), end: end.time() };
-        let mut search = OutOfOrderRecordFinder::new(&source, times, to_end);
+
         let mut ranges = Vec::with_capacity(bounds.len());
+        let mut rests = Vec::with_capacity(bounds.len());
         for (bound, (start, end)) in bounds.iter().zip(begins.into_iter().zip(ends)) {
-            let (start, mut end) = (start.clamp(bound.start, bound.end), end.clamp(bound.start, bound.end));
-            if times.end.is_some() {
-                end = search.end_in(PartitionOffsetRange { start: start.max(end), ..*bound })?;
-            }
-            ranges.push(PartitionOffsetRange { partition: bound.partition, start: start.min(end), end });
+            let start = start.clamp(bound.start, bound.end);
+            let end = end.clamp(bound.start, bound.end);
+            ranges.push(PartitionOffsetRange { partition: bound.partition, start, end });
+            rests.push(PartitionOffsetRange { start: start.max(end), ..*bound });
         }
-        let may_lack_rows = search.is_partial;
+
+        let mut may_lack_rows = false;
+        if times.end.is_some() {
+            let late = find_late_records(&source, times, &rests, to_end)?;
+            ranges.iter_mut().zip(late.ends).for_each(|(range, end)| range.end = end);
+            may_lack_rows = late.is_partial;
+        }
+        ranges.iter_mut().for_each(|range| range.start = range.start.min(range.end));
         Ok(TopicScan {
             ranges,
             source,

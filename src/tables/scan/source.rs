@@ -12,8 +12,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
 use strandline_log::{LogReader, ReadError, ReadOnlyDataDir, ReadOnlyLog, StorageError};
+use strandline_network::scheduler::FetchDemand;
 
-use super::ScanError;
+use super::{KafkaFetchSource, ScanError};
 
 /// The size of the chunks that a cursor over a log returns, in bytes.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -36,6 +37,17 @@ pub struct RawRecordBatches {
     pub batches: Bytes,
     /// For committed reads: the aborted transactions in them, by producer and first offset.
     pub aborted: Vec<(ProducerId, Offset)>,
+}
+
+/// The options of a read of several ranges.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RangeReadOptions {
+    /// Whether to list the aborted transactions.
+    pub read_committed: bool,
+    /// How much the reader expects to consume.
+    pub demand: FetchDemand,
+    /// Whether this read prepares another one, for which a remote source caches the batches.
+    pub is_sample: bool,
 }
 
 /// Reads one partition in offset order.
@@ -91,6 +103,24 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
     /// # Errors
     /// Errors of the log or the cluster.
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError>;
+
+    /// Opens one cursor that reads ahead across `ranges`. It returns `None` at the end of each range, and then continues with
+    /// the next. A source that reads one range at a time returns no cursor.
+    ///
+    /// # Errors
+    /// Errors of the cluster.
+    fn open_concurrent(
+        &self,
+        _ranges: &[PartitionOffsetRange],
+        _options: RangeReadOptions,
+    ) -> Result<Option<Box<dyn PartitionCursor>>, ScanError> {
+        Ok(None)
+    }
+
+    /// Returns this source if it fetches all its records from brokers.
+    fn as_remote(&self) -> Option<&KafkaFetchSource> {
+        None
+    }
 }
 
 /// One partition's log in this process.

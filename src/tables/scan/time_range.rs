@@ -9,13 +9,17 @@ use std::ops::Range;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::DECOMPRESSED_LIMIT;
+use strandline_network::scheduler::FetchDemand;
 use strandline_record::{Batch, BatchError, TimestampType, batches};
 
 use super::ScanError;
-use super::source::{PartitionOffsetRange, SharedScanSource};
+use super::ranges::open_ranges;
+use super::source::{PartitionOffsetRange, RangeReadOptions, SharedScanSource};
 
-/// How many bytes of a remote topic are searched by default: about two fetches.
+/// How many bytes of a remote topic are searched by default.
 const REMOTE_BYTES: usize = 16 << 20;
+/// How many more bytes are searched to finish the partition in which that limit is reached.
+const GRACE_BYTES: usize = 8 << 20;
 
 /// The timestamps of the rows of a scan. With a bound, records without a timestamp are left out.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,45 +68,47 @@ impl TimeRange {
     }
 }
 
-/// Searches the records after the end of a scan for those that are in its times.
-pub(super) struct OutOfOrderRecordFinder<'a> {
-    source: &'a SharedScanSource,
-    times: TimeRange,
-    /// How many more bytes may be read.
-    left: usize,
-    /// Whether records were not searched because of that limit.
+/// The result of a search for out-of-order records.
+pub(super) struct LateRecords {
+    /// For each range, the offset after its last record in the times, or its start if there is none.
+    pub(super) ends: Vec<Offset>,
+    /// Whether the byte limit left records unsearched.
     pub(super) is_partial: bool,
 }
 
-impl<'a> OutOfOrderRecordFinder<'a> {
-    /// Creates a search; with `to_end` it has no limit.
-    pub(super) fn new(source: &'a SharedScanSource, times: TimeRange, to_end: bool) -> OutOfOrderRecordFinder<'a> {
-        let left = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
-        OutOfOrderRecordFinder { source, times, left, is_partial: false }
-    }
+/// Searches the ranges that follow a scan for records in its times. With `to_end`, a remote search has no byte limit.
+pub(super) fn find_late_records(
+    source: &SharedScanSource,
+    times: TimeRange,
+    rests: &[PartitionOffsetRange],
+    to_end: bool,
+) -> Result<LateRecords, ScanError> {
+    let limit = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
+    let mut ends: Vec<Offset> = rests.iter().map(|rest| rest.start).collect();
+    let unsearched: Vec<_> = rests.iter().copied().filter(|rest| rest.start < rest.end).collect();
+    let options = RangeReadOptions { demand: FetchDemand::Bytes(limit), ..RangeReadOptions::default() };
+    let mut cursor = open_ranges(source, &unsearched, options)?;
 
-    /// Returns the offset after the last record of `rest` that is in the times; the start of `rest` if there is none.
-    pub(super) fn end_in(&mut self, rest: PartitionOffsetRange) -> Result<Offset, ScanError> {
-        let partition = || TopicPartition::new(self.source.topic(), rest.partition);
-        let wrong = |source| ScanError::Batch { partition: partition(), source };
-        let (mut end, mut at) = (rest.start, rest.start);
-        if at >= rest.end {
-            return Ok(end);
+    let mut bytes = 0;
+    for (index, rest) in rests.iter().enumerate().filter(|(_, rest)| rest.start < rest.end) {
+        if bytes >= limit {
+            return Ok(LateRecords { ends, is_partial: true });
         }
-        let mut cursor = self.source.open(rest, false)?;
-        while at < rest.end {
-            if self.left == 0 {
-                self.is_partial = true;
-                break;
-            }
-            let Some(chunk) = cursor.next()? else { break };
-            self.left = self.left.saturating_sub(chunk.batches.len());
+        let corrupt =
+            |cause| ScanError::Batch { partition: TopicPartition::new(source.topic(), rest.partition), source: cause };
+        while let Some(chunk) = cursor.next()? {
             for batch in batches(&chunk.batches) {
-                let batch = batch.map_err(wrong)?;
-                let (_, last) = self.times.find(&batch, &(rest.start..rest.end)).map_err(wrong)?;
-                (end, at) = (last.map_or(end, |last| last + 1), batch.next_offset());
+                let batch = batch.map_err(corrupt)?;
+                if let (_, Some(last)) = times.find(&batch, &(rest.start..rest.end)).map_err(corrupt)? {
+                    ends[index] = last + 1;
+                }
+                // Counting by batch makes the result independent of the fetch sizes.
+                bytes += batch.size_in_bytes();
+                if bytes >= limit.saturating_add(GRACE_BYTES) && batch.next_offset() < rest.end {
+                    return Ok(LateRecords { ends, is_partial: true });
+                }
             }
         }
-        Ok(end)
     }
+    Ok(LateRecords { ends, is_partial: false })
 }

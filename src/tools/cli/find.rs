@@ -96,10 +96,11 @@ impl Find {
         let mut names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
         names.sort_unstable();
         names.dedup();
-        let added = names.into_iter().try_for_each(|name| {
+        let searched_topics = names.into_iter().map(|name| {
             let source = KafkaFetchSource::new(admin.network().clone(), name, admin.timeout()).until(&stop);
-            finder.add(Arc::new(source), &catalog, positions.clone())
+            (Arc::new(source) as _, catalog.clone(), positions.clone())
         });
+        let added = finder.add_all(searched_topics.collect());
         let searched = added.and_then(|()| search(&mut finder, connector, &stop));
         let found = finder.finish();
         let groups = match found.hits.is_empty() {

@@ -20,6 +20,8 @@ use crate::{Console, PATIENCE};
 
 /// How long a search may take before it answers with what it has found.
 const SEARCH: Duration = Duration::from_secs(1);
+/// The number of topics that are read together.
+const CONCURRENT_TOPICS: usize = 100;
 /// The largest number of hits in an answer.
 const HITS: usize = 200;
 /// The largest number of characters of a key, a value or a header.
@@ -98,18 +100,21 @@ fn read(
     let (network, catalog) = (console.admin().network(), console.catalog());
     let clock = &network.connector().clock;
     let until = clock.monotonic() + SEARCH;
-    for (index, topic) in topics.iter().enumerate() {
+    for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
         if index > 0 && clock.monotonic() >= until {
-            return Ok((finder.finish(), Some((topic.clone(), (0, 0)))));
+            return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));
         }
-        let source = KafkaFetchSource::new(network.clone(), topic, PATIENCE);
-        finder.add(Arc::new(source), &catalog, [start.clone(), ScanBound::Latest])?;
+        let sources = group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, PATIENCE)));
+        finder.add_all(
+            sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest])).collect(),
+        )?;
         if let Some(position) = resume.take() {
-            finder.skip_to(position);
+            finder.skip_to(&group[0], position);
         }
         while finder.step()? {
-            if let Some(position) = finder.position().filter(|_| clock.monotonic() >= until) {
-                return Ok((finder.finish(), Some((topic.clone(), position))));
+            if let Some((topic, position)) = finder.position().filter(|_| clock.monotonic() >= until) {
+                let next = (topic.into(), position);
+                return Ok((finder.finish(), Some(next)));
             }
         }
     }

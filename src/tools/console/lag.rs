@@ -2,20 +2,17 @@
 
 use std::collections::HashMap;
 
-use futures_util::stream::{self, StreamExt};
 use strandline_admin::record_counts::OffsetRange;
 use strandline_admin::share_groups::GroupOffsets;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
-use strandline_network::fetch::FetchBatchesRequest;
 use strandline_network::offsets::{LATEST, MAX_TIMESTAMP};
+use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler};
 use strandline_record::batches;
 
-use super::{Console, SOON};
+use super::{Console, PATIENCE, SOON};
 
 /// The largest number of partitions whose end offsets one answer looks up.
 const MAX_PARTITIONS: usize = 20_000;
-/// The number of partitions from which a record is read at the same time.
-const AT_ONCE: usize = 8;
 /// The largest size to which a batch may decompress, in bytes.
 const DECOMPRESSED: usize = 64 << 20;
 
@@ -66,32 +63,32 @@ pub(super) async fn behind(
 ) -> HashMap<(String, i32), Timestamp> {
     let wanted: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
     let newest = console.admin().offsets_soon(&wanted, false, SOON).await;
-    let reading = positions.into_iter().filter_map(|(name, offset)| {
-        let newest = newest.get(&name)?.timestamp;
-        Some(async move {
-            let clock = &console.admin().network().connector().clock;
-            let next = tokio::select! {
-                next = timestamp(console, &name, offset) => next?,
-                () = clock.sleep(SOON) => return None,
-            };
-            Some(((name.topic, name.partition), (newest - next).max(0)))
-        })
-    });
-    stream::iter(reading).buffer_unordered(AT_ONCE).filter_map(async |behind| behind).collect().await
+    let known = positions.into_iter().filter(|(name, _)| newest.contains_key(name));
+    // Compaction may have removed the offset itself, so the byte limit ends each range.
+    let first_batch = |(name, offset)| FetchRange { byte_limit: 1, ..FetchRange::new(name, offset, Offset::MAX) };
+    let ranges: Vec<_> = known.map(first_batch).collect();
+
+    let network = console.admin().network();
+    let options =
+        FetchOptions { read_committed: false, check_crcs: false, ..FetchOptions::new(FetchMode::Survey, PATIENCE) };
+    let mut scheduler = FetchScheduler::new(network.clone(), ranges.clone(), options);
+    let mut behind = HashMap::new();
+    loop {
+        let next = tokio::select! {
+            next = scheduler.next() => next,
+            () = network.connector().clock.sleep(SOON) => return behind,
+        };
+        let Ok(Some((index, chunk))) = next else { return behind };
+        let FetchRange { partition: name, start, .. } = &ranges[index];
+        if let Some(next) = chunk.ok().and_then(|chunk| timestamp(&chunk.batches, *start)) {
+            behind.insert((name.topic.clone(), name.partition), (newest[name].timestamp - next).max(0));
+        }
+    }
 }
 
 /// Returns the timestamp of the first record at or after `offset`.
-async fn timestamp(console: &Console, partition: &TopicPartition, offset: Offset) -> Option<Timestamp> {
-    let fetch = FetchBatchesRequest {
-        partition: partition.clone(),
-        offset,
-        // The first batch is returned whole.
-        max_bytes: 1,
-        read_committed: false,
-        check_crcs: false,
-    };
-    let fetched = fetch.fetch(console.admin().network(), SOON).await.ok()?;
-    let batch = batches(&fetched.batches).next()?.ok()?;
+fn timestamp(chunk: &[u8], offset: Offset) -> Option<Timestamp> {
+    let batch = batches(chunk).flatten().find(|batch| batch.next_offset() > offset)?;
     let body = batch.body(DECOMPRESSED).ok()?;
     body.iter().flatten().find(|record| record.offset >= offset).map(|record| record.timestamp)
 }

@@ -85,3 +85,32 @@ def test_a_bar_needs_tqdm(numbers: sl.Topic, monkeypatch: pytest.MonkeyPatch) ->
         ImportError, match=r"progress=True \(but not a progress callback\) needs tqdm: pip install tqdm"
     ):
         numbers.scan().to_pyarrow(progress=True)
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_long_reads_show_a_status_line_in_terminals(
+    cluster: sl.Cluster,
+    numbers: sl.Topic,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    is_terminal: bool,
+) -> None:
+    monkeypatch.delitem(sys.modules, "ipykernel", raising=False)
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    monkeypatch.setattr("strandline._base.progress._QUIET", 0)
+    reads: list[Callable[[], object]] = [
+        numbers.to_pyarrow,
+        numbers.scan().to_polars,
+        numbers.latest,
+        lambda: numbers.write_parquet(tmp_path / "numbers.parquet"),
+        lambda: cluster.sql("SELECT count(*) FROM progress"),
+    ]
+    for read in reads:
+        read()
+        output = capsys.readouterr()
+        assert not output.out
+        assert ("of 100 offsets" in output.err) == is_terminal
+
+    numbers.to_pyarrow(progress=False)
+    assert not capsys.readouterr().err

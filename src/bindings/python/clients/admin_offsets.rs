@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use pyo3::prelude::*;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
+use strandline_network::scheduler::preconnect;
 use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::types;
@@ -127,6 +128,12 @@ faces! {
         }
     }
     plain {}
-    Admin {}
+    Admin {
+        /// Start to log in for fetching from these partitions, while their offsets are looked up.
+        fn _preconnect(&self, partitions: PartitionsArgument) -> PyResult<()> {
+            preconnect(self.0.source()?.admin()?.network(), &types::names(partitions));
+            Ok(())
+        }
+    }
     AsyncAdmin {}
 }

@@ -21,7 +21,7 @@ use crate::source::SharedScanSource;
 /// The topic with the committed offsets of all groups.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// The number of groups that are requested at the same time.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = 256;
 
 /// The groups that read each topic, with their committed offsets by partition.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | this one | [`TopicSearcher`] reads partitions one after the other, in steps, and keeps the oldest hits |
+//! | this one | [`TopicSearcher`] searches partitions in order, in steps, and keeps the oldest hits |
 //! | `matcher`, [`escapes`] | whether a record contains the text; the letters that JSON writes as escapes |
 //! | `groups` | which groups have read a hit |
 //! | `table` | the hits as an Arrow table |
@@ -27,9 +27,10 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 pub use self::groups::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 pub use self::matcher::{SchemaToJsonDecoder, TextMatcher};
 use crate::ScanError;
+use crate::fetch::{KafkaFetchCursor, KafkaFetchSource};
 use crate::formats::SchemaLookup;
 use crate::scan::{ScanBound, ScanOptions, TopicScan};
-use crate::source::{PartitionCursor, PartitionOffsetRange, SharedScanSource};
+use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, SharedScanSource};
 use crate::time_range::TimeRange;
 
 /// The default of the largest number of hits.
@@ -92,14 +93,27 @@ struct UnsearchedOffsetRange {
     range: PartitionOffsetRange,
     /// The end of the log, up to which markers are looked for.
     log_end: Offset,
-    cursor: Option<Box<dyn PartitionCursor>>,
+    cursor: RangeCursor,
 }
+
+/// Where the batches of a range come from.
+enum RangeCursor {
+    Unopened,
+    /// The cursor that all remote ranges share.
+    Shared,
+    /// A cursor that continues to the end of the log, opened on first use.
+    Own(Option<Box<dyn PartitionCursor>>),
+}
+
+/// A topic to search: its source, its schemas, and the start and end positions.
+pub type SearchedTopic = (SharedScanSource, SchemaLookup, [ScanBound; 2]);
 
 /// Searches topics; see the module.
 pub struct TopicSearcher {
     matcher: TextMatcher,
     limit: usize,
     parts: VecDeque<UnsearchedOffsetRange>,
+    shared_cursor: Option<KafkaFetchCursor>,
     /// The hits of the current partition whose transactions have had no marker yet.
     open: HashMap<ProducerId, Vec<SearchHit>>,
     /// No record after this time can be among the oldest hits.
@@ -119,11 +133,31 @@ impl TopicSearcher {
             matcher: TextMatcher::new(text)?,
             limit,
             parts,
+            shared_cursor: None,
             open,
             newest: Timestamp::MAX,
             found,
             total: 0,
         })
+    }
+
+    /// Adds topics of one cluster, and looks up their offsets together.
+    ///
+    /// # Errors
+    /// The errors of [`TopicSearcher::add`].
+    pub fn add_all(&mut self, topics: Vec<SearchedTopic>) -> Result<(), ScanError> {
+        let remote =
+            topics.iter().filter_map(|(source, _, [start, _])| Some((source.as_remote()?.clone(), start.time())));
+        let mut prefetched = KafkaFetchSource::prefetch_offsets(remote.collect())?.into_iter();
+        for (mut source, catalog, positions) in topics {
+            if source.as_remote().is_some()
+                && let Some(remote) = prefetched.next()
+            {
+                source = Arc::new(remote);
+            }
+            self.add(source, &catalog, positions)?;
+        }
+        Ok(())
     }
 
     /// Adds a topic, and fixes its offsets.
@@ -155,7 +189,12 @@ impl TopicSearcher {
         for range in scan.ranges().iter().filter(|range| range.start < range.end) {
             let log_end = bounds.iter().find(|it| it.partition == range.partition).map_or(range.end, |it| it.end);
             self.total += (range.end - range.start) as u64;
-            self.parts.push_back(UnsearchedOffsetRange { topic: topic.clone(), range: *range, log_end, cursor: None });
+            self.parts.push_back(UnsearchedOffsetRange {
+                topic: topic.clone(),
+                range: *range,
+                log_end,
+                cursor: RangeCursor::Unopened,
+            });
         }
         Ok(())
     }
@@ -166,16 +205,20 @@ impl TopicSearcher {
         (self.total - left as u64, self.total)
     }
 
-    /// Returns the partition and the offset at which another search can continue this one; `None` at its end, and while a hit
-    /// lacks its marker.
-    pub fn position(&self) -> Option<(i32, Offset)> {
-        self.parts.front().filter(|_| self.open.is_empty()).map(|part| (part.range.partition, part.range.start))
+    /// Returns the topic, partition and offset at which another search can continue this one; `None` at its end, and while a
+    /// hit lacks its marker.
+    pub fn position(&self) -> Option<(&str, (i32, Offset))> {
+        let part = self.parts.front().filter(|_| self.open.is_empty())?;
+        Some((part.topic.source.topic(), (part.range.partition, part.range.start)))
     }
 
-    /// Leaves out what an earlier search of its only topic has read before this [position](TopicSearcher::position).
-    pub fn skip_to(&mut self, (partition, offset): (i32, Offset)) {
-        self.parts.retain(|part| part.range.partition >= partition);
-        if let Some(part) = self.parts.front_mut().filter(|part| part.range.partition == partition) {
+    /// Skips what precedes this [position](TopicSearcher::position) in its first topic. Call it before the first step.
+    pub fn skip_to(&mut self, topic: &str, (partition, offset): (i32, Offset)) {
+        self.parts.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
+        if let Some(part) = self.parts.front_mut()
+            && part.topic.source.topic() == topic
+            && part.range.partition == partition
+        {
             part.range.start = offset.clamp(part.range.start, part.range.end);
         }
     }
@@ -192,12 +235,16 @@ impl TopicSearcher {
         let has_more = match self.read(&mut part) {
             Ok(has_more) => has_more,
             Err(ScanError::Gone { log_start, .. }) => {
-                (part.range.start, part.cursor) = (log_start, None);
+                (part.range.start, part.cursor) = (log_start, RangeCursor::Own(None));
                 log_start < part.log_end
             }
             Err(error) => {
                 self.leave_out(name, error)?;
-                self.parts.retain(|other| !Arc::ptr_eq(&other.topic, &topic));
+                while self.parts.front().is_some_and(|other| Arc::ptr_eq(&other.topic, &topic))
+                    && let Some(mut other) = self.parts.pop_front()
+                {
+                    self.leave_shared_cursor(&mut other);
+                }
                 false
             }
         };
@@ -242,20 +289,60 @@ impl TopicSearcher {
         Ok(())
     }
 
+    /// Opens one cursor for this remote range and all that follow.
+    fn open_shared_cursor(&mut self, client: &KafkaFetchSource, first: &mut UnsearchedOffsetRange) {
+        let mut ranges = Vec::new();
+        for part in std::iter::once(first).chain(&mut self.parts) {
+            if let Some(source) = part.topic.source.as_remote() {
+                part.cursor = RangeCursor::Shared;
+                ranges.push((source, part.range));
+            }
+        }
+        self.shared_cursor = Some(KafkaFetchCursor::new(client, ranges, RangeReadOptions::default()));
+    }
+
+    fn leave_shared_cursor(&mut self, part: &mut UnsearchedOffsetRange) {
+        if let (RangeCursor::Shared, Some(shared)) = (&part.cursor, &mut self.shared_cursor) {
+            shared.skip_range();
+            part.cursor = RangeCursor::Own(None);
+        }
+    }
+
+    /// Returns the next batches of a range, and then those that may contain the markers of its hits.
+    fn next_chunk(&mut self, part: &mut UnsearchedOffsetRange) -> Result<Option<RawRecordBatches>, ScanError> {
+        let source = part.topic.source.clone();
+        if let (RangeCursor::Unopened, Some(client)) = (&part.cursor, source.as_remote()) {
+            self.open_shared_cursor(client, part);
+        }
+        if let (RangeCursor::Shared, Some(shared)) = (&part.cursor, &mut self.shared_cursor) {
+            let chunk = shared.next()?;
+            if chunk.is_some() || self.open.is_empty() {
+                return Ok(chunk);
+            }
+            part.range.start = part.range.end;
+        }
+
+        if let RangeCursor::Own(Some(cursor)) = &mut part.cursor {
+            return cursor.next();
+        }
+        let mut cursor = source.open(PartitionOffsetRange { end: part.log_end, ..part.range }, false)?;
+        let chunk = cursor.next();
+        part.cursor = RangeCursor::Own(Some(cursor));
+        chunk
+    }
+
     /// Searches the next chunk of a partition; returns whether its log has more.
     fn read(&mut self, part: &mut UnsearchedOffsetRange) -> Result<bool, ScanError> {
-        let source = &part.topic.source;
-        let cursor = match &mut part.cursor {
-            Some(cursor) => cursor,
-            none => none.insert(source.open(PartitionOffsetRange { end: part.log_end, ..part.range }, false)?),
-        };
-        let Some(chunk) = cursor.next()? else { return Ok(false) };
-        let name = TopicPartition::new(source.topic(), part.range.partition);
+        let Some(chunk) = self.next_chunk(part)? else { return Ok(false) };
+        let name = TopicPartition::new(part.topic.source.topic(), part.range.partition);
         let wrong = |source| ScanError::Batch { partition: name.clone(), source };
         for batch in batches(&chunk.batches) {
             let batch = batch.map_err(wrong)?;
             self.search(&name, part, &batch).map_err(wrong)?;
             part.range.start = batch.next_offset();
+        }
+        if part.range.start >= part.range.end {
+            self.leave_shared_cursor(part);
         }
         Ok(part.range.start < part.log_end)
     }

@@ -19,7 +19,8 @@ use tokio::runtime::Handle;
 
 use super::ObjectStoreSource;
 use crate::source::{
-    PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
+    PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, ScanSource, SharedScanSource,
+    last_batch_end,
 };
 use crate::{KafkaFetchSource, ScanError};
 
@@ -42,7 +43,11 @@ impl ObjectStoreThenBrokerSource {
     /// # Errors
     /// [`ScanError::Store`] with the reason why a scan would read them through the brokers; and the errors of the brokers.
     pub fn check(&self) -> Result<(), ScanError> {
-        for range in self.brokers.bounds(false)? {
+        let bounds = self.brokers.bounds(false)?;
+        if !self.brokers.has_tiered_records(&bounds)? {
+            return Ok(());
+        }
+        for range in bounds {
             let local_start = self.brokers.local_start(range.partition)?;
             if range.start < local_start {
                 return self.stored(range.partition, local_start).map(drop);
@@ -104,6 +109,14 @@ impl ScanSource for ObjectStoreThenBrokerSource {
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
         self.brokers.offsets_for_time(partitions, timestamp)
+    }
+
+    fn open_concurrent(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        options: RangeReadOptions,
+    ) -> Result<Option<Box<dyn PartitionCursor>>, ScanError> {
+        if self.brokers.has_tiered_records(ranges)? { Ok(None) } else { self.brokers.open_concurrent(ranges, options) }
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {

@@ -10,13 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::NetworkClient;
-use strandline_network::fetch::{FetchBatchesRequest, FetchedBatches};
 use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::scheduler::{
+    FetchEstimates, FetchMode, FetchOptions, FetchRange, FetchScheduler, FetchedChunk,
+};
 use strandline_record::{BatchError, batches};
 
 use super::filter::Filter;
@@ -24,8 +25,8 @@ use super::record::{Cut, Record};
 use crate::{Console, PATIENCE};
 
 /// The size of the fetches of all lanes together, and the limits for one, in bytes.
-const CHUNKS: i32 = 16 << 20;
-const CHUNK: std::ops::RangeInclusive<i32> = 64 << 10..=1 << 20;
+const CHUNKS: usize = 16 << 20;
+const CHUNK: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
 /// The number of offsets that are read at once for a list with falling offsets: at first, and at most.
 const FIRST_STEP: Offset = 100;
 const MAX_STEP: Offset = 20_000;
@@ -91,7 +92,8 @@ struct From {
     filter: Arc<Filter>,
     cut: Cut,
     /// The size of one fetch in bytes.
-    chunk: i32,
+    chunk: usize,
+    estimates: FetchEstimates,
 }
 
 /// The result of one fetch.
@@ -112,17 +114,22 @@ impl Reader {
         cut: Cut,
         lanes: Vec<Lane>,
     ) -> Reader {
-        let count = i32::try_from(lanes.len().max(1)).unwrap_or(i32::MAX);
+        let count = lanes.len().max(1);
         let chunk = (CHUNKS / count).clamp(*CHUNK.start(), *CHUNK.end());
         let (network, topic) = (console.admin().network().clone(), topic.name.clone());
-        Reader { from: From { network, topic, filter: Arc::new(filter), cut, chunk }, order, lanes, searched: 0 }
+        Reader {
+            from: From { network, topic, filter: Arc::new(filter), cut, chunk, estimates: FetchEstimates::default() },
+            order,
+            lanes,
+            searched: 0,
+        }
     }
 
     /// Returns the next records that match: `most`, or fewer if the lanes end or the time `until` on the monotonic
     /// clock has come. Each call makes progress.
     ///
     /// # Errors
-    /// The errors of [`FetchBatchesRequest::fetch`].
+    /// The errors of the fetches.
     pub(super) async fn read(&mut self, most: usize, until: Duration) -> Result<Vec<Record>> {
         let mut found = Vec::new();
         let mut is_late = false;
@@ -131,10 +138,9 @@ impl Reader {
                 if is_late {
                     break;
                 }
-                let (from, order) = (&self.from, self.order);
                 let empty = self.lanes.iter_mut().filter(|lane| lane.is_empty());
-                try_join_all(empty.map(|lane| from.load(lane, order))).await?;
-                is_late = from.network.connector().clock.monotonic() >= until;
+                self.from.load(empty.collect(), self.order).await?;
+                is_late = self.from.network.connector().clock.monotonic() >= until;
                 continue;
             }
             let fronts = self.lanes.iter_mut().filter(|lane| !lane.loaded.is_empty());
@@ -182,52 +188,61 @@ impl Reader {
 }
 
 impl From {
-    /// Loads the next records of a lane.
-    async fn load(&self, lane: &mut Lane, order: Order) -> Result<()> {
-        if order == Order::Rising {
-            let chunk = self.fetch(lane.partition, lane.start, lane.end).await?;
-            lane.loaded.extend(chunk.items);
-            lane.start = chunk.next;
-            return Ok(());
+    /// Loads the next records of these lanes.
+    async fn load(&mut self, lanes: Vec<&mut Lane>, order: Order) -> Result<()> {
+        let mut ranges = Vec::new();
+        for lane in &lanes {
+            let rest = FetchRange::new(TopicPartition::new(&*self.topic, lane.partition), lane.start, lane.end);
+            ranges.push(match order {
+                Order::Rising => FetchRange { byte_limit: self.chunk, ..rest },
+                Order::Falling => FetchRange { start: (lane.end - lane.step).max(lane.start), ..rest },
+            });
         }
-        let from = (lane.end - lane.step).max(lane.start);
-        let (mut at, mut bytes, mut items) = (from, 0, Vec::new());
-        while at < lane.end {
-            let chunk = self.fetch(lane.partition, at, lane.end).await?;
-            items.extend(chunk.items);
-            (at, bytes) = (chunk.next, bytes + chunk.bytes);
+
+        let chunks = self.fetch(&ranges).await?;
+        for ((lane, range), chunk) in lanes.into_iter().zip(ranges).zip(chunks) {
+            if order == Order::Rising {
+                lane.loaded.extend(chunk.items);
+                lane.start = chunk.next;
+                continue;
+            }
+            lane.loaded.extend(chunk.items.into_iter().rev());
+            lane.end = range.start;
+            // The step follows the size of the records. It grows quickly, because each request of a search begins with the
+            // first step, and a small load costs a whole fetch.
+            lane.step = (if chunk.bytes > self.chunk { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
         }
-        lane.loaded.extend(items.into_iter().rev());
-        lane.end = from;
-        // The step follows the size of the records. It grows quickly, because each request of a search begins with the first
-        // step, and a small load costs a whole fetch.
-        let is_large = bytes > usize::try_from(self.chunk).unwrap_or(usize::MAX);
-        lane.step = (if is_large { lane.step / 2 } else { lane.step * 8 }).clamp(1, MAX_STEP);
         Ok(())
     }
 
-    /// Fetches records from the offset `at` on; none at or after `end`.
-    async fn fetch(&self, partition: i32, at: Offset, end: Offset) -> Result<Chunk> {
-        let name = TopicPartition::new(&*self.topic, partition);
-        let fetch = FetchBatchesRequest {
-            partition: name.clone(),
-            offset: at,
-            max_bytes: self.chunk,
-            read_committed: true,
-            check_crcs: true,
-        };
-        let fetched = fetch.fetch(&self.network, PATIENCE).await?;
-        let (filter, cut) = (self.filter.clone(), self.cut);
-        // The filter may wait for the registry, which a thread of the runtime must not do.
-        let reading = tokio::task::spawn_blocking(move || Chunk::of(fetched, &name, at..end, &filter, cut));
-        reading.await.map_err(|_| ClientError::Closed("console"))?
+    /// Returns the records of each range.
+    async fn fetch(&mut self, ranges: &[FetchRange]) -> Result<Vec<Chunk>> {
+        let options = FetchOptions { estimates: self.estimates, ..FetchOptions::new(FetchMode::Survey, PATIENCE) };
+        let mut scheduler = FetchScheduler::new(self.network.clone(), ranges.to_vec(), options);
+        let mut loaded: Vec<_> =
+            ranges.iter().map(|range| Chunk { items: Vec::new(), next: range.start, bytes: 0 }).collect();
+        while let Some((index, fetched)) = scheduler.next().await? {
+            let FetchRange { partition, start, end, .. } = ranges[index].clone();
+            let filter = self.filter.clone();
+            let cut = self.cut;
+            // The filter may wait for the registry, which a thread of the runtime must not do.
+            let reading =
+                tokio::task::spawn_blocking(move || Chunk::of(fetched?, &partition, start..end, &filter, cut));
+            let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
+
+            loaded[index].items.extend(chunk.items);
+            loaded[index].next = chunk.next;
+            loaded[index].bytes += chunk.bytes;
+        }
+        self.estimates = scheduler.estimates();
+        Ok(loaded)
     }
 }
 
 impl Chunk {
     /// Reads the records with these offsets.
     fn of(
-        fetched: FetchedBatches,
+        fetched: FetchedChunk,
         name: &TopicPartition,
         offsets: Range<Offset>,
         filter: &Filter,
@@ -236,11 +251,9 @@ impl Chunk {
         let Range { start: at, end } = offsets;
         let wrong = |cause: BatchError| ClientError::Batch { partition: name.clone(), cause };
         let mut aborted = AbortedProducers::new(fetched.aborted);
-        // If nothing comes, compaction has removed all records up to the end.
-        let mut chunk = Chunk { items: Vec::new(), next: end, bytes: fetched.batches.len() };
+        let mut chunk = Chunk { items: Vec::new(), next: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
             let batch = batch.map_err(wrong)?;
-            chunk.next = batch.next_offset().min(end);
             if aborted.drops(&batch).map_err(wrong)? || batch.is_control() {
                 continue;
             }
@@ -253,9 +266,6 @@ impl Chunk {
                 let (offset, timestamp) = (record.offset, record.timestamp);
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, cut));
                 chunk.items.push(Item { offset, timestamp, record: shown });
-            }
-            if chunk.next >= end {
-                break;
             }
         }
         Ok(chunk)

@@ -1,0 +1,64 @@
+"""Shows the progress of a call that reads topics, including its sampling and its extra passes.
+
+The extension module calls `report` and `report_sampling`, which reach the outermost `Display` of the calling thread.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import ExitStack
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+from strandline._base.progress import offsets_reporter
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline._base.progress import Progress
+
+_CURRENT: ContextVar[Display | None] = ContextVar("display", default=None)
+
+
+class Display:
+    """The progress display of one call, as a context manager."""
+
+    def __init__(self, progress: Progress | None = None, name: str = "") -> None:
+        """Create it for the call's `progress` argument. `name` labels a progress bar."""
+        self.is_automatic = progress is None
+        # What to pass to the loop over the batches, which reports to a progress bar or a callback.
+        self.for_batches: Progress = self.update if progress else False
+        # The reads of a background job must not write into the user's prompt or notebook cell.
+        is_background = threading.current_thread() is not threading.main_thread()
+        self._progress = False if self.is_automatic and is_background else progress
+        self._name = name
+        self._cleanup = ExitStack()
+        self._report: Callable[[int, int], object] = lambda _done, _total: None
+
+    def __enter__(self) -> Progress:
+        """Start the display, and return `for_batches`."""
+        self._report = self._cleanup.enter_context(offsets_reporter(self._progress, self._name, "read"))
+        if _CURRENT.get() is None:
+            self._cleanup.callback(_CURRENT.reset, _CURRENT.set(self))
+        return self.for_batches
+
+    def __exit__(self, *_details: object) -> None:
+        """End the display."""
+        self._cleanup.close()
+
+    def update(self, done: int, total: int) -> None:
+        """Show the number of offsets read, and their total."""
+        self._report(done, total)
+
+
+def report(done: int, total: int) -> None:
+    """Show the progress of the current pass in the automatic status line."""
+    display = _CURRENT.get()
+    if display is not None and display.is_automatic:
+        display.update(done, total)
+
+
+def report_sampling(total: int) -> None:
+    """Show that a scan of `total` offsets has started to download its sample."""
+    if (display := _CURRENT.get()) is not None:
+        display.update(0, total)

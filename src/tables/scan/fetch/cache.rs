@@ -1,0 +1,115 @@
+//! Keeps the batches that sampling downloaded, until the scan that follows has read them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use strandline_common::ids::Offset;
+use strandline_network::scheduler::FetchedChunk;
+use strandline_record::batches;
+
+use crate::source::PartitionOffsetRange;
+
+/// The capacity in bytes. Later chunks are not cached, because a scan needs the earlier ones first.
+const CAPACITY: usize = 16 << 20;
+
+/// A part of a range.
+#[derive(Debug)]
+pub(super) enum RangePart {
+    Cached(FetchedChunk),
+    Missing(PartitionOffsetRange),
+}
+
+/// Chunks of one topic.
+#[derive(Debug, Default)]
+pub(super) struct ChunkCache {
+    /// By `read_committed`, partition and first offset. A chunk contains every batch from there to its next offset.
+    chunks: BTreeMap<(bool, i32, Offset), FetchedChunk>,
+    bytes: usize,
+}
+
+impl ChunkCache {
+    /// Adds a chunk that was fetched from the start of `range`.
+    pub(super) fn insert(&mut self, range: PartitionOffsetRange, read_committed: bool, chunk: &FetchedChunk) {
+        if self.bytes + chunk.batches.len() > CAPACITY {
+            return;
+        }
+        let first_batch = batches(&chunk.batches).next().and_then(Result::ok);
+        let start = first_batch.map_or(range.start, |batch| batch.base_offset().min(range.start));
+
+        // A slice would keep the whole response in memory.
+        let copy = FetchedChunk { batches: Bytes::copy_from_slice(&chunk.batches), ..chunk.clone() };
+        self.bytes += copy.batches.len();
+        if let Some(replaced) = self.chunks.insert((read_committed, range.partition, start), copy) {
+            self.bytes -= replaced.batches.len();
+        }
+    }
+
+    /// Returns the chunks that overlap a range, each with its first offset.
+    pub(super) fn overlapping(
+        &self,
+        range: PartitionOffsetRange,
+        read_committed: bool,
+    ) -> impl Iterator<Item = (Offset, &FetchedChunk)> {
+        let keys = (read_committed, range.partition, Offset::MIN)..(read_committed, range.partition, range.end);
+        let chunks = self.chunks.range(keys).map(|((_, _, start), chunk)| (*start, chunk));
+        chunks.filter(move |(_, chunk)| chunk.next_offset > range.start)
+    }
+
+    /// Splits a range into cached and missing parts, in offset order.
+    pub(super) fn split(&self, range: PartitionOffsetRange, read_committed: bool) -> Vec<RangePart> {
+        let mut parts = Vec::new();
+        let mut rest = range;
+        for (start, chunk) in self.overlapping(range, read_committed) {
+            if rest.start < start {
+                parts.push(RangePart::Missing(PartitionOffsetRange { end: start, ..rest }));
+            }
+            if rest.start < chunk.next_offset.min(range.end) {
+                parts.push(RangePart::Cached(chunk.clone()));
+                rest.start = chunk.next_offset;
+            }
+        }
+        if rest.start < rest.end {
+            parts.push(RangePart::Missing(rest));
+        }
+        parts
+    }
+
+    /// Removes the chunks that overlap a range.
+    pub(super) fn remove(&mut self, range: PartitionOffsetRange, read_committed: bool) {
+        let starts: Vec<Offset> = self.overlapping(range, read_committed).map(|(start, _)| start).collect();
+        for start in starts {
+            if let Some(chunk) = self.chunks.remove(&(read_committed, range.partition, start)) {
+                self.bytes -= chunk.batches.len();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: Offset, end: Offset) -> PartitionOffsetRange {
+        PartitionOffsetRange { partition: 0, start, end }
+    }
+
+    fn missing(cache: &ChunkCache, read_committed: bool) -> Vec<PartitionOffsetRange> {
+        let parts = cache.split(range(0, 100), read_committed).into_iter();
+        parts.filter_map(|part| if let RangePart::Missing(range) = part { Some(range) } else { None }).collect()
+    }
+
+    #[test]
+    fn chunks_beyond_the_capacity_are_fetched_again() {
+        let mut cache = ChunkCache::default();
+        let batches = Bytes::from(vec![0; CAPACITY / 2]);
+        for start in [10, 30, 50] {
+            let chunk = FetchedChunk { batches: batches.clone(), aborted: Vec::new(), next_offset: start + 10 };
+            cache.insert(range(start, start + 10), true, &chunk);
+        }
+        assert_eq!(missing(&cache, true), [range(0, 10), range(20, 30), range(40, 100)]);
+        assert_eq!(missing(&cache, false), [range(0, 100)]);
+
+        cache.remove(range(15, 35), true);
+        assert_eq!(cache.bytes, 0);
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads ranges of one cluster in order: from the sample cache where possible, and otherwise through one fetch scheduler.
+
+use std::collections::VecDeque;
+
+use strandline_client::ClientError;
+use strandline_network::scheduler::{FetchMode, FetchOptions, FetchRange, FetchScheduler, FetchedChunk};
+
+use super::KafkaFetchSource;
+use super::cache::RangePart;
+use crate::ScanError;
+use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches};
+
+/// The unread parts of a range.
+struct PendingRange {
+    source: KafkaFetchSource,
+    parts: VecDeque<RangePart>,
+}
+
+impl PendingRange {
+    fn missing_parts(&self) -> usize {
+        self.parts.iter().filter(|part| matches!(part, RangePart::Missing(_))).count()
+    }
+}
+
+/// Returns `None` or an error at the end of each range, and then continues with the next range.
+pub(crate) struct KafkaFetchCursor {
+    pending: VecDeque<PendingRange>,
+    /// Fetches the missing parts, in the same order.
+    scheduler: FetchScheduler,
+    /// The scheduler's index of the next missing part.
+    next_index: usize,
+    options: RangeReadOptions,
+}
+
+impl KafkaFetchCursor {
+    /// Creates a cursor with the connections and settings of `client`. The ranges may belong to any topics of its cluster.
+    pub(crate) fn new<'a>(
+        client: &KafkaFetchSource,
+        ranges: impl IntoIterator<Item = (&'a KafkaFetchSource, PartitionOffsetRange)>,
+        options: RangeReadOptions,
+    ) -> KafkaFetchCursor {
+        let mut pending = VecDeque::new();
+        let mut missing = Vec::new();
+        for (source, range) in ranges {
+            let parts = source.shared.lock().chunks.split(range, options.read_committed);
+            for part in &parts {
+                if let RangePart::Missing(range) = part {
+                    missing.push(FetchRange::new(source.name(range.partition), range.start, range.end));
+                }
+            }
+            pending.push_back(PendingRange { source: source.clone(), parts: parts.into() });
+        }
+
+        let fetch_options = FetchOptions {
+            mode: FetchMode::Scan,
+            read_committed: options.read_committed,
+            check_crcs: client.check_crcs,
+            timeout: client.within,
+            demand: options.demand,
+            estimates: client.shared.lock().estimates,
+        };
+        let scheduler = FetchScheduler::new(client.network.clone(), missing, fetch_options);
+        KafkaFetchCursor { pending, scheduler, next_index: 0, options }
+    }
+
+    /// Continues with the next range.
+    pub(crate) fn skip_range(&mut self) {
+        self.next_index += self.pending.pop_front().map_or(0, |pending| pending.missing_parts());
+    }
+
+    fn next_chunk(&mut self, pending: &mut PendingRange) -> Result<Option<FetchedChunk>, ScanError> {
+        let range = match pending.parts.pop_front() {
+            None => return Ok(None),
+            Some(RangePart::Cached(chunk)) => return Ok(Some(chunk)),
+            Some(RangePart::Missing(range)) => range,
+        };
+
+        let fetched = self.fetch(&pending.source, range);
+        match &fetched {
+            Ok(chunk) if chunk.next_offset < range.end => {
+                pending
+                    .parts
+                    .push_front(RangePart::Missing(PartitionOffsetRange { start: chunk.next_offset, ..range }));
+            }
+            Ok(_) => self.next_index += 1,
+            Err(_) => self.next_index += 1 + pending.missing_parts(),
+        }
+        fetched.map(Some)
+    }
+
+    fn fetch(&mut self, source: &KafkaFetchSource, range: PartitionOffsetRange) -> Result<FetchedChunk, ScanError> {
+        let result = loop {
+            let (index, result) = source.block_on(self.scheduler.next())?.ok_or(ClientError::Closed("scan"))?;
+            // Lower indexes belong to a range that has failed or was skipped.
+            if index == self.next_index {
+                break result;
+            }
+        };
+        if !source.is_same() {
+            return Err(ScanError::Removed { partition: source.name(range.partition) });
+        }
+        let chunk = result.map_err(|error| source.explain(range, error))?;
+
+        let mut shared = source.shared.lock();
+        shared.estimates = self.scheduler.estimates();
+        if self.options.is_sample {
+            shared.chunks.insert(range, self.options.read_committed, &chunk);
+        }
+        Ok(chunk)
+    }
+}
+
+impl PartitionCursor for KafkaFetchCursor {
+    fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError> {
+        let Some(mut pending) = self.pending.pop_front() else { return Ok(None) };
+        while let Some(chunk) = self.next_chunk(&mut pending)? {
+            if !chunk.batches.is_empty() {
+                self.pending.push_front(pending);
+                return Ok(Some(RawRecordBatches { batches: chunk.batches, aborted: chunk.aborted }));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,204 @@
+//! Looks up the offsets of remote topics in as few round trips as possible.
+
+use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{join, maybe_done, try_join};
+use strandline_client::{ClientError, Result};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
+use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
+use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, list_offsets_each, retrying};
+use strandline_network::scheduler::preconnect;
+use strandline_network::{MetadataRequestScope, NetworkClient};
+use strandline_protocol::ErrorCode;
+
+use super::KafkaFetchSource;
+use crate::ScanError;
+use crate::source::PartitionOffsetRange;
+
+type OffsetsByPartition = HashMap<TopicPartition, Offset>;
+
+/// A topic's offsets from a lookup that covered many topics.
+#[derive(Debug)]
+pub(super) struct PrefetchedOffsets {
+    /// Includes uncommitted records.
+    pub(super) bounds: Vec<PartitionOffsetRange>,
+    /// A timestamp, and each partition's offset for it.
+    pub(super) by_time: Option<(Timestamp, BTreeMap<i32, Offset>)>,
+}
+
+impl KafkaFetchSource {
+    async fn refresh(&self, topics: &[Arc<str>]) -> Result<Arc<MetadataSnapshot>> {
+        retrying(&self.network, self.within, || self.network.refresh(MetadataRequestScope::Topics(topics), false)).await
+    }
+
+    /// Returns the topic's metadata, and remembers its id.
+    fn metadata_in(&self, view: &MetadataSnapshot) -> Result<Arc<CachedTopicMetadata>> {
+        match (view.topics.get(&self.topic), view.errors.get(&self.topic)) {
+            (Some(topic), None) => {
+                if !topic.id.is_zero() {
+                    let _ = self.topic_id.set(topic.id);
+                }
+                Ok(topic.clone())
+            }
+            (_, code) => {
+                let code = code.copied().unwrap_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+                Err(ClientError::kafka(code, format!("topic {}", self.topic)))
+            }
+        }
+    }
+
+    fn partitions_of(&self, topic: &CachedTopicMetadata) -> Vec<TopicPartition> {
+        (0..topic.partitions.len() as i32).map(|partition| self.name(partition)).collect()
+    }
+
+    pub(super) async fn look_up(
+        &self,
+        partitions: &[i32],
+        timestamp: Timestamp,
+        read_committed: bool,
+    ) -> Result<BTreeMap<i32, Offset>> {
+        let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.name(*index), timestamp)).collect();
+        let found = list_offsets(&self.network, &wanted, read_committed, self.within).await?;
+        Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
+    }
+
+    /// Returns the current bounds of these partitions, or of all.
+    ///
+    /// The offsets are requested from the cached leaders while the metadata is refreshed. If the metadata is unchanged, the
+    /// lookup takes one round trip.
+    pub(super) async fn current_bounds(
+        &self,
+        only: Option<&[i32]>,
+        read_committed: bool,
+    ) -> Result<Vec<PartitionOffsetRange>> {
+        let select = |topic: &CachedTopicMetadata| {
+            let mut partitions = self.partitions_of(topic);
+            partitions.retain(|name| only.is_none_or(|only| only.contains(&name.partition)));
+            partitions
+        };
+        let cached = self.network.view().topics.get(&self.topic).cloned();
+        let cached_partitions = cached.as_deref().map(select).unwrap_or_default();
+        preconnect(&self.network, &cached_partitions);
+
+        let mut refreshing = pin!(self.refresh(std::slice::from_ref(&self.topic)));
+        let mut speculative = pin!(maybe_done(try_bounds(&self.network, &cached_partitions, read_committed)));
+        let view = tokio::select! {
+            biased;
+            view = &mut refreshing => view,
+            () = &mut speculative => refreshing.await,
+        };
+        let topic = self.metadata_in(&*view?)?;
+        let partitions = select(&topic);
+
+        if cached == Some(topic) {
+            let finishing = async {
+                speculative.as_mut().await;
+                speculative.take_output()
+            };
+            if let Some(bounds) = self.in_time(finishing).await?.and_then(|found| to_ranges(&partitions, &found)) {
+                return Ok(bounds);
+            }
+        } else {
+            preconnect(&self.network, &partitions);
+        }
+
+        let indexes: Vec<i32> = partitions.iter().map(|name| name.partition).collect();
+        let (starts, ends) =
+            try_join(self.look_up(&indexes, EARLIEST, false), self.look_up(&indexes, LATEST, read_committed)).await?;
+        let range = |partition| to_range(partition, starts.get(&partition), ends.get(&partition));
+        Ok(indexes.into_iter().filter_map(range).collect())
+    }
+
+    /// Applies the source's timeout to a lookup. Time that a quota adds does not count.
+    async fn in_time<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
+        let mut lookup = Some(lookup);
+        retrying(&self.network, self.within, || {
+            let lookup = lookup.take();
+            async move { Ok(lookup.ok_or(ClientError::Closed("scan"))?.await) }
+        })
+        .await
+    }
+
+    /// Looks up the uncommitted bounds of many topics of one cluster together, and their offsets for an optional timestamp.
+    /// Returns sources that answer those lookups from memory. A topic whose lookup failed keeps asking the cluster, which
+    /// retries and reports its error.
+    pub(crate) fn prefetch_offsets(
+        topics: Vec<(KafkaFetchSource, Option<Timestamp>)>,
+    ) -> std::result::Result<Vec<KafkaFetchSource>, ScanError> {
+        let Some((client, _)) = topics.first().cloned() else { return Ok(Vec::new()) };
+        client.clone().wait(async move {
+            let names: Vec<_> = topics.iter().map(|(source, _)| source.topic.clone()).collect();
+            let view = client.refresh(&names).await?;
+            let partitions_of =
+                |source: &KafkaFetchSource| Some(source.partitions_of(&*source.metadata_in(&view).ok()?));
+
+            let mut partitions = Vec::new();
+            let mut timed = Vec::new();
+            for (source, timestamp) in &topics {
+                for partition in partitions_of(source).unwrap_or_default() {
+                    timed.extend(timestamp.map(|timestamp| (partition.clone(), lookup_time(timestamp))));
+                    partitions.push(partition);
+                }
+            }
+            let network = &client.network;
+            preconnect(network, &partitions);
+            let lookups = join(try_bounds(network, &partitions, false), try_offsets(network, timed, false));
+            let (bounds, by_time) = client.in_time(lookups).await?;
+
+            let mut sources = Vec::new();
+            for (mut source, timestamp) in topics {
+                if let Some(partitions) = partitions_of(&source)
+                    && let Some(bounds) = to_ranges(&partitions, &bounds)
+                {
+                    let offsets = partitions.iter().map(|name| Some((name.partition, *by_time.get(name)?))).collect();
+                    source.prefetched = Some(Arc::new(PrefetchedOffsets { bounds, by_time: timestamp.zip(offsets) }));
+                }
+                sources.push(source);
+            }
+            Ok(sources)
+        })
+    }
+}
+
+/// Returns the timestamp to look up. Negative timestamps have special meanings in Kafka, and precede every record.
+pub(super) fn lookup_time(timestamp: Timestamp) -> Timestamp {
+    if timestamp < 0 { EARLIEST } else { timestamp }
+}
+
+/// Looks up offsets once, and omits the partitions that fail.
+async fn try_offsets(
+    network: &NetworkClient,
+    wanted: Vec<(TopicPartition, Timestamp)>,
+    read_committed: bool,
+) -> OffsetsByPartition {
+    let mut offsets = HashMap::new();
+    list_offsets_each(network, &wanted, read_committed, |results| {
+        offsets.extend(results.into_iter().filter_map(|(name, listed)| Some((name, listed.ok()?.offset))));
+    })
+    .await;
+    offsets
+}
+
+/// Looks up the start and end offsets once, and omits the partitions that fail.
+async fn try_bounds(
+    network: &NetworkClient,
+    partitions: &[TopicPartition],
+    read_committed: bool,
+) -> [OffsetsByPartition; 2] {
+    let at = |timestamp| partitions.iter().map(|name| (name.clone(), timestamp)).collect();
+    join(try_offsets(network, at(EARLIEST), false), try_offsets(network, at(LATEST), read_committed)).await.into()
+}
+
+/// Returns the range of every partition; `None` if an offset is missing.
+fn to_ranges(
+    partitions: &[TopicPartition],
+    [starts, ends]: &[OffsetsByPartition; 2],
+) -> Option<Vec<PartitionOffsetRange>> {
+    partitions.iter().map(|name| to_range(name.partition, starts.get(name), ends.get(name))).collect()
+}
+
+fn to_range(partition: i32, start: Option<&Offset>, end: Option<&Offset>) -> Option<PartitionOffsetRange> {
+    Some(PartitionOffsetRange { partition, start: *start?.min(end?), end: *end? })
+}

@@ -1,0 +1,65 @@
+//! Lets another thread observe and cancel blocking scan work.
+//!
+//! One call, such as schema inference, creates many readers from a source that other calls share. So the monitor belongs to
+//! the thread that runs the call.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use strandline_common::shutdown::Shutdown;
+
+thread_local! {
+    static CURRENT: RefCell<Option<ScanMonitor>> = const { RefCell::new(None) };
+}
+
+/// A handle to the scan work of one thread. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct ScanMonitor {
+    cancellation: Shutdown,
+    progress: Arc<Mutex<Option<(u64, u64)>>>,
+}
+
+/// Restores the thread's previous monitor, even after a panic.
+struct MonitorGuard(Option<ScanMonitor>);
+
+impl Drop for MonitorGuard {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+    }
+}
+
+impl ScanMonitor {
+    /// Runs `work` on this thread under this monitor.
+    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _guard = MonitorGuard(CURRENT.replace(Some(self.clone())));
+        work()
+    }
+
+    /// Fails the work's current and future waits for a cluster.
+    pub fn cancel(&self) {
+        self.cancellation.begin();
+    }
+
+    /// Returns the offsets that the work's current reader has read, and their total.
+    pub fn progress(&self) -> Option<(u64, u64)> {
+        *self.progress.lock()
+    }
+}
+
+/// Publishes a reader's progress to this thread's monitor.
+pub(crate) fn report(done: u64, total: u64) {
+    CURRENT.with_borrow(|monitor| {
+        if let Some(monitor) = monitor {
+            *monitor.progress.lock() = Some((done, total));
+        }
+    });
+}
+
+/// Completes when the work of the polling thread is cancelled.
+pub(crate) async fn cancelled() {
+    match CURRENT.with_borrow(Clone::clone) {
+        Some(monitor) => monitor.cancellation.begun().await,
+        None => std::future::pending().await,
+    }
+}

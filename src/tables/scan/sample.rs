@@ -1,0 +1,122 @@
+//! Chooses and reads the records from which formats and types are inferred.
+//!
+//! The key format, the value format and the fields are inferred in separate passes over the same sample. A remote source
+//! keeps the sampled rows, so that they are downloaded once even if their batches are too large to cache.
+
+use std::sync::Arc;
+
+use arrow_array::cast::AsArray;
+use arrow_array::{Array, ArrayRef, RecordBatch};
+use strandline_codecs::catalog::ColumnForm;
+use strandline_codecs::infer::{SampleVisitor, header};
+use strandline_common::ids::Offset;
+
+use crate::ScanError;
+use crate::parts::TopicScanSpec;
+use crate::scan::TopicScan;
+use crate::schema::{ScanColumn, ScanSchema};
+use crate::source::PartitionOffsetRange;
+
+/// The largest sample that is kept, in bytes.
+const MAX_SAMPLE_BYTES: usize = 8 << 20;
+
+/// The keys, values and headers of the scan that `spec` describes.
+#[derive(Debug)]
+pub(crate) struct SampledRows {
+    spec: TopicScanSpec,
+    batches: Vec<RecordBatch>,
+}
+
+impl TopicScan {
+    /// Returns a scan of about `rows` records, from the start, the middle and the end of each partition.
+    pub(super) fn sample(&self, rows: u64) -> TopicScan {
+        if self.limit.is_some_and(|limit| limit <= rows) {
+            return self.clone();
+        }
+        let filled: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
+        // A partition may end in transaction markers, so its share has a minimum.
+        let share = (rows / filled.len().max(1) as u64).max(30);
+
+        let mut ranges = Vec::new();
+        for range in filled {
+            let PartitionOffsetRange { partition, start, end } = range;
+            if let Some(selected) = self.selected_samples(range, usize::try_from(share).unwrap_or(usize::MAX)) {
+                ranges.extend(selected);
+            } else if end.abs_diff(start) <= share {
+                ranges.push(range);
+            } else {
+                let third = (share / 3) as Offset;
+                let starts = [start, start + (end - start - third) / 2, end - third];
+                ranges.extend(starts.map(|start| PartitionOffsetRange { partition, start, end: start + third }));
+            }
+        }
+        TopicScan { ranges, limit: None, ..self.clone() }
+    }
+
+    /// Returns a scan of about `rows` records, or of all if it is `None`.
+    pub(super) fn sample_or_all(&self, rows: Option<usize>) -> TopicScan {
+        rows.map_or_else(|| self.clone(), |rows| self.sample(rows as u64))
+    }
+
+    /// Returns a scan for each range. A scan with a limit stays whole.
+    pub(super) fn each_range(&self) -> impl Iterator<Item = TopicScan> {
+        let size = if self.limit.is_some() { usize::MAX } else { 1 };
+        self.ranges.chunks(size).map(|ranges| TopicScan { ranges: ranges.to_vec(), ..self.clone() })
+    }
+
+    /// Passes each non-null key or value to `look`, with the header that identifies its schema.
+    pub(crate) fn look(&self, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+        let scan = self.with_shape(ScanSchema::of(&[ScanColumn::Key, ScanColumn::Value, ScanColumn::Headers]))?;
+        let spec = scan.parts();
+        let remote = self.source.as_remote();
+        if let Some(sample) = remote.and_then(|remote| remote.sampled_rows()).filter(|sample| sample.spec == spec) {
+            return sample.batches.iter().try_for_each(|batch| visit(batch, form, look));
+        }
+
+        let mut reader = scan.reader().sampling();
+        let mut kept = remote.map(|_| Vec::new());
+        let mut bytes = 0;
+        while let Some(batch) = reader.next_batch()? {
+            visit(&batch, form, look)?;
+            if let Some(batches) = &mut kept {
+                bytes += detached_size(&batch);
+                if bytes <= MAX_SAMPLE_BYTES {
+                    batches.push(detach(&batch)?);
+                } else {
+                    kept = None;
+                }
+            }
+        }
+
+        if let Some((remote, batches)) = remote.zip(kept) {
+            remote.keep_sampled_rows(SampledRows { spec, batches });
+        }
+        Ok(())
+    }
+}
+
+fn visit(batch: &RecordBatch, form: ColumnForm, look: SampleVisitor<'_>) -> Result<(), ScanError> {
+    let payloads = batch.column(usize::from(form != ColumnForm::Key)).as_binary_view();
+    let headers = batch.column(2).as_list::<i32>();
+    for row in (0..batch.num_rows()).filter(|row| payloads.is_valid(*row)) {
+        look(payloads.value(row), header(headers, row, form.header()))?;
+    }
+    Ok(())
+}
+
+fn detached_size(batch: &RecordBatch) -> usize {
+    let size = |column: &ArrayRef| match column.as_binary_view_opt() {
+        Some(views) => views.total_buffer_bytes_used() + views.views().inner().len(),
+        None => column.get_buffer_memory_size(),
+    };
+    batch.columns().iter().map(size).sum()
+}
+
+/// Copies the keys and values, so that they do not keep their fetch responses in memory.
+fn detach(batch: &RecordBatch) -> Result<RecordBatch, ScanError> {
+    let copy = |column: &ArrayRef| match column.as_binary_view_opt() {
+        Some(views) => Arc::new(views.gc()) as ArrayRef,
+        None => column.clone(),
+    };
+    Ok(RecordBatch::try_new(batch.schema(), batch.columns().iter().map(copy).collect())?)
+}

@@ -1,0 +1,203 @@
+"""Budgets of requests and bytes for reads from a remote cluster, which must not grow with the partition count."""
+
+import datetime as dt
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from support.link import FETCH, LIST_OFFSETS, Link, linked_cluster
+from support.waiting import until
+
+ROWS = 12_000
+TOPIC_MB = 12.3
+BATCH_MB = 0.0165
+FIRST = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+
+
+@pytest.fixture(scope="module")
+def linked() -> Iterator[tuple[sl.Cluster, Link]]:
+    with linked_cluster(log_retention_ms=-1) as pair:
+        yield pair
+
+
+@pytest.fixture
+def link(linked: tuple[sl.Cluster, Link]) -> Iterator[Link]:
+    _, link = linked
+    link.reset()
+    yield link
+    link.latency, link.rate, link.on_download = 0, float("inf"), lambda: None
+
+
+@pytest.fixture
+def remote(link: Link) -> Iterator[sl.Client]:
+    with sl.connect(link.address) as client:
+        yield client
+
+
+def fill(cluster: sl.Cluster, name: str, partitions: int, rows: int, batch_size: int = 16_384) -> str:
+    """Create a topic of 1 kB JSON records, one per second."""
+    cluster.create_topic(name, partitions)
+    times = [FIRST + dt.timedelta(seconds=row) for row in range(rows)]
+    keys = [str(row) for row in range(rows)]
+    table = pa.table({"k": keys, "at": times, "id": range(rows), "text": pa.repeat("x" * 980, rows)})
+    with cluster.producer(batch_size=batch_size, linger_ms=10_000) as producer:
+        producer.send_table(name, table, key="k", timestamp="at", value=["id", "text"])
+    return name
+
+
+@pytest.fixture(scope="module", params=[2, 40])
+def events(linked: tuple[sl.Cluster, Link], request: pytest.FixtureRequest) -> tuple[str, int]:
+    cluster, _ = linked
+    name = fill(cluster, f"events{request.param}", request.param, ROWS)
+    return name, request.param
+
+
+@pytest.fixture(scope="module")
+def backlog(linked: tuple[sl.Cluster, Link]) -> str:
+    """A topic of 48 MB, which is larger than the read-ahead and the budget for counting."""
+    cluster, _ = linked
+    cluster.create_topic("backlog", 12)
+    with cluster.producer(batch_size=16_384) as producer:
+        for number in range(3000):
+            producer.send("backlog", bytes(16_000), partition=number % 12)
+    return "backlog"
+
+
+class Budget(NamedTuple):
+    call: Callable[[sl.Client, str], object]
+    requests: int
+    megabytes: float
+    batches_per_partition: int = 0
+
+
+def last_tenth(client: sl.Client, name: str) -> None:
+    start, end = (FIRST + dt.timedelta(seconds=row) for row in (ROWS - 1200, ROWS - 600))
+    assert len(client.topic(name).to_pyarrow(start=start, end=end, value_format="json")) == 600
+
+
+def pipeline(client: sl.Client, name: str) -> None:
+    query = f"SELECT id FROM {name} WHERE id < 9"
+    client.pipeline(f"pipeline-{name}", query, inputs=name, output=f"out-{name}").run(until="latest")
+
+
+def view(client: sl.Client, name: str) -> None:
+    query = f"SELECT id % 2 AS odd, count(*) AS n FROM {name} GROUP BY ALL"
+    client.view(f"view-{name}", query, key="odd").run(until="latest")
+
+
+BUDGETS = {
+    "head": Budget(lambda client, name: repr(client.topic(name).head()), 12, 0.1),
+    "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 22, 0.2, 2),
+    "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 70, 1.1 * TOPIC_MB),
+    "count": Budget(lambda client, name: client.topic(name).scan().count(), 25, 1.02 * TOPIC_MB),
+    "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 55, 1.1 * TOPIC_MB),
+    "time range": Budget(last_tenth, 25, 1.4, 3),
+    "limit": Budget(lambda client, name: client.sql(f"FROM {name} LIMIT 5").fetchall(), 35, 1.3, 4),
+    "sum": Budget(lambda client, name: client.sql(f"SELECT sum(id) FROM {name}").fetchall(), 60, 1.1 * TOPIC_MB),
+    "pipeline": Budget(pipeline, 200, TOPIC_MB + 3, 8),
+    "view": Budget(view, 200, TOPIC_MB + 3, 4),
+}
+
+
+@pytest.mark.parametrize("budget", BUDGETS.values(), ids=BUDGETS)
+def test_a_call_stays_within_its_budget(events: tuple[str, int], link: Link, remote: sl.Client, budget: Budget) -> None:
+    name, partitions = events
+    budget.call(remote, name)
+    assert link.requests[FETCH] > 0
+    assert link.requests.total() <= budget.requests
+    assert link.downloaded / 1e6 <= budget.megabytes + budget.batches_per_partition * partitions * BATCH_MB
+
+
+def test_large_batches_are_sampled_once(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+    # Each partition is one batch, and together they exceed the cache.
+    name = fill(linked[0], "large-batches", 25, 20_000, batch_size=1_000_000)
+    link.reset()
+    assert "text" in remote.topic(name).scan(key_format="auto", value_format="auto").columns
+    assert link.downloaded < 22e6
+
+
+def test_the_lag_of_a_large_backlog_is_only_probed(backlog: str, link: Link, remote: sl.Client) -> None:
+    remote.admin().alter_offsets("billing", {(backlog, partition): 10 for partition in range(12)})
+    assert [lag.records for lag in remote.group("billing").lag().values()] == [240] * 12
+    assert link.requests[FETCH] <= 5
+    assert link.downloaded < 2e6
+
+
+def test_find_reads_many_topics_together(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+    names = [fill(linked[0], f"small-{number}", 2, 10) for number in range(20)]
+    link.reset()
+    assert len(remote.find('"id":9', names, start=FIRST).to_pyarrow()) == 20
+    assert link.requests[LIST_OFFSETS] == 3
+    assert link.requests[FETCH] == 1
+
+
+def test_a_mirror_reads_groups_concurrently(linked: tuple[sl.Cluster, Link], link: Link) -> None:
+    cluster, _ = linked
+    name = fill(cluster, "mirrored", 1, 40)
+    for number in range(40):
+        cluster.admin().alter_offsets(f"app-{number}", {(name, 0): number})
+    link.reset()
+    link.latency = 0.05
+    with sl.Cluster() as target:
+        target.mirror(link.address, topics=name).run(until="latest")
+        assert [target.group(f"app-{number}").lag()[name, 0].committed for number in range(40)] == [*range(40)]
+    assert link.peak_in_flight >= 10
+
+
+def test_a_paused_reader_has_a_bounded_read_ahead(backlog: str, link: Link, remote: sl.Client) -> None:
+    batches = remote.topic(backlog).scan(batch_rows=100).to_batches()
+    rows = next(batches).num_rows
+    until("the responses have arrived", lambda: link.in_flight == 0)
+    assert link.downloaded < 24e6
+    assert rows + sum(batch.num_rows for batch in batches) == 3000
+
+
+def test_ctrl_c_stops_the_download(backlog: str, link: Link, remote: sl.Client) -> None:
+    interrupted = threading.Event()
+
+    def interrupt() -> None:
+        link.on_download = lambda: None
+        signal.raise_signal(signal.SIGINT)
+        interrupted.wait(60)
+
+    scan = remote.topic(backlog).scan()
+    scan.head().count()
+    link.on_download = interrupt
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            scan.count()
+    finally:
+        signal.signal(signal.SIGINT, handler)
+        interrupted.set()
+    # A download that continued would share the connection with this one, and double the bytes.
+    assert scan.count() == 3000
+    assert link.downloaded < 52e6
+
+
+def test_a_slow_transfer_outlasts_the_timeouts(linked: tuple[sl.Cluster, Link], link: Link) -> None:
+    name = fill(linked[0], "slow", 1, 900, batch_size=1_000_000)
+    link.reset()
+    link.rate = 250_000
+    with sl.connect(link.address, request_timeout_ms=2000, default_api_timeout_ms=2000) as client:
+        assert client.topic(name).scan().count() == 900
+    assert link.downloaded < 1e6
+
+
+def test_progress_starts_before_the_sample(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+    topic = remote.topic(fill(linked[0], "watched", 1, 10))
+    calls = []
+    topic.to_pyarrow(value_format="json", progress=lambda *offsets: calls.append((*offsets, link.downloaded > 10_000)))
+    assert (calls[0], calls[-1]) == ((0, 10, False), (10, 10, True))
+
+
+def test_deleted_records_are_not_served_from_the_sample(linked: tuple[sl.Cluster, Link], remote: sl.Client) -> None:
+    scan = remote.topic(fill(linked[0], "trimmed", 1, 10)).scan(value_format="json")
+    remote.admin().delete_records({("trimmed", 0): 5})
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="deleted records 0 to 5"):
+        scan.to_pyarrow()
