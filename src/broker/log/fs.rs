@@ -3,6 +3,7 @@
 //! [`FileSystem`] and [`File`] define the operations that the log needs, one call for each batch. They are implemented
 //! by the machine's file system ([`RealFs`]), by a simulated disk that loses unsynced data, tears writes and fails on
 //! purpose (`memory::MemoryFs`, only in tests), and by wrappers that inject faults ([`faulty`]) or report failures ([`watched`]).
+//! [`pinned`] detects that a data directory has moved.
 //! On Windows, [`windows`] wraps the machine's file system; [`strict`] imitates that one for tests.
 //! All calls block, so async code must call them from a thread of its own.
 //!
@@ -21,6 +22,7 @@ mod map;
 #[cfg(any(test, feature = "test-util"))]
 pub mod memory;
 pub mod names;
+pub mod pinned;
 mod read_only;
 mod real;
 mod resident;
