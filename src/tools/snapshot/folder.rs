@@ -17,9 +17,10 @@ use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use strandline_config::ConfigValues;
+use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
 use strandline_metadata::topic_name::METADATA_TOPIC;
+use strandline_metadata::{MetadataImage, ResourceType};
 
 use super::archive;
 use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, identity};
@@ -268,6 +269,7 @@ impl AssembledLogDir {
         let cluster_id = self.begin_life(fs, &lineage, values, now)?;
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
+        let is_private = contains_secrets(&self.image);
         let AssembledLogDir { replicas, notes, defaults, root, .. } = self;
         let manifest = Manifest {
             cluster_id: origin.to_owned(),
@@ -279,21 +281,38 @@ impl AssembledLogDir {
             ..Manifest::default()
         };
         let manifest = seal(fs.as_ref(), &root, manifest)?;
-        publish(&workspace).map(|()| manifest)
+        publish(&workspace, is_private).map(|()| manifest)
     }
 }
 
+/// Returns whether the metadata contains SCRAM credentials, delegation tokens or sensitive broker configs.
+fn contains_secrets(image: &MetadataImage) -> bool {
+    let brokers = image.configured(ResourceType::Broker);
+    let mut configs = brokers.filter_map(|broker| image.configs(ResourceType::Broker, broker)).flatten();
+    // As in Kafka, a key without a definition counts as sensitive. That includes the overrides of a listener.
+    let has_sensitive_config =
+        configs.any(|(key, _)| find(ConfigScope::Broker, key).is_none_or(|def| def.is_sensitive()));
+
+    has_sensitive_config || image.scram_users().next().is_some() || image.delegation_tokens().iter().next().is_some()
+}
+
 /// Gives the complete snapshot in a workspace its name. It replaces an older snapshot, and nothing else.
-fn publish(workspace: &Workspace) -> Result<(), CopyError> {
+fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
     let (fs, path) = (workspace.fs(), workspace.path());
     if workspace.is_for_archive() {
         archive::pack(fs, &workspace.folder(), &workspace.file())?;
         workspace.keep_access(&workspace.file())?;
+        if is_private {
+            workspace.make_private(&workspace.file());
+        }
         return workspace.move_out(&workspace.file());
     }
     if check_free(fs, path)? {
         workspace.keep_access(&workspace.folder())?;
         workspace.set_aside()?;
+    }
+    if is_private {
+        workspace.make_private(&workspace.folder());
     }
     workspace.move_out(&workspace.folder())
 }
@@ -353,7 +372,7 @@ mod tests {
                 stays: true,
                 written: 0,
             }));
-            let is_complete = publish(&workspace).is_ok();
+            let is_complete = publish(&workspace, false).is_ok();
             drop(workspace);
             fs.fail_at(None);
             begin(&shared, path).unwrap();
