@@ -58,6 +58,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from pytest_strandline import _options
+from pytest_strandline._broker_log import pytest_runtest_call  # noqa: F401
 from pytest_strandline._fixtures import *  # noqa: F403
 
 if TYPE_CHECKING:

@@ -285,6 +285,7 @@ def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
 def _at_exit() -> None: ...
 def _commit_soon() -> None: ...
+def _flush_log() -> None: ...
 def _monotonic() -> float:
     """Return the seconds since some moment in this process."""
 
@@ -1506,7 +1507,7 @@ class Cluster(_Connected):
         If a config name is unknown or its value is invalid.
     KafkaStorageError
         If the data directory cannot be opened or is in use by another broker. Later calls, including
-        `close`, also raise this error if the broker loses its data directory in an object store.
+        `close`, also raise this error if the directory is moved, replaced, deleted or fenced.
     OSError
         If the address cannot be bound.
 
@@ -1885,11 +1886,8 @@ class Cluster(_Connected):
         ...     cluster.brokers[0].state
         'running'
         """
-    def _share(self) -> Client | None: ...
     @staticmethod
-    def _lock_holder(directory: Path) -> str | None: ...
-    @staticmethod
-    def _connect_to_owner(directory: Path) -> Client | None: ...
+    def _open_shared(directory: Path) -> Client: ...
     def wait_healthy(self, timeout: Duration = 30.0) -> None:
         """Wait until the cluster is healthy.
 

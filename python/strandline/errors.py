@@ -97,7 +97,7 @@ class ClosedError(KafkaError):
 
 
 class ClusterFailedError(ClosedError, _BY_CODE[56]):  # type: ignore[misc]
-    """The client was closed because its embedded cluster failed, or its `open_cluster` broker stopped."""
+    """The client was closed because its embedded cluster failed, or its broker could not be taken over."""
 
     retriable = False
 

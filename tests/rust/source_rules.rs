@@ -92,6 +92,7 @@ const UNSAFE: &[&str] = &[
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",
     "src/base/common/buffer.rs",
+    "src/base/common/os/fork.rs",
     "src/wire/protocol/primitives/string.rs",
     "src/wire/security/kerberos/exit.rs",
     "src/wire/security/kerberos/library.rs",

@@ -164,7 +164,16 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
 
 /// Returns the data dirs: `log.dirs`, or `log.dir` if that is not set. A checked configuration has exactly one.
 pub fn data_dirs(values: &ConfigValues) -> Vec<String> {
-    values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR))
+    let dirs = values.get(broker::LOG_DIRS).unwrap_or_else(|| values.get(broker::LOG_DIR));
+    dirs.iter().map(|dir| dir.replace(ESCAPED_COMMA, ",")).collect()
+}
+
+/// Stands for a comma within an entry of `log.dirs`. No path contains this character.
+const ESCAPED_COMMA: &str = "\0";
+
+/// Returns a path as a single entry of `log.dirs`, even if it contains commas.
+pub fn escape_data_dir(path: &str) -> String {
+    path.replace(',', ESCAPED_COMMA)
 }
 
 /// Checks that a path is no URL, which would become a local folder such as `s3:`. `name` is the argument that has the path.
@@ -210,7 +219,10 @@ fn scheme(text: &str) -> Option<&str> {
 /// A sentence with the value.
 pub fn check_cordoned(cordoned: &str, values: &ConfigValues) -> Result<(), String> {
     let (named, dirs) = (split_list(cordoned), data_dirs(values));
-    if named == ["*"] || named.iter().all(|dir| dirs.contains(dir)) {
+    // An embedded cluster has resolved the relative path that its user knows.
+    let is_data_dir =
+        |name: &String| dirs.iter().any(|dir| dir == name || Path::new(dir).ends_with(name.trim_start_matches("./")));
+    if named == ["*"] || named.iter().all(is_data_dir) {
         return Ok(());
     }
     Err(format!("cordoned.log.dirs is {cordoned}: it must be empty, * or the broker's data dir {}", dirs.join(",")))

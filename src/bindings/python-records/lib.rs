@@ -13,6 +13,7 @@ pub mod producer;
 mod producer_state;
 pub mod queue;
 mod retention;
+mod send_failures;
 mod send_table;
 mod slow_close;
 pub mod transaction;

@@ -31,6 +31,7 @@ use crate::declared::{Encoding, Schemas};
 use crate::delivery::Delivery;
 use crate::producer_state::{GRACE, ProducerState};
 use crate::retention::Retention;
+use crate::send_failures::SendFailureReporter;
 use crate::transaction::{AsyncTransaction, Transaction};
 
 /// A thread-safe client that writes records to topics.
@@ -118,7 +119,8 @@ impl Shared {
         let sender = Sender::new(source.connector()?, &values).map_err(errors::client)?;
         let (closed, closing) = (AtomicBool::new(false), tokio::sync::Mutex::default());
         let (line, retention) = (ProducerBacklog::new(sender), Retention::default());
-        let inner = Arc::new(ProducerState { line, closed, closing, source: source.clone(), retention });
+        let reporter = SendFailureReporter::new(line.clone(), source.failure().clone());
+        let inner = Arc::new(ProducerState { line, closed, closing, source: source.clone(), retention, reporter });
         source.register(&inner)?;
         Ok(Shared { inner: ProcessLocal::new("producer", inner), schemas: Arc::default() })
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use strandline_client::producer::failures::{OBSERVATION_WINDOW, TopicSendFailureSummary};
+use strandline_client::producer::failures::{OBSERVATION_WINDOW, UnreportedSendFailures};
 use strandline_client::producer::{Producer as Sender, ProducerBacklog};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
@@ -14,6 +14,7 @@ use strandline_python_runtime::{Close, CloseFuture, log};
 use strandline_python_source::{self as source, ClusterSource};
 
 use crate::retention::Retention;
+use crate::send_failures::SendFailureReporter;
 use crate::slow_close::SlowClose;
 
 /// Extra time for closing after the delivery timeout, because the last response may arrive just then.
@@ -28,6 +29,7 @@ pub struct ProducerState {
     pub(crate) closing: tokio::sync::Mutex<()>,
     pub(crate) source: Arc<ClusterSource>,
     pub(crate) retention: Retention,
+    pub(crate) reporter: Arc<SendFailureReporter>,
 }
 
 impl ProducerState {
@@ -79,7 +81,7 @@ impl ProducerState {
         let closing = self.line.close(close.remaining());
         close.wait(closing, || self.describe_pending()).await;
         if !self.sender().failures().is_empty() {
-            FinalReport::schedule(self.line.clone());
+            FinalReport::schedule(self.reporter.clone());
         }
     }
 
@@ -100,39 +102,38 @@ impl ProducerState {
         format!("{records} to be written to {topics}{cause}. Use close(timeout=...) to give up sooner")
     }
 
-    /// Logs the unobserved failures. They are not raised, because programs may check deliveries after `flush` or `close`.
+    /// Logs the unobserved failures, and raises them if the cluster has failed.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
-        log::all(py)?;
-        let report = self.sender().failures().take_all();
-        report.iter().try_for_each(|failed| log::now(py, Level::Error, &failed.to_string()))
+        self.reporter.report(py)
     }
 }
 
 impl Close for ProducerState {
     fn set_cause(&self, cause: &str) {
         self.sender().set_close_cause(cause);
+        let reporter = self.reporter.clone();
+        self.source.add_unsent_check(Box::new(move || Python::attach(|py| reporter.report(py))));
     }
 
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
         Box::pin(async move {
             self.end(within).await;
             // Unless the program is exiting, it may be about to check the deliveries that it has kept.
-            let report = match runtime::running() {
-                Some(_) => self.sender().failures().take_abandoned(),
-                None => self.sender().failures().take_all(),
-            };
-            log_soon(report);
+            match runtime::running() {
+                Some(_) => self.reporter.log_soon(UnreportedSendFailures::take_abandoned),
+                None => self.reporter.log_soon(UnreportedSendFailures::take_all),
+            }
         })
     }
 }
 
 /// Logs the remaining failures of a closed producer after the observation window, or at exit if that comes first.
-struct FinalReport(Arc<ProducerBacklog>);
+struct FinalReport(Arc<SendFailureReporter>);
 
 impl FinalReport {
-    fn schedule(line: Arc<ProducerBacklog>) {
+    fn schedule(reporter: Arc<SendFailureReporter>) {
         let Some(handle) = runtime::running() else { return };
-        let report = Arc::new(FinalReport(line));
+        let report = Arc::new(FinalReport(reporter));
         let is_registered = runtime::close_at_exit(&report).is_ok();
         handle.spawn(async move {
             if is_registered {
@@ -145,14 +146,7 @@ impl FinalReport {
 
 impl Close for FinalReport {
     fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
-        let report = self.0.producer().failures().take_all();
-        log_soon(report);
+        self.0.log_soon(UnreportedSendFailures::take_all);
         Box::pin(async {})
-    }
-}
-
-fn log_soon(report: Vec<TopicSendFailureSummary>) {
-    for failed in report {
-        log::soon(Level::Error, failed.to_string());
     }
 }

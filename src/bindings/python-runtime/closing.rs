@@ -235,7 +235,9 @@ impl CloseRegistry {
 
     /// Closes all objects, clients first; an object that is not closed in time is left as it is.
     pub async fn close(&self, within: Duration) {
-        let open: Vec<_> = self.0.lock().drain(..).filter_map(|weak| weak.upgrade()).collect();
+        // They stay registered meanwhile, so that a cluster failure during their last flush still reaches them.
+        let registered = self.0.lock().clone();
+        let open: Vec<_> = registered.iter().filter_map(Weak::upgrade).collect();
         let (brokers, clients): (Vec<_>, Vec<_>) = open.into_iter().partition(|open| open.is_broker());
         let end = Instant::now() + within;
         for (them, share) in [(clients, 2), (brokers, 1)] {
@@ -243,5 +245,6 @@ impl CloseRegistry {
             let all = futures_util::future::join_all(them.into_iter().map(|it| it.close(within)));
             let _ = tokio::time::timeout(within + GRACE, all).await;
         }
+        self.0.lock().retain(|object| !registered.iter().any(|closed| closed.ptr_eq(object)));
     }
 }

@@ -236,7 +236,7 @@ pub fn config_value(name: &str, value: &Bound<'_, PyAny>) -> PyResult<String> {
         return Ok(class.name()?.to_string());
     }
     if kinds::is_path(value)? {
-        let path = kinds::path(name, value)?.into_os_string().into_string();
+        let path = kinds::unresolved_path(name, value)?.into_os_string().into_string();
         return path.map_err(|_| kinds::refused(name, value, "a valid UTF-8 path"));
     }
     if value.is_instance_of::<PyList>() || value.is_instance_of::<PyTuple>() {

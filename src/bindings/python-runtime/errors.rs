@@ -87,14 +87,13 @@ fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
         ClientError::NoOffset(_) => named(&names::errors::NoOffsetForPartitionError, sentence),
         ClientError::BufferFull { .. } => named(&names::errors::BufferExhaustedError, sentence),
         ClientError::Closed(_) => named(&names::errors::ClosedError, sentence),
-        ClientError::ClusterFailed(_) => named(&names::errors::ClusterFailedError, sentence),
+        ClientError::ClusterFailed(_) | ClientError::ClusterUnavailable(_) => cluster_failed(sentence),
     }
 }
 
-/// Creates the exception for a cluster that has lost its data directory. It is not retriable: no later call can succeed.
+/// Creates the exception for an embedded cluster that has failed permanently.
 pub fn cluster_failed(sentence: String) -> PyErr {
-    let error = coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence);
-    Python::attach(|py| error.value(py).setattr("retriable", false)).err().unwrap_or(error)
+    named(&names::errors::ClusterFailedError, sentence)
 }
 
 /// Converts an error of a schema registry.
@@ -240,9 +239,4 @@ fn of_earlier_cluster(error: &StartError) -> Option<&'static str> {
 fn connect_advice(error: &StorageError) -> Option<String> {
     let address = strandline_cluster::owner::blocking_address(error)?;
     Some(format!(". To use the running broker, call connect({address:?}), or open_cluster() with the directory"))
-}
-
-/// Creates the exception for a client from `open_cluster` whose broker has stopped.
-pub fn owner_stopped(sentence: String) -> PyErr {
-    named(&names::errors::ClusterFailedError, sentence)
 }

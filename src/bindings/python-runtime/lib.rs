@@ -25,6 +25,7 @@ pub mod kinds;
 pub mod log;
 pub mod loops;
 pub mod objects;
+pub mod paths;
 pub mod signals;
 pub mod spelling;
 pub mod tokens;
@@ -56,6 +57,7 @@ struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     open: CloseRegistry,
+    log: log::LogQueue,
     /// The values of [`local`].
     locals: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
 }
@@ -150,6 +152,7 @@ fn start() -> PyResult<&'static Process> {
         handle,
         runtime: Mutex::new(Some(runtime)),
         open: CloseRegistry::default(),
+        log: log::LogQueue::default(),
         locals: Mutex::default(),
     }));
     let new = std::ptr::from_ref(process).cast_mut();

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use strandline_cluster::temporary::TemporaryDir;
 use strandline_common::ids::Offset;
 use strandline_common::numbers::{bytes, grouped};
 use strandline_log::ReadOnlyDataDir;
@@ -14,7 +15,6 @@ use strandline_log::fs::RealFs;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, arg, errors, log};
-use strandline_python_source::temporary::TemporaryDir;
 use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
@@ -94,11 +94,9 @@ pub fn open_log(
     cluster_id: Option<String>,
     options: Option<BTreeMap<String, String>>,
 ) -> PyResult<DataDir> {
-    let options = options.unwrap_or_default();
+    let options = BTreeMap::from_iter(runtime::paths::resolve_configs(options.unwrap_or_default())?);
     if let Some(url) = data_dir.to_str().filter(|url| url.contains("://") || is_store(&RealFs, &data_dir)) {
-        // Another process may have another working directory.
-        let url = if url.contains("://") { url.to_owned() } else { std::path::absolute(url)?.display().to_string() };
-        let place = StoreLocation { url, options, cluster_id };
+        let place = StoreLocation { url: url.to_owned(), options, cluster_id };
         if let Some(dir) = place.data_dir(py)? {
             let logs = Logs::Dir(dir, TopicLocation::Store(place), None);
             return Ok(DataDir { inner: ProcessLocal::new("data dir", Arc::new(logs)) });

@@ -61,6 +61,11 @@ impl TopicOrigin<'_> {
         })
     }
 
+    /// Returns whether the topic is in an `open_cluster` directory, whose scans return the same rows in every process.
+    pub(crate) fn shares_directory(&self) -> bool {
+        matches!(self, TopicOrigin::Cluster(source) if source.shares_directory())
+    }
+
     /// Returns how another process finds the topic.
     pub fn place(&self) -> TopicLocation {
         match self {

@@ -21,7 +21,7 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, convert, errors};
 use strandline_python_source::ClusterSource;
-use strandline_python_source::sharing::OwnerCheck;
+use strandline_python_source::failure::FailureCheck;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
@@ -59,7 +59,11 @@ pub fn make<'py>(
         least,
         unnamed,
         range_check,
-        owner: if let TopicOrigin::Cluster(source) = origin { source.owner_check() } else { OwnerCheck::default() },
+        failure: if let TopicOrigin::Cluster(source) = origin {
+            source.failure().clone()
+        } else {
+            FailureCheck::default()
+        },
     };
     names::scan::Scan.call(py, (native,))
 }
@@ -78,7 +82,7 @@ pub struct NativeScan {
     /// Whether the user named no format for the keys, and for the values; and the schemas with which they are displayed.
     unnamed: Option<([bool; 2], SchemaLookup)>,
     range_check: RangeCheck,
-    owner: OwnerCheck,
+    failure: FailureCheck,
 }
 
 /// The cluster and the group at whose committed offsets a scan starts.
@@ -87,7 +91,7 @@ type StartGroup = ProcessLocal<(Arc<ClusterSource>, String)>;
 impl NativeScan {
     /// Returns the scan for a call that contacts the broker.
     fn readable(&self) -> PyResult<&TopicScan> {
-        self.owner.check()?;
+        self.failure.check()?;
         self.scan.get()
     }
 
@@ -100,7 +104,7 @@ impl NativeScan {
             least: self.least.clone(),
             unnamed: self.unnamed.clone(),
             range_check: self.range_check.clone(),
-            owner: self.owner.clone(),
+            failure: self.failure.clone(),
         }
     }
 
@@ -166,7 +170,7 @@ impl NativeScan {
         requested_schema: Option<&Bound<'py, PyCapsule>>,
         views: bool,
     ) -> PyResult<Bound<'py, PyCapsule>> {
-        self.owner.check()?;
+        self.failure.check()?;
         let scan = self.laid_out(views)?;
         let reader = match requested_schema {
             None => scan.reader(),
@@ -430,7 +434,7 @@ impl NativeScan {
     /// inferred column, and `outgrown` is set.
     #[pyo3(signature = (views, whole=false))]
     fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
-        self.owner.check()?;
+        self.failure.check()?;
         let scan = self.laid_out(views)?;
         Ok(NativeBatches::new(&scan, if whole { scan.reader_of_all() } else { scan.reader() }))
     }
@@ -458,7 +462,7 @@ impl NativeScan {
             least: BTreeMap::new(),
             unnamed: None,
             range_check: RangeCheck::restore(state)?,
-            owner: OwnerCheck::default(),
+            failure: FailureCheck::default(),
         })
     }
 }

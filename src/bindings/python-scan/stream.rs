@@ -27,6 +27,7 @@ use strandline_python_runtime::closing::{CloseCause, LastCallback, MessageRecipi
 use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, convert, errors, handlers, types};
 use strandline_python_source::ClusterSource;
+use strandline_python_source::failure::FailureCheck;
 use strandline_scan::follow::{MAX_WAIT, TopicTailReader};
 use strandline_scan::{Binary, ScanError, ScanSchema, TopicScanSpec};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -62,6 +63,7 @@ struct Inner {
     /// Whether the reader closed it, rather than its cluster.
     left: AtomicBool,
     closing: Notify,
+    failure: FailureCheck,
     /// Fields without a column that a warning has already named.
     warned: Mutex<BTreeSet<String>>,
     /// The columns that were named for a topic without fields.
@@ -151,7 +153,7 @@ impl Inner {
     }
 
     fn check_open(&self) -> PyResult<()> {
-        if self.closed.load(Ordering::Acquire) { Err(errors::closed("stream")) } else { Ok(()) }
+        if self.closed.load(Ordering::Acquire) { Err(self.failure.closed_error("stream")) } else { Ok(()) }
     }
 }
 
@@ -270,6 +272,7 @@ pub fn make<'py>(
         closed: AtomicBool::new(false),
         left: AtomicBool::new(false),
         closing: Notify::new(),
+        failure: source.failure().clone(),
         warned: Mutex::default(),
         named: columns.filter(|_| lacks_fields),
         as_text: Mutex::default(),
@@ -366,7 +369,7 @@ impl NativeStream {
                 break first;
             }
         };
-        let next = next.ok_or_else(|| errors::closed("stream"))?.map_err(errors::scan)?;
+        let next = next.ok_or_else(|| inners[index].failure.closed_error("stream"))?.map_err(errors::scan)?;
         inners[index].note(py, &streams[index].get().topic, follow, next.as_ref())?;
         Ok((index, next.map(NativeBatch::new)))
     }

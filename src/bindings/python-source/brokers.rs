@@ -1,18 +1,19 @@
 //! The brokers of a cluster, which stop with the cluster or with the interpreter.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
+use strandline_cluster::temporary::TemporaryDir;
 use strandline_cluster::{ClusterAccess, LocalCluster};
 use strandline_common::ids::NodeId;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{Close, CloseFuture};
 
-use crate::temporary::TemporaryDir;
+use crate::store_keys;
 use crate::time::ClusterTime;
 
 /// The data of a cluster that is deleted when the cluster is closed.
@@ -35,8 +36,6 @@ pub struct LocalBrokers {
     pub(crate) time: ClusterTime,
     /// The faults that refuse requests, each with its broker.
     pub refusals: Mutex<Vec<(NodeId, u64)>>,
-    /// The clients from `open_cluster` that keep the brokers running.
-    pub(crate) sharers: Mutex<Vec<Weak<dyn Send + Sync>>>,
     closed: AtomicBool,
 }
 
@@ -51,18 +50,40 @@ impl LocalBrokers {
     ) -> PyResult<Arc<LocalBrokers>> {
         let temporary = temporary.map(|dir| TemporaryData { dir, is_fork: false });
         let (temporary, closed) = (Mutex::new(temporary), AtomicBool::new(false));
-        let brokers = Arc::new(LocalBrokers {
-            local,
-            temporary,
-            data_dir,
-            access,
-            time,
-            refusals: Mutex::default(),
-            sharers: Mutex::default(),
-            closed,
-        });
+        let brokers =
+            Arc::new(LocalBrokers { local, temporary, data_dir, access, time, refusals: Mutex::default(), closed });
         runtime::close_at_exit(&brokers)?;
         Ok(brokers)
+    }
+
+    /// Holds the brokers of a shared directory. The caller closes them at exit, which may have begun already.
+    pub(crate) fn of_shared_dir(local: Arc<LocalCluster>, data_dir: PathBuf) -> Arc<LocalBrokers> {
+        Arc::new(LocalBrokers {
+            local,
+            temporary: Mutex::default(),
+            data_dir,
+            access: ClusterAccess::open(),
+            time: ClusterTime::System,
+            refusals: Mutex::default(),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the settings of the cluster's own clients.
+    pub(crate) fn client_config(&self) -> PyResult<Vec<(String, String)>> {
+        let mut config = self.access.own_client();
+        let urls = self.local.schema_registries();
+        if !urls.is_empty() {
+            config.push(("schema.registry.url".to_owned(), urls.join(",")));
+            if let Some((user, password)) = self.access.users.first() {
+                let login = format!("{user}:{}", password.reveal());
+                config.push(("schema.registry.basic.auth.user.info".to_owned(), login));
+            }
+        }
+        if let Some((url, options)) = self.local.store_of_remote_segments() {
+            config.extend(store_keys::client_keys(&url, store_keys::options(&options)?)?);
+        }
+        Ok(config)
     }
 
     /// Lets a temporary cluster delete what it has in the object store when it is closed.

@@ -2,12 +2,13 @@
 //! with it.
 
 pub mod brokers;
+pub mod failure;
 pub mod registries;
 pub mod settings;
-pub mod sharing;
+mod sharing;
 pub mod store_keys;
-pub mod temporary;
 pub mod time;
+mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +40,9 @@ use strandline_security::token::OAuthTokenSource;
 use strandline_tiered::RemoteSegmentStore;
 
 use crate::brokers::LocalBrokers;
-use crate::sharing::WatchedTcp;
+use crate::failure::{FailureCheck, UnsentCheck};
+use crate::sharing::DirectoryLease;
+use crate::transport::SourceTransport;
 
 static COMMITS_SOON: AtomicBool = AtomicBool::new(false);
 
@@ -65,7 +68,11 @@ pub struct ClusterSource {
     registry: Option<Arc<RegistryClient>>,
     /// The object store with remote records of the topics, if it is known.
     store: Option<RemoteSegmentStore>,
-    transport: Arc<WatchedTcp>,
+    transport: Arc<SourceTransport>,
+    /// The directory of a client from `open_cluster`.
+    lease: Option<Arc<DirectoryLease>>,
+    failure: FailureCheck,
+    unsent: Mutex<Vec<UnsentCheck>>,
 }
 
 /// The [`ClusterSource`] of a `Cluster` or a `Client`, for functions that take either.
@@ -75,19 +82,7 @@ pub struct SourceHandle(pub Arc<ClusterSource>);
 impl ClusterSource {
     /// Returns the state that the clients of the cluster share.
     pub fn of_brokers(brokers: &Arc<LocalBrokers>, py: Python<'_>) -> PyResult<Arc<ClusterSource>> {
-        let mut own = brokers.access.own_client();
-        let urls = brokers.local.schema_registries();
-        if !urls.is_empty() {
-            own.push(("schema.registry.url".to_owned(), urls.join(",")));
-            if let Some((user, password)) = brokers.access.users.first() {
-                let login = format!("{user}:{}", password.reveal());
-                own.push(("schema.registry.basic.auth.user.info".to_owned(), login));
-            }
-        }
-        if let Some((url, options)) = brokers.local.store_of_remote_segments() {
-            own.extend(store_keys::client_keys(&url, store_keys::options(&options)?)?);
-        }
-        ClusterSource::new(py, brokers.local.bootstrap_servers(), own, Some(brokers.clone()), None)
+        ClusterSource::new(py, brokers.local.bootstrap_servers(), brokers.client_config()?, Some(brokers.clone()), None)
     }
 
     /// Creates the state for the cluster at these servers, with config keys for all its clients.
@@ -98,6 +93,20 @@ impl ClusterSource {
         brokers: Option<Arc<LocalBrokers>>,
         tokens: Option<Arc<PyTokenProvider>>,
     ) -> PyResult<Arc<ClusterSource>> {
+        let lease = DirectoryLease::unpickle(py, &config)?;
+        ClusterSource::with_lease(py, bootstrap, config, brokers, tokens, lease)
+    }
+
+    fn with_lease(
+        py: Python<'_>,
+        bootstrap: String,
+        config: Vec<(String, String)>,
+        brokers: Option<Arc<LocalBrokers>>,
+        tokens: Option<Arc<PyTokenProvider>>,
+        lease: Option<Arc<DirectoryLease>>,
+    ) -> PyResult<Arc<ClusterSource>> {
+        // An unpickled lease can redirect only the addresses that were pickled with it.
+        let bootstrap = lease.as_ref().and_then(|lease| lease.bootstrap_servers()).unwrap_or(bootstrap);
         log::show();
         closing::watch_exit(py)?;
         let values = |scope| {
@@ -110,13 +119,14 @@ impl ClusterSource {
         let (values, notices) = values(ConfigScope::Admin)?;
         warn(py, &notices)?;
         let clock = brokers.as_ref().map_or_else(SystemClock::shared, |brokers| brokers.time().of_clients());
-        let transport = Arc::default();
+        let failure = FailureCheck::default();
+        let transport = SourceTransport::new(lease.clone(), failure.clone());
         let admin = Admin::new(connector(&transport, &clock, &tokens)?, &values).map_err(errors::client)?;
         let settings = Settings::of([], &config).map_err(|error| errors::coded(ErrorCode::INVALID_CONFIG, error.0))?;
         warn(py, settings.as_ref().map_or(&[][..], |settings| &settings.notices))?;
-        let registry = settings.map(registries::open);
+        let registry = settings.map(|settings| registries::open(settings, transport.clone()));
         let (clients, consoles, store) = (CloseRegistry::default(), Mutex::default(), store_keys::of_client(&config)?);
-        Ok(Arc::new(ClusterSource {
+        let source = Arc::new(ClusterSource {
             bootstrap,
             config,
             brokers,
@@ -128,7 +138,13 @@ impl ClusterSource {
             registry,
             store,
             transport,
-        }))
+            lease,
+            failure,
+            unsent: Mutex::default(),
+        });
+        source.transport.source.get_or_init(|| Arc::downgrade(&source));
+        source.watch_brokers()?;
+        Ok(source)
     }
 
     /// Creates the state for a cluster from the arguments of Python callers. The settings are those of one kind of client, or
@@ -172,7 +188,7 @@ impl ClusterSource {
                 errors::invalid(format!("bootstrap_servers is missing: {must}"))
             })?,
         };
-        of_registry.extend(services);
+        of_registry.extend(runtime::paths::resolve_configs(services)?);
         let config = config.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(of_registry).collect();
         ClusterSource::new(py, bootstrap, config, None, tokens)
     }
@@ -184,7 +200,8 @@ impl ClusterSource {
 
     /// Returns the servers: `host:port,...`. Those of a cluster on this machine change with its brokers.
     pub fn bootstrap(&self) -> String {
-        self.brokers.as_ref().map_or_else(|| self.bootstrap.clone(), |brokers| brokers.local.bootstrap_servers())
+        let embedded = self.brokers.as_ref().map(|brokers| brokers.local.bootstrap_servers());
+        embedded.or_else(|| self.lease.as_ref()?.bootstrap_servers()).unwrap_or_else(|| self.bootstrap.clone())
     }
 
     /// Returns the config keys for all clients.
@@ -216,7 +233,7 @@ impl ClusterSource {
         if self.is_cluster_closed() {
             return Err(errors::closed("cluster"));
         }
-        self.check_owner()?;
+        self.check_failure()?;
         connector(&self.transport, &self.clock, &self.tokens)
     }
 
@@ -238,6 +255,12 @@ impl ClusterSource {
         Some(async move { log_source(&local, &topic).await })
     }
 
+    /// Resolves the relative paths in dynamic configs for embedded brokers. A remote broker resolves its own.
+    pub fn resolve_broker_paths(&self, configs: Vec<(String, String)>) -> PyResult<Vec<(String, String)>> {
+        let is_embedded = self.brokers.is_some() || self.shares_directory();
+        Ok(if is_embedded { runtime::paths::resolve_configs(configs)? } else { configs })
+    }
+
     /// Returns the current time of its clients.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
@@ -251,7 +274,7 @@ impl ClusterSource {
             }
             brokers.local().doubt_unheard(self.admin.network());
         }
-        self.check_owner()?;
+        self.check_failure()?;
         Ok(&self.admin)
     }
 
@@ -309,12 +332,6 @@ impl ClusterSource {
         self.clients.begin_close(py, ending)
     }
 
-    /// Closes all clients immediately, because the cluster has failed. Pending sends fail with `cause`.
-    pub async fn fail(&self, cause: &str) {
-        self.clients.set_cause(cause);
-        self.close(Duration::ZERO).await;
-    }
-
     /// Closes all registered clients, and the connections of the admin client.
     pub async fn close(&self, within: Duration) {
         self.clients.close(within).await;
@@ -347,7 +364,7 @@ pub fn no_registry() -> PyErr {
 }
 
 fn connector(
-    transport: &Arc<WatchedTcp>,
+    transport: &Arc<SourceTransport>,
     clock: &SharedClock,
     tokens: &Option<Arc<PyTokenProvider>>,
 ) -> PyResult<ConnectionFactory> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use strandline_common::clock::SystemClock;
-use strandline_common::transport::TcpTransport;
+use strandline_common::transport::{SharedTransport, TcpTransport};
 use strandline_registry::client::RegistryClient;
 use strandline_registry::client::settings::Settings;
 
@@ -16,8 +16,8 @@ static OPEN: Mutex<Vec<Weak<RegistryClient>>> = Mutex::new(Vec::new());
 static LAST_ANONYMOUS: Mutex<Option<Arc<RegistryClient>>> = Mutex::new(None);
 
 /// Creates a registry client that [`find`] can return.
-pub(crate) fn open(settings: Settings) -> Arc<RegistryClient> {
-    let registry = Arc::new(RegistryClient::new(settings, TcpTransport::shared(), SystemClock::shared()));
+pub(crate) fn open(settings: Settings, transport: SharedTransport) -> Arc<RegistryClient> {
+    let registry = Arc::new(RegistryClient::new(settings, transport, SystemClock::shared()));
     let mut open = OPEN.lock();
     open.retain(|other| other.strong_count() > 0);
     open.push(Arc::downgrade(&registry));
@@ -37,7 +37,7 @@ pub fn urls(registry: &RegistryClient) -> String {
 pub fn find(wanted: &str) -> Option<Arc<RegistryClient>> {
     let known = OPEN.lock().iter().rev().filter_map(Weak::upgrade).find(|registry| urls(registry) == wanted);
     known.or_else(|| {
-        let registry = open(Settings::of([("url", wanted)], &[]).ok()??);
+        let registry = open(Settings::of([("url", wanted)], &[]).ok()??, TcpTransport::shared());
         *LAST_ANONYMOUS.lock() = Some(registry.clone());
         Some(registry)
     })

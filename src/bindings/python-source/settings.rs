@@ -7,7 +7,7 @@ use pyo3::types::{PyDict, PyString};
 use strandline_config::ConfigScope;
 use strandline_config::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt, is_foreign};
 use strandline_python_runtime::convert::is_provider;
-use strandline_python_runtime::{convert, errors};
+use strandline_python_runtime::{convert, errors, paths};
 
 pub use strandline_python_runtime::kinds::Config;
 
@@ -56,7 +56,7 @@ fn push(pairs: &mut Vec<(String, String)>, name: &Bound<'_, PyAny>, value: &Boun
     let text = match is_foreign(&name) {
         // Only its name matters: it may be a callback or a class.
         Some(_) => String::new(),
-        None => convert::config_value(&name, value)?,
+        None => paths::resolve_config(&name, &convert::config_value(&name, value)?)?,
     };
     pairs.push((name, text));
     Ok(())

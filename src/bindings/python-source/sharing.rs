@@ -1,122 +1,109 @@
-//! The lifetime of a broker that the clients from `open_cluster` share.
+//! The clients of `open_cluster`, whose broker runs in whichever process needed it first.
+//!
+//! A takeover is part of opening a connection. So every kind of client sees an ordinary broker restart, an idle client
+//! takes nothing over, and no step needs the GIL.
 
-use std::io;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+mod host;
+mod lease;
+mod routes;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
-use strandline_cluster::owner::DirectoryOwner;
-use strandline_common::transport::{BoxStream, IoFuture, TcpTransport, Transport, TransportListener};
-use strandline_python_runtime::{self as runtime, errors};
+use strandline_cluster::LocalError;
+use strandline_cluster::shared_dir::{BrokerLookup, SharedDir};
+use strandline_common::transport::{TcpTransport, Transport};
+use strandline_protocol::ErrorCode;
+use strandline_python_runtime::{self as runtime, errors, log};
 
+use self::host::DirectoryHost;
+pub(crate) use self::lease::DirectoryLease;
 use crate::ClusterSource;
-use crate::brokers::LocalBrokers;
 
-/// How often a client checks that the directory's owner is still running.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// A broker whose lifetime this client does not control.
-#[derive(Debug)]
-struct WatchedOwner {
-    dir: PathBuf,
-    owner: DirectoryOwner,
-    has_left: AtomicBool,
-}
+/// How long `open_cluster` waits for a broker that is starting or stopping in another process.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl ClusterSource {
-    /// Returns a source that keeps the brokers running until [`ClusterSource::release`], or `None` if they have stopped.
-    pub fn share(brokers: &Arc<LocalBrokers>, py: Python<'_>) -> PyResult<Option<Arc<ClusterSource>>> {
-        if brokers.is_closed() {
-            return Ok(None);
-        }
-        let source = ClusterSource::of_brokers(brokers, py)?;
-        let sharer = Arc::downgrade(&source);
+    /// Connects to the brokers of a directory, or starts them. Also returns whether it started them.
+    pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<(Arc<ClusterSource>, bool)> {
+        log::show();
+        let dir = runtime::outside(py, || SharedDir::create(path))
+            .map_err(|source| errors::local(LocalError::DataDir { path: path.to_owned(), source }))?;
+        let lease = DirectoryLease::new(DirectoryHost::of(py, dir)?);
 
-        let mut sharers = brokers.sharers.lock();
-        sharers.retain(|other| other.strong_count() > 0);
-        sharers.push(sharer);
-        Ok((!brokers.is_closed()).then_some(source))
+        let lookup = runtime::wait(py, wait_for_brokers(&lease))?.map_err(|error| match error {
+            LocalError::Start { source, .. } => errors::started(source.to_string(), &source),
+            other => errors::local(other),
+        })?;
+        let Some(lookup) = lookup else {
+            return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, lease.describe_unreachable(OPEN_TIMEOUT)));
+        };
+
+        let brokers = runtime::wait(py, lease.host.brokers())?;
+        let mut config = match &brokers {
+            Some(brokers) => brokers.client_config()?,
+            None => guest_config(&lease)?,
+        };
+        config.push(lease.pickle()?);
+        let bootstrap = brokers.as_ref().map(|brokers| brokers.local.bootstrap_servers()).unwrap_or_default();
+        let source = ClusterSource::with_lease(py, bootstrap, config, brokers, None, Some(lease))?;
+        Ok((source, matches!(lookup, BrokerLookup::Started(..))))
     }
 
-    /// Stops the brokers if this is the last source that shares them.
+    /// Returns whether this is a client of `open_cluster`.
+    pub fn shares_directory(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Stops the brokers of a shared directory if they run in this process, and this was their last client here.
     pub async fn release(&self) -> Result<(), String> {
-        let unused = self.brokers.as_ref().and_then(|brokers| {
-            let mut sharers = brokers.sharers.lock();
-            let index = sharers.iter().position(|sharer| std::ptr::addr_eq(sharer.as_ptr(), self))?;
-            sharers.swap_remove(index);
-            sharers.retain(|other| other.strong_count() > 0);
-            if sharers.is_empty() { brokers.take() } else { None }
-        });
-        match unused {
-            Some((local, temporary)) => LocalBrokers::stop(local, temporary).await,
-            None => Ok(()),
-        }
-    }
+        let Some(lease) = &self.lease else { return Ok(()) };
+        let was_held = lease.release().await?;
 
-    /// Fails all calls once `owner` has released `dir`. Retries cannot help, because the next owner has another port.
-    pub fn watch_owner(self: &Arc<Self>, dir: PathBuf, owner: DirectoryOwner) -> PyResult<()> {
-        self.transport.0.get_or_init(|| WatchedOwner { dir, owner, has_left: AtomicBool::new(false) });
-        let source = Arc::downgrade(self);
-        runtime::handle()?.spawn(async move {
-            loop {
-                tokio::time::sleep(CHECK_INTERVAL).await;
-                let Some(source) = source.upgrade() else { return };
-                if let Some(cause) = source.transport.owner_failure() {
-                    return source.fail(&cause).await;
-                }
-            }
-        });
-        Ok(())
-    }
-
-    /// Fails if the broker that `open_cluster` connected to has stopped.
-    pub fn check_owner(&self) -> PyResult<()> {
-        self.owner_check().check()
-    }
-
-    /// Returns [`ClusterSource::check_owner`] for an object that may outlive this source.
-    pub fn owner_check(&self) -> OwnerCheck {
-        OwnerCheck(self.transport.clone())
+        // Like `Cluster.close`, the first call reports a failure of this client's own brokers.
+        let failure = self.brokers.as_ref().filter(|_| was_held).and_then(|brokers| brokers.local.failure());
+        failure.map_or(Ok(()), Err)
     }
 }
 
-/// Detects that the broker that `open_cluster` connected to has stopped. The default watches no broker.
-#[derive(Debug, Clone, Default)]
-pub struct OwnerCheck(Arc<WatchedTcp>);
-
-impl OwnerCheck {
-    /// Fails if the broker has stopped.
-    pub fn check(&self) -> PyResult<()> {
-        self.0.owner_failure().map_or(Ok(()), |cause| Err(errors::owner_stopped(cause)))
+/// Waits until the brokers accept connections. Returns `None` after [`OPEN_TIMEOUT`].
+async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Option<BrokerLookup>, LocalError> {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    while Instant::now() < deadline {
+        let lookup = lease.look_up(true).await?;
+        let is_ready = match &lookup {
+            BrokerLookup::Started(..) => true,
+            BrokerLookup::Running(_) => lease.host.brokers().await.is_some() || is_listening(lease).await,
+            BrokerLookup::Busy | BrokerLookup::Stopped => false,
+        };
+        if is_ready {
+            return Ok(Some(lookup));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
+    Ok(None)
 }
 
-/// TCP that stops connecting once the watched owner has left, because another broker may reuse its port.
-#[derive(Debug, Default)]
-pub(crate) struct WatchedTcp(OnceLock<WatchedOwner>);
-
-impl Transport for WatchedTcp {
-    fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
-        TcpTransport.bind(host, port)
-    }
-
-    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
-        match self.owner_failure() {
-            Some(cause) => Box::pin(std::future::ready(Err(io::Error::other(cause)))),
-            None => TcpTransport.connect(host, port),
-        }
-    }
+async fn is_listening(lease: &DirectoryLease) -> bool {
+    let addresses = lease.routes.lock().first_owner().map(|owner| owner.addresses());
+    let Some([Some((host, port)), _]) = addresses else { return false };
+    matches!(tokio::time::timeout(Duration::from_secs(5), TcpTransport.connect(&host, port)).await, Ok(Ok(_)))
 }
 
-impl WatchedTcp {
-    fn owner_failure(&self) -> Option<String> {
-        let WatchedOwner { dir, owner, has_left } = self.0.get()?;
-        if !has_left.load(Ordering::Relaxed) && !owner.has_left(dir) {
-            return None;
-        }
-        has_left.store(true, Ordering::Relaxed);
-        Some(format!("the broker in process {} has stopped: call open_cluster({dir:?}) again", owner.process))
+/// Returns the settings for a client of brokers that run elsewhere.
+fn guest_config(lease: &DirectoryLease) -> PyResult<Vec<(String, String)>> {
+    let owner = lease.routes.lock().first_owner().cloned();
+    if let Some(owner) = owner.as_ref().filter(|owner| !owner.is_plaintext) {
+        return Err(errors::invalid(format!(
+            "the broker that owns {} requires TLS or SASL: call connect({:?}, ...) with its security settings",
+            lease.host.dir.path().display(),
+            owner.bootstrap_servers
+        )));
     }
+
+    let registry_url = owner.and_then(|owner| owner.schema_registry);
+    Ok(registry_url.map(|url| ("schema.registry.url".to_owned(), url)).into_iter().collect())
 }

@@ -1,10 +1,9 @@
 //! The config keys with which a client reads remote segments from the object store.
 
-use std::path::Path;
-
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use strandline_cluster::LocalCluster;
+use strandline_python_runtime::paths;
 use strandline_store::{ObjectStoreOptions, OpenStoreError, Store};
 use strandline_tiered::RemoteSegmentStore;
 
@@ -14,13 +13,8 @@ const OPTION: &str = "object.store.option.";
 
 /// Returns the settings of a client whose cluster has remote records in the store at `url`, or in a folder.
 pub fn client_keys(url: &str, options: impl IntoIterator<Item = (String, String)>) -> PyResult<Vec<(String, String)>> {
-    // Another process may have another working directory.
-    let url = match url.contains("://") {
-        true => url.to_owned(),
-        false => std::path::absolute(Path::new(url))?.display().to_string(),
-    };
     let options = options.into_iter().map(|(name, value)| (format!("{OPTION}{name}"), value));
-    Ok([(URL.to_owned(), url)].into_iter().chain(options).collect())
+    Ok(paths::resolve_configs([(URL.to_owned(), url.to_owned())].into_iter().chain(options))?)
 }
 
 /// Parses the options of a store from a broker's config.

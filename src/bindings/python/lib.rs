@@ -65,6 +65,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_runtime::errors::_error_table;
     #[pymodule_export]
+    use strandline_python_runtime::log::_flush_log;
+    #[pymodule_export]
     use strandline_python_runtime::{_after_fork, _at_exit};
     #[pymodule_export]
     use strandline_python_scan::batches::{NativeBatch, NativeBatches};

@@ -17,6 +17,7 @@ use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTimeouts, SnapshotThresholds,
 };
 use strandline_log::disk_space::DiskSpace;
+use strandline_log::fs::pinned::DirectoryLost;
 use strandline_log::fs::{FileSystem, file_cache};
 use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_log::{FileCache, LogDir, StorageError};
@@ -108,6 +109,9 @@ pub enum BrokerStartError {
     /// The data dir cannot be opened.
     #[error(transparent)]
     Log(#[from] StorageError),
+    /// The data directory was moved, replaced or deleted.
+    #[error(transparent)]
+    DirectoryLost(#[from] DirectoryLost),
     /// The data dir is in an object store, and cannot be used.
     #[error(transparent)]
     Bucket(#[from] BucketError),

@@ -39,6 +39,8 @@ use super::segment_checkpoint::SegmentCheckpoint;
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 /// The lock file's name.
 pub const LOCK: &str = ".lock";
+/// The subdirectory that contains the object store of an embedded cluster that has no other one.
+pub const WAREHOUSE: &str = "warehouse";
 
 /// A log dir that this broker has locked.
 #[derive(Debug)]
@@ -224,7 +226,7 @@ impl LogDir {
                 self.notes.push(format!("{} is ignored", entry.name));
             } else if let Some(partition) = parse_name(&entry.name) {
                 partitions.push(partition);
-            } else {
+            } else if entry.name != WAREHOUSE {
                 self.notes.push(format!("ignoring {}: not a partition directory", entry.name));
             }
         }

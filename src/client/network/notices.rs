@@ -39,11 +39,8 @@ impl Subscriber for WarningLogSubscriber {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut sentence = LogMessageVisitor::default();
-        event.record(&mut sentence);
-        let severity =
-            if *event.metadata().level() == Level::ERROR { LogSeverity::Error } else { LogSeverity::Warning };
-        (self.0)(severity, sentence.message + &sentence.fields);
+        let (severity, message) = describe_event(event);
+        (self.0)(severity, message);
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -57,6 +54,14 @@ impl Subscriber for WarningLogSubscriber {
     fn enter(&self, _: &Id) {}
 
     fn exit(&self, _: &Id) {}
+}
+
+/// Returns the level of a warning or error, and its message with its fields.
+pub fn describe_event(event: &Event<'_>) -> (LogSeverity, String) {
+    let mut visitor = LogMessageVisitor::default();
+    event.record(&mut visitor);
+    let severity = if *event.metadata().level() == Level::ERROR { LogSeverity::Error } else { LogSeverity::Warning };
+    (severity, visitor.message + &visitor.fields)
 }
 
 /// The message, followed by the other fields.

@@ -109,7 +109,7 @@ impl Serve {
         match (&self.data_dir, settings.is_set("log.dirs") || settings.is_set("log.dir")) {
             (Some(dir), _) => settings.set("log.dirs", &dir.display().to_string()),
             (None, false) if has_command => {
-                let dir = temporary.insert(tempfile::TempDir::with_prefix("strandline-")?);
+                let dir = temporary.insert(strandline_cluster::temporary::TemporaryDir::new()?);
                 settings.set("log.dirs", &dir.path().display().to_string());
                 settings = settings.without_sync();
             }

@@ -246,10 +246,21 @@ fn keep(
 fn read_log(child: &Child, stderr: ChildStderr) {
     for line in BufReader::new(stderr).split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line).into_owned();
+        forward_warning(child.pid(), &line);
         let mut log = child.log.lock();
         if log.len() == KEPT_LINES {
             log.pop_front();
         }
         log.push_back(line);
+    }
+}
+
+/// Repeats a warning or an error in this process's log. A line has the form `TIME LEVEL LOGGER: MESSAGE`.
+fn forward_warning(process: i32, line: &str) {
+    let Some((prefix, message)) = line.split_once(": ") else { return };
+    match prefix.split_whitespace().nth(1) {
+        Some("WARN") => tracing::warn!(process, "{message}"),
+        Some("ERROR") => tracing::error!(process, "{message}"),
+        _ => {}
     }
 }

@@ -7,10 +7,14 @@
 //! | file | what is in it |
 //! |---|---|
 //! | `settings`, `running` | the settings of a broker; a bound broker, and a running one |
+//! | `monitor` | killing a broker that cannot continue safely |
+//! | `owner`, `shared_dir` | finding the broker of a data directory; starting it if there is none |
 //! | `environment`, `providers` | settings from variables, and values from variables and files |
 //! | `local`, `faults` | all brokers of a cluster; fault injection for tests |
 //! | `members`, `resize` | the list of brokers; adding and removing them while the cluster runs |
 //! | `fork`, `snapshots` | forks of a running cluster, and its snapshots |
+//! | `temporary` | private temporary data directories |
+//! | `transition` | the warnings that are expected while a whole cluster starts or stops |
 //! | `runner` | running a broker in this process or in a process of its own |
 //! | `orders` | commands to a broker outside of the Kafka protocol, wherever it runs |
 //! | `child`, `controlled` | the parent's and the child's side of a broker's process; `child_windows` refuses to start one |
@@ -42,6 +46,7 @@ mod links;
 mod local;
 mod members;
 mod metrics;
+mod monitor;
 mod network;
 mod new_cluster;
 mod orders;
@@ -55,8 +60,11 @@ mod schema_registry;
 mod service_login;
 mod services;
 mod settings;
+pub mod shared_dir;
 mod snapshots;
 mod tables;
+pub mod temporary;
+mod transition;
 mod waits;
 mod written_cluster;
 
@@ -75,4 +83,5 @@ pub use runner::BrokerState;
 pub use running::{BoundBroker, RunningBroker, StartError};
 pub use settings::{BrokerSettings, SettingsError};
 pub use tables::log_source;
+pub use transition::is_expected_warning;
 pub use written_cluster::{AddedNode, WrittenCluster};

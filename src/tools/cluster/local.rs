@@ -23,7 +23,7 @@ use strandline_controller::QuorumNode;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::faulty::DiskFault;
 use strandline_log::meta_properties::MetaProperties;
-use strandline_protocol::ApiKey;
+use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_snapshot::CopyError;
 
 use super::access::CONTROLLERS;
@@ -34,6 +34,7 @@ use super::orders::{Birth, Bound};
 use super::runner::{BrokerState, Changes, Runner};
 use super::running::StartError;
 use super::settings::BrokerSettings;
+use super::transition::ClusterTransition;
 
 /// The id of a single broker in the network.
 const ALONE: NodeId = 0;
@@ -253,7 +254,7 @@ impl LocalCluster {
         for (position, (id, dir)) in (0..).zip(dirs) {
             let mut settings = settings.clone().in_cluster(&directories.cluster_id);
             settings.set("node.id", &id.to_string());
-            settings.set("log.dirs", &dir.to_string_lossy());
+            settings.set_data_dir(&dir);
             settings.set("controller.listener.names", CONTROLLERS);
             let own = if port == 0 { 0 } else { port.saturating_add(position) };
             // The first listener in the settings is the one that `host` and `port` describe.
@@ -314,6 +315,7 @@ impl LocalCluster {
     }
 
     async fn start_all(&self) -> Result<(), LocalError> {
+        let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
         let birth = &self.birth().await;
         let starting = self.members.iter().map(|member| async move {
             let addresses = member.runner.start(birth).await.map_err(|source| member.failed(source))?;
@@ -452,11 +454,23 @@ impl LocalCluster {
         })
     }
 
-    /// Returns why the whole cluster has failed: a panic left no broker running, or the broker of a data dir in an object
-    /// store has ended.
+    /// Returns the cause, if the loss of a local data directory leaves no broker running.
+    fn directory_loss(&self) -> Option<String> {
+        let mut cause = None;
+        for member in self.members.iter() {
+            match member.runner.directory_loss() {
+                None if member.state().is_up() => return None,
+                loss => cause = cause.or(loss),
+            }
+        }
+        cause
+    }
+
+    /// Returns why the whole cluster has failed: a panic or a lost data directory left no broker running.
     pub fn failure(&self) -> Option<String> {
         if !self.is_in_bucket() {
-            return self.panic().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
+            let panic = self.panic().filter(|_| !self.members.iter().any(|member| member.state().is_up()));
+            return panic.or_else(|| self.directory_loss());
         }
         match self.members.first().state() {
             BrokerState::Died { reason } => Some(reason),
@@ -491,6 +505,11 @@ impl LocalCluster {
         let _turn = member.turn.lock().await;
         if member.state().is_up() {
             return Err(LocalError::State { id, state: "is already running" });
+        }
+        // With no broker left to replicate from, it would recreate the directory empty, or open its replacement.
+        if let Some(sentence) = self.directory_loss() {
+            let code = ErrorCode::KAFKA_STORAGE_ERROR;
+            return Err(member.failed(StartError::Reported { code, errno: None, sentence }));
         }
         let starting = async {
             let disk = member.disk.lock().await.clone();
@@ -545,6 +564,7 @@ impl LocalCluster {
             let draining: Vec<_> = brokers.iter().map(|broker| broker.drain()).collect();
             futures_util::future::join_all(draining).await;
         }
+        let _transition = (self.members.len() > 1).then(ClusterTransition::begin);
         let stopping = self.members.iter().map(|member| async move {
             let _turn = member.turn.lock().await;
             member.runner.resume();
@@ -556,7 +576,7 @@ impl LocalCluster {
         stopped.into_iter().collect()
     }
 
-    async fn kill_all(&self) {
+    pub(super) async fn kill_all(&self) {
         futures_util::future::join_all(self.members.iter().map(|member| member.runner.kill())).await;
     }
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::ids::NodeId;
+use strandline_common::os::CloseOnFork;
 use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -176,7 +177,9 @@ impl Transport for Port {
             let listener = self.network.under.bind(host, port).await?;
             self.network.ports.lock().insert(listener.local_addr()?.port(), self.id);
             let gate = self.network.gate(self.id);
-            Ok(Box::new(GatedListener { listener, gate, network: self.network.clone() }) as Box<dyn TransportListener>)
+            let close_on_fork = Arc::new(CloseOnFork::listener(listener.local_addr()?));
+            let gated = GatedListener { close_on_fork, listener, gate, network: self.network.clone() };
+            Ok(Box::new(gated) as Box<dyn TransportListener>)
         })
     }
 
@@ -194,7 +197,8 @@ impl Transport for Port {
             std::future::poll_fn(|context| all_open(send.iter().chain(&receive), context)).await;
             let under = network.under.connect(host, port).await?;
             let faults = other.map(|_| network.faults.clone()).unwrap_or_default();
-            Ok(Box::new(Gated { under, send, receive, faults, clock: network.clock.clone(), late: None }) as BoxStream)
+            let clock = network.clock.clone();
+            Ok(Box::new(Gated { _close_on_fork: None, under, send, receive, faults, clock, late: None }) as BoxStream)
         })
     }
 }
@@ -206,6 +210,7 @@ fn all_open<'a>(mut gates: impl Iterator<Item = &'a Arc<Gate>>, context: &Contex
 /// A broker's listener.
 #[derive(Debug)]
 struct GatedListener {
+    close_on_fork: Arc<CloseOnFork>,
     listener: Box<dyn TransportListener>,
     gate: Arc<Gate>,
     network: Arc<Network>,
@@ -226,13 +231,17 @@ impl TransportListener for GatedListener {
             let (under, peer) = self.listener.accept().await?;
             let (send, receive) = (vec![self.gate.clone()], vec![self.gate.clone()]);
             let (faults, clock) = (Arc::default(), self.network.clock.clone());
-            Ok((Box::new(Gated { under, send, receive, faults, clock, late: None }) as BoxStream, peer))
+            let close_on_fork = Some(self.close_on_fork.clone());
+            let gated = Gated { _close_on_fork: close_on_fork, under, send, receive, faults, clock, late: None };
+            Ok((Box::new(gated) as BoxStream, peer))
         })
     }
 }
 
 /// A connection that passes gates.
 struct Gated {
+    /// An accepted connection may outlive its listener.
+    _close_on_fork: Option<Arc<CloseOnFork>>,
     under: BoxStream,
     send: Vec<Arc<Gate>>,
     receive: Vec<Arc<Gate>>,

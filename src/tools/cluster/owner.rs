@@ -31,20 +31,32 @@ pub struct DirectoryOwner {
     pub is_plaintext: bool,
     /// The URL of its schema registry.
     pub schema_registry: Option<String>,
+    /// The ID of the shared directory, if other processes may take it over when this broker stops.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_dir: Option<(u64, u64)>,
 }
 
 impl DirectoryOwner {
     /// Returns the owner of a directory, once it accepts clients.
     pub fn of(dir: &Path) -> Option<DirectoryOwner> {
         let holder = lock_holder(dir)?;
-        read(dir).filter(|owner| owner.process == holder)
+        last_published(dir).filter(|owner| owner.process == holder)
+    }
+
+    /// Returns the host and port of its Kafka listener, and of its schema registry.
+    pub fn addresses(&self) -> [Option<(String, u16)>; 2] {
+        let registry = self.schema_registry.as_deref().and_then(|url| Some(url.split_once("://")?.1));
+        [Some(self.bootstrap_servers.as_str()), registry].map(|address| {
+            let (host, port) = address?.rsplit_once(':')?;
+            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+        })
     }
 
     /// Returns whether this broker has released the directory. An I/O error, such as too many open files, is no proof.
-    pub fn has_left(&self, dir: &Path) -> bool {
+    fn has_left(&self, dir: &Path) -> bool {
         let holder = RealFs::shared().lock_holder(&dir.join(LOCK));
         holder.is_ok_and(|holder| holder.as_ref() != Some(&self.process))
-            || read(dir).is_some_and(|owner| owner != *self)
+            || last_published(dir).is_some_and(|owner| owner != *self)
     }
 
     /// Writes the address file, if this process has locked a local data directory.
@@ -69,7 +81,7 @@ pub fn blocking_address(error: &StorageError) -> Option<String> {
 
 /// Empties the address file of a broker that has stopped.
 pub(crate) fn clear_stale_address(properties: &ConfigValues) {
-    for dir in data_dirs(properties).filter(|dir| read(dir).is_some_and(|owner| owner.has_left(dir))) {
+    for dir in data_dirs(properties).filter(|dir| last_published(dir).is_some_and(|owner| owner.has_left(dir))) {
         write(&dir, b"");
     }
 }
@@ -78,7 +90,8 @@ fn data_dirs(properties: &ConfigValues) -> impl Iterator<Item = PathBuf> {
     rules::data_dirs(properties).into_iter().map(PathBuf::from)
 }
 
-fn read(dir: &Path) -> Option<DirectoryOwner> {
+/// Returns the broker that last published its address, which may have stopped.
+pub(crate) fn last_published(dir: &Path) -> Option<DirectoryOwner> {
     let json = read_file(&*RealFs::shared(), &dir.join(ADDRESS), MAX_BYTES).ok()??;
     serde_json::from_slice(&json).ok()
 }

@@ -17,6 +17,7 @@ use strandline_broker::Broker;
 use strandline_common::ids::NodeId;
 use strandline_common::supervisor::Supervisor;
 use strandline_log::fs::faulty::{DiskFault, DiskFaults};
+use strandline_log::fs::pinned::DIRECTORY_LOST;
 use strandline_protocol::ErrorCode;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -152,6 +153,20 @@ impl Runner {
         match self {
             Runner::Here(here) => here.state(),
             Runner::Apart(apart) => apart.state(),
+        }
+    }
+
+    /// Returns the cause if it has died, or is about to, because its data directory was moved, replaced or deleted.
+    pub(super) fn directory_loss(&self) -> Option<String> {
+        if let Runner::Here(here) = self
+            && let Stage::Running(running) = &*here.stage.lock()
+        {
+            return running.check_data_dir().err().map(|loss| loss.to_string());
+        }
+        match self.state() {
+            // The log is all that remains of a broker in another process.
+            BrokerState::Died { reason } if reason.contains(DIRECTORY_LOST) => Some(reason),
+            _ => None,
         }
     }
 

@@ -6,16 +6,19 @@
 //! them can start.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_broker::{Broker, BrokerOptions, BrokerStartError, has_started_before};
+use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
-use strandline_common::supervisor::Supervisor;
 use strandline_config::listener::{self, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound};
 use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
 use strandline_controller::QuorumNode;
+use strandline_log::dir::LOCK;
+use strandline_log::fs::pinned::{DirectoryLost, PinnedDirFs};
 use strandline_metadata::ApiError;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
@@ -23,11 +26,11 @@ use strandline_protocol::{ErrorCode, Str};
 use strandline_security::listener::ListenerSecurity;
 use strandline_security::nodes;
 use strandline_server::Server;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::BrokerSettings;
 use super::http::HttpServer;
+use super::monitor::kill_on_failure;
 use super::orders::Bound;
 use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
@@ -251,13 +254,16 @@ impl BoundBroker {
             false => advertised_endpoints(&properties, &clients).map_err(StartError::Listeners)?,
         };
         clear_stale_address(&properties);
+        // A data directory in an object store is never locked through this file system, so it is not pinned.
+        let root = rules::data_dirs(&properties).into_iter().next().unwrap_or_default();
+        let data_dir = PinnedDirFs::new(settings.data_file_system(), Path::new(&root), LOCK);
         let opening = Broker::open(BrokerOptions {
             properties: properties.clone(),
             clock: settings.clock.clone(),
             socket_clock: settings.socket_clock.clone(),
             transport: settings.transport.clone(),
             metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
-            file_system: settings.data_file_system(),
+            file_system: data_dir.clone(),
             durable: settings.durable,
             cluster_id: settings.cluster_id.clone(),
             controller_listener: here.clone(),
@@ -283,7 +289,7 @@ impl BoundBroker {
             broker.start_clock_checks();
             let (host, port) = here.unwrap_or_default();
             let advertised = vec![(if host.is_empty() { host_name() } else { host }, port)];
-            return Ok(RunningBroker::of(broker, (address, http_address), advertised));
+            return Ok(RunningBroker::of(broker, data_dir, settings.socket_clock, (address, http_address), advertised));
         }
         let advertised = endpoints.iter().map(|endpoint| (endpoint.host.to_string(), endpoint.port)).collect();
         let plaintext = listener::SecurityProtocol::Plaintext.code();
@@ -317,53 +323,20 @@ impl BoundBroker {
         }
         broker.create_first_topics(settings.first_topics).await;
 
-        let running =
-            RunningBroker { schema_registry_url, ..RunningBroker::of(broker, (address, http_address), advertised) };
+        let running = RunningBroker {
+            schema_registry_url,
+            ..RunningBroker::of(broker, data_dir, settings.socket_clock, (address, http_address), advertised)
+        };
         let owner = DirectoryOwner {
             process: std::process::id().to_string(),
             bootstrap_servers: running.bootstrap_servers(),
             is_plaintext,
             schema_registry: running.schema_registry_url.clone(),
+            shared_dir: settings.shared_dir,
         };
         owner.publish(&properties);
         Ok(running)
     }
-}
-
-/// Ends a broker whose task has panicked, whose disk fails while other brokers can lead, that leads a second cluster, or that
-/// has lost its data dir in an object store. Returns the reason.
-fn end_if_unfit(broker: &Arc<Broker>) -> watch::Receiver<Option<String>> {
-    let death = watch::Sender::new(None);
-    let died = death.subscribe();
-    let (failing, superseded, failed) =
-        (broker.disk_failed(), broker.controller().superseded(), Arc::downgrade(broker));
-    let lost = broker.node().bucket.as_ref().map(|bucket| bucket.failed());
-    let supervisor = broker.node().shutdown.supervisor().clone();
-    let unfit = async move {
-        match lost {
-            Some(lost) => lost.await.map(|error| error.to_string()),
-            None => tokio::select! {
-                failure = failing => failure.map(|failure| format!("its disk failed, and other brokers can take over: {failure}")),
-                reason = superseded => reason,
-            },
-        }
-    };
-    let monitor = async move {
-        let reason = tokio::select! {
-            biased;
-            cause = supervisor.failed() => Some(cause),
-            reason = unfit => reason,
-        };
-        let Some(reason) = reason else { return };
-        tracing::error!("broker failed: {reason}");
-        if let Some(broker) = failed.upgrade() {
-            broker.kill().await;
-        }
-        death.send_replace(Some(reason));
-    };
-    // The monitor outlives the broker's own tasks.
-    Supervisor::default().spawn(&Handle::current(), Box::pin(monitor));
-    died
 }
 
 /// Returns the address of a node. It has at least one of the two kinds of listeners, as the rules of the configuration
@@ -386,6 +359,7 @@ async fn bind(settings: &BrokerSettings, properties: &ConfigValues, spec: Listen
 #[derive(Debug)]
 pub struct RunningBroker {
     broker: Arc<Broker>,
+    data_dir: Arc<PinnedDirFs>,
     address: SocketAddr,
     http_address: Option<SocketAddr>,
     advertised: Vec<String>,
@@ -397,6 +371,8 @@ impl RunningBroker {
     /// Creates it for a broker that serves requests.
     fn of(
         broker: Arc<Broker>,
+        data_dir: Arc<PinnedDirFs>,
+        clock: SharedClock,
         (address, http_address): (SocketAddr, Option<SocketAddr>),
         advertised: Vec<(String, u16)>,
     ) -> RunningBroker {
@@ -404,8 +380,9 @@ impl RunningBroker {
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
         let advertised = advertised.into_iter().map(joined).collect();
-        let died = end_if_unfit(&broker);
-        let running = RunningBroker { broker, address, http_address, advertised, schema_registry_url: None, died };
+        let died = kill_on_failure(&broker, data_dir.clone(), clock);
+        let running =
+            RunningBroker { broker, data_dir, address, http_address, advertised, schema_registry_url: None, died };
         let (node, at) = (running.broker.node(), running.bootstrap_servers());
         tracing::info!(node = node.id, at, cluster = %node.cluster_id, version = env!("CARGO_PKG_VERSION"), "node is ready");
         running
@@ -468,6 +445,11 @@ impl RunningBroker {
         &self.broker
     }
 
+    /// Checks that its data directory is still in place.
+    pub(super) fn check_data_dir(&self) -> Result<(), DirectoryLost> {
+        self.data_dir.check()
+    }
+
     /// Returns why it ended unexpectedly; `None` if it did not.
     pub fn death(&self) -> Option<String> {
         self.died.borrow().clone()
@@ -497,6 +479,11 @@ impl RunningBroker {
     }
 
     async fn stopped(self, hands_over: bool) -> Result<(), BrokerStartError> {
+        // A clean stop would flush to an object store, which may be inside the lost directory.
+        if let Err(loss) = self.check_data_dir() {
+            self.broker.kill().await;
+            return Err(loss.into());
+        }
         self.broker.stop(hands_over).await?;
         tracing::info!(node = self.broker.node().id, "node has stopped");
         Ok(())

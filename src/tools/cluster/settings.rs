@@ -72,6 +72,8 @@ pub struct BrokerSettings {
     pub(super) jaas_file: Option<std::path::PathBuf>,
     /// The topics that the broker creates at its start, unless they exist.
     pub(super) first_topics: Vec<CreateTopic>,
+    /// The ID of its data directory, if other processes may take it over.
+    pub(super) shared_dir: Option<(u64, u64)>,
 }
 
 impl Default for BrokerSettings {
@@ -100,6 +102,7 @@ impl BrokerSettings {
             warehouse: None,
             jaas_file: None,
             first_topics: Vec::new(),
+            shared_dir: None,
         }
     }
 
@@ -126,6 +129,11 @@ impl BrokerSettings {
     pub fn set(&mut self, key: &str, value: &str) {
         self.properties.retain(|(known, _)| known != key);
         self.properties.push((key.to_owned(), value.to_owned()));
+    }
+
+    /// Sets the data directory.
+    pub fn set_data_dir(&mut self, path: &Path) {
+        self.set("log.dirs", &strandline_config::rules::escape_data_dir(&path.to_string_lossy()));
     }
 
     /// Returns the configured data directories, or none if the configuration is invalid.
@@ -261,7 +269,7 @@ impl BrokerSettings {
         if let Some((host, _)) = copy.http.as_deref().and_then(|address| address.rsplit_once(':')) {
             copy.http = Some(format!("{host}:0"));
         }
-        copy.set("log.dirs", &log_dir.to_string_lossy());
+        copy.set_data_dir(log_dir);
         copy
     }
 

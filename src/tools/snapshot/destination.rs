@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use strandline_log::dir::CLEAN_SHUTDOWN;
+pub use strandline_log::dir::WAREHOUSE;
 use strandline_log::fs::{DirEntry, FileLock, FileSystem, FsyncMode, SharedFs};
 use strandline_log::meta_properties::{self, INCOMPLETE};
 
@@ -17,8 +18,6 @@ use super::folder::{partition_of, sync_all};
 
 /// The folder that a new volume has. Only root may read it.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The folder in a data dir with the object store of a cluster that has no other one.
-pub const WAREHOUSE: &str = "warehouse";
 
 /// The data dir; see the module. It is emptied if this value is dropped before it is complete.
 #[derive(Debug)]

@@ -164,6 +164,9 @@ pub enum ClientError {
     /// The producer was closed because its cluster has failed permanently, for this reason.
     #[error("the producer is closed, because {0}")]
     ClusterFailed(Arc<str>),
+    /// No connection can be opened, because an embedded cluster has failed permanently for this reason.
+    #[error("{0}")]
+    ClusterUnavailable(Arc<str>),
 }
 
 /// A result of the client modules.
@@ -275,6 +278,20 @@ impl ClientError {
             }
             other => other,
         }
+    }
+
+    /// Returns the error that a transport has wrapped in an I/O error, to tell the client that retrying cannot help.
+    pub fn wrapped_in(error: &io::Error) -> Option<&ClientError> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// Converts the error of a transport that could not connect to `address`.
+    pub(crate) fn connect_failed(address: &Arc<str>, cause: &io::Error) -> ClientError {
+        ClientError::wrapped_in(cause).cloned().unwrap_or_else(|| ClientError::Disconnected {
+            address: address.clone(),
+            kind: Some(cause.kind()),
+            cause: cause.to_string().into(),
+        })
     }
 
     /// Adds the origin of the address to a connection error.

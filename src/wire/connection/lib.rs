@@ -182,11 +182,9 @@ impl Connection {
             let address: Arc<str> = format!("{host}:{port}").into();
             let within = options.connect_timeout;
             let mut stream = tokio::select! {
-                stream = connector.transport.connect(host, port) => stream.map_err(|cause| ClientError::Disconnected {
-                    address: address.clone(),
-                    kind: Some(cause.kind()),
-                    cause: cause.to_string().into(),
-                })?,
+                stream = connector.transport.connect(host, port) => {
+                    stream.map_err(|cause| ClientError::connect_failed(&address, &cause))?
+                }
                 () = connector.clock.sleep(within) => {
                     return Err(ClientError::timeout(format!("connecting to {address}"), within));
                 }

@@ -56,6 +56,24 @@ pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
     Ok(JaasLoginModule { class, options })
 }
 
+/// Applies `map` to the values of the options in `names`. The text is unchanged if it is invalid, or no value changes.
+///
+/// # Errors
+/// The first error of `map`.
+pub fn map_options<E>(text: &str, names: &[&str], map: impl Fn(&str) -> Result<String, E>) -> Result<String, E> {
+    let (Ok(module), Ok(words)) = (parse(text), words(text)) else { return Ok(text.to_owned()) };
+
+    // A valid module begins with its class and its flag.
+    let mut parts = words[..2].to_vec();
+    let mut has_changed = false;
+    for (name, old) in module.options("") {
+        let new = if names.contains(&name) { map(old.reveal())? } else { old.reveal().to_owned() };
+        has_changed |= new != old.reveal();
+        parts.push(format!("{name}=\"{}\"", new.replace('\\', "\\\\").replace('"', "\\\"")));
+    }
+    Ok(if has_changed { parts.join(" ") + ";" } else { text.to_owned() })
+}
+
 /// Returns the text of each login module in a JAAS file, with the name of its section.
 pub fn modules(file: &str) -> Vec<(String, String)> {
     let (mut modules, mut section, mut text) = (Vec::new(), None, String::new());

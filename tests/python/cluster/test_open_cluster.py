@@ -18,7 +18,7 @@ from strandline import errors
 
 KERNEL = """
 import sys, strandline as sl
-client = sl.open_cluster(sys.argv[1])
+client = sl.Cluster(sys.argv[1])
 client.producer().send("labels", "gull").result()
 print(client.bootstrap_servers, flush=True)
 sys.stdin.read()
@@ -54,7 +54,7 @@ def test_concurrent_callers_share_one_broker(tmp_path: Path) -> None:
     assert sl.open_log(tmp_path).topic("numbers").record_count == 8
 
 
-def test_a_second_kernel_connects_and_takes_over_a_stale_lock(tmp_path: Path, kernel: subprocess.Popen[str]) -> None:
+def test_an_exclusive_owner_is_replaced_only_by_reopening(tmp_path: Path, kernel: subprocess.Popen[str]) -> None:
     assert kernel.stdout is not None
     address = kernel.stdout.readline().strip()
     for exclusive in (sl.Cluster, sl.open_log):

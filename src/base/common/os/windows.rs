@@ -90,6 +90,22 @@ pub fn path_in_url(rest: &str) -> &str {
     }
 }
 
+/// Has no effect, because Windows has no fork.
+#[derive(Debug)]
+pub struct CloseOnFork;
+
+impl CloseOnFork {
+    /// Covers an open file and its lock.
+    pub fn file(_file: &std::fs::File) -> CloseOnFork {
+        CloseOnFork
+    }
+
+    /// Covers a TCP listener and the connections that it accepts.
+    pub fn listener(_address: std::net::SocketAddr) -> CloseOnFork {
+        CloseOnFork
+    }
+}
+
 /// Returns the name of this machine.
 pub fn host_name() -> String {
     std::env::var("COMPUTERNAME").map_or_else(|_| "localhost".to_owned(), |name| name.to_lowercase())

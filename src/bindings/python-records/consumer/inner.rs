@@ -110,7 +110,7 @@ impl Inner {
 
     #[cold]
     fn closed_error(&self) -> PyErr {
-        self.source.check_owner().err().unwrap_or_else(|| errors::closed("consumer"))
+        self.source.failure().closed_error("consumer")
     }
 
     /// Returns whether several tasks or threads may use the consumer. The handlers of `process` may, and so may

@@ -102,7 +102,7 @@ impl Shared {
     ) -> PyResult<Py<AsyncDelivery>> {
         let inner = self.inner()?;
         if inner.closed.load(Ordering::Acquire) {
-            return Err(errors::closed("producer"));
+            return Err(inner.source.failure().closed_error("producer"));
         }
         inner.log_if_old(record.topic, record.timestamp)?;
         let delivery = untracked(py, AsyncDelivery::new(event_loop, None))?;

@@ -178,6 +178,7 @@ impl NativeQueue {
             }
             let arrival = arrival(slf.get().queue()?.clone(), slf.get().idle, deadline);
             if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
+                slf.get().source.failure().check()?;
                 return Ok(None);
             }
         }
@@ -197,6 +198,7 @@ impl NativeQueue {
         Ok(Coroutine::of(name, slf, move |py| {
             if let Some(waited) = running.take() {
                 if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
+                    native.get().source.failure().check()?;
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),
                         None => Ok(CoroutineStep::Done(py.None())),

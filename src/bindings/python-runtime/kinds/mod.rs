@@ -4,7 +4,7 @@
 //! |---|---|
 //! | duration | seconds, a `timedelta`, or text such as "5s", "1min" or "2 hours" |
 //! | size | bytes, or text such as "2GiB" or "2G" |
-//! | path | `str` or `os.PathLike`; `~` is the home folder |
+//! | path | `str` or `os.PathLike`; `~` is the home directory, and a relative path is resolved immediately |
 //! | topics | a name or a `Topic`, or a list of those |
 //! | partitions | a `TopicPartition` or a pair, or a list of those; in a known topic, a number or a list of numbers |
 //! | settings | a mapping, or the path of a properties file |
@@ -27,6 +27,7 @@ use strandline_security::files;
 
 use crate::convert::{is_integer, plain};
 use crate::errors;
+use crate::paths::resolve;
 
 const DURATION: &str = "a duration of at least 0: seconds, a timedelta, or text such as '500ms', '5s', '1min' or '7d'";
 const SIZE: &str = "a size: a number of bytes, or text such as '500kB' or '2GiB'";
@@ -104,9 +105,14 @@ pub fn is_path(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     Ok(value.is_instance_of::<PyString>() || value.hasattr("__fspath__")?)
 }
 
+/// Returns an absolute path, or a URL.
+pub fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+    Ok(resolve(&unresolved_path(name, value)?)?)
+}
+
 /// Returns a path, with the home folder in place of `~`. A path that exists as it is written stays unchanged, because the
 /// data is there.
-pub fn path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
+pub(crate) fn unresolved_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
     let path: PathBuf = extracted(name, value, PATH)?;
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") || path.exists() {
         return Ok(path);
@@ -128,7 +134,7 @@ pub fn local_path(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
 
 /// Returns the folder in which brokers start. Text that is the address of a broker does not become a new folder.
 pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
-    let folder = path(name, value)?;
+    let folder = unresolved_path(name, value)?;
     match folder.to_str() {
         Some(text) if value.is_instance_of::<PyString>() && text.split(',').all(is_address) && !folder.exists() => {
             Err(PyValueError::new_err(format!(
@@ -136,7 +142,10 @@ pub fn data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
                  running brokers, use strandline.connect('{text}'); for a directory with this name, use './{text}'"
             )))
         }
-        _ => strandline_config::rules::check_data_dir(name, &folder).map(|()| folder).map_err(PyValueError::new_err),
+        _ => {
+            strandline_config::rules::check_data_dir(name, &folder).map_err(PyValueError::new_err)?;
+            Ok(resolve(&folder)?)
+        }
     }
 }
 
@@ -147,7 +156,7 @@ pub fn local_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf>
 
 /// Returns the data dir or the object store that `open_log` reads.
 pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf> {
-    let folder = path(name, value)?;
+    let folder = unresolved_path(name, value)?;
     // The URL of a store may have a port too.
     let is_broker = |text: &str| {
         let protocol = text.split_once("://").map(|(protocol, _)| protocol.trim().to_ascii_uppercase());
@@ -158,7 +167,7 @@ pub fn stored_data_dir(name: &str, value: &Bound<'_, PyAny>) -> PyResult<PathBuf
             "{name} is '{text}', which is an address: it must be the data directory of a stopped broker, a snapshot, \
              or the URL of an object store. To connect to running brokers, use strandline.connect('{text}')"
         ))),
-        _ => Ok(folder),
+        _ => Ok(resolve(&folder)?),
     }
 }
 

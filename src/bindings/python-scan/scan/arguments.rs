@@ -138,7 +138,8 @@ pub(crate) fn fix<'py>(
     let mut infer = value == "json" || schemas.is_some();
     let (has_json_keys, has_auto_keys, has_auto_values) = (key == "json", key == "auto", value == "auto");
     let catalog = origin.catalog()?;
-    let (follows, headers, read_to_end) = (given.follows, given.headers, given.read_to_end);
+    let (follows, headers, read_to_end) =
+        (given.follows, given.headers, given.read_to_end || origin.shares_directory());
     let source = base.as_ref().map_or_else(|| open(py, origin, topic), |base| Ok(base.source().clone()))?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
     let partitions = options.partitions.clone();
@@ -266,6 +267,7 @@ pub(crate) fn open(py: Python<'_>, origin: &TopicOrigin<'_>, topic: &str) -> PyR
         TopicOrigin::Logs(logs, ..) => return Ok(logs.source()),
         TopicOrigin::Store(source, _) => return Ok(Arc::new((*source).clone())),
     };
+    source.check_failure()?;
     if let Some(opening) = source.log_source(topic) {
         match runtime::wait(py, opening)? {
             Ok(source) => return Ok(Arc::new(source)),

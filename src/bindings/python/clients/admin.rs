@@ -404,7 +404,7 @@ faces! {
             let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
             let resource = convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?;
             let with = |dict: Option<Config<'_>>, change: fn(String, String) -> ConfigChange| -> PyResult<Vec<_>> {
-                let pairs = convert::configs(dict.as_deref(), None)?;
+                let pairs = self.source()?.resolve_broker_paths(convert::configs(dict.as_deref(), None)?)?;
                 Ok(pairs.into_iter().map(|(name, value)| change(name, value)).collect())
             };
             let mut changes = with(set, ConfigChange::Set)?;

@@ -151,13 +151,16 @@ impl Client {
     fn closing(&self, py: Python<'_>, ending: CloseCause) -> PyResult<Call> {
         let source = self.source.get()?.clone();
         let callbacks = source.begin_close(py, ending)?;
+        let closed = source.clone();
         let closing = async move {
             source.close(CLOSE_CLIENTS).await;
             source.release().await
         };
-        let closing = Call::raw(closing, |py, released: Result<(), String>| match released {
-            Ok(()) => Ok(py.None()),
-            Err(problem) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, problem)),
+        let closing = Call::raw(closing, move |py, released: Result<(), String>| {
+            strandline_python_runtime::log::all(py)?;
+            closed.raise_unsent()?;
+            released.map_err(|problem| errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, problem))?;
+            Ok(py.None())
         });
         Ok(closing.whole().after(callbacks))
     }
@@ -200,7 +203,7 @@ impl Client {
     /// Close all producers and consumers created by this client.
     ///
     /// Calling this method again has no effect.
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
+    pub(crate) fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.closing(py, CloseCause::Call)?.wait(py).map(drop)
     }
 

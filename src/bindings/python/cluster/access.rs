@@ -6,9 +6,9 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_cluster::ClusterAccess;
+use strandline_cluster::temporary::TemporaryDir;
 use strandline_config::listener::SecurityProtocol;
 use strandline_python_runtime::errors;
-use strandline_python_source::temporary::TemporaryDir;
 use strandline_security::Secret;
 
 /// Returns the user with the password; without a name, the first one.

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pyo3::prelude::*;
+use strandline_cluster::temporary::TemporaryDir;
 use strandline_cluster::{ForkOptions, LocalError};
 use strandline_common::clock::{Clock as _, ManualClock};
 use strandline_log::fs::RealFs;
@@ -12,7 +13,6 @@ use strandline_python_runtime::errors::local;
 use strandline_python_runtime::{arg, errors};
 use strandline_python_source::ClusterSource;
 use strandline_python_source::brokers::LocalBrokers;
-use strandline_python_source::temporary::TemporaryDir;
 use strandline_python_source::time::ClusterTime;
 use strandline_snapshot::CopyError;
 

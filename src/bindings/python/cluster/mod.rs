@@ -24,6 +24,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
+use strandline_cluster::temporary::TemporaryDir;
 use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalCluster, LocalError, metrics_table};
 use strandline_common::ids::NodeId;
 use strandline_config::bucket;
@@ -39,11 +40,10 @@ use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::kinds::TopicsArgument;
-use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors, log, paths};
 use strandline_python_scan::batches::NativeBatch;
 use strandline_python_source::brokers::LocalBrokers;
 use strandline_python_source::settings::Config;
-use strandline_python_source::temporary::TemporaryDir;
 use strandline_python_source::time::ClusterTime;
 use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, SourceHandle};
 use strandline_security::Secret;
@@ -139,7 +139,7 @@ const OF_EACH: [&str; 8] = [
 ///     If a config name is unknown or its value is invalid.
 /// KafkaStorageError
 ///     If the data directory cannot be opened or is in use by another broker. Later calls, including
-///     `close`, also raise this error if the broker loses its data directory in an object store.
+///     `close`, also raise this error if the directory is moved, replaced, deleted or fenced.
 /// OSError
 ///     If the address cannot be bound.
 ///
@@ -176,10 +176,7 @@ impl Cluster {
         if brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
-        match brokers.local.failure() {
-            Some(sentence) => Err(errors::cluster_failed(sentence)),
-            None => Ok(source),
-        }
+        source.check_failure().map(|()| source)
     }
 }
 
@@ -196,7 +193,7 @@ impl Cluster {
             }
         };
         let closing = Call::raw(closing, |py, closed: Result<(), String>| match closed {
-            Ok(()) => Ok(py.None()),
+            Ok(()) => log::all(py).map(|()| py.None()),
             Err(sentence) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence)),
         });
         Ok(closing.whole().after(callbacks))
@@ -236,6 +233,7 @@ impl Cluster {
             let sentence = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(sentence));
         }
+        log::show();
         let time = ClusterTime::named(clock)?;
         let mut settings = BrokerSettings::new().with_metrics();
         match (isolation, &time) {
@@ -273,7 +271,7 @@ impl Cluster {
         if iceberg {
             settings.set("iceberg.catalog.listener", &format!("{}://{host}:0", access.protocol));
         }
-        for (key, value) in convert::configs(config.as_deref(), configs)? {
+        for (key, value) in paths::resolve_configs(convert::configs(config.as_deref(), configs)?)? {
             if brokers > 1 && OF_EACH.contains(&key.as_str()) {
                 let sentence = format!("{key} is a per-broker setting: with brokers={brokers}, the cluster assigns it");
                 return Err(errors::invalid(sentence));
@@ -296,7 +294,7 @@ impl Cluster {
         };
         if !named {
             let text = data_dir.to_str().ok_or_else(|| errors::invalid("data_dir is not valid UTF-8"))?;
-            settings.set("log.dirs", text);
+            settings.set_data_dir(text.as_ref());
         }
         let url = data_dir.to_str().filter(|data_dir| bucket::is_url(data_dir));
         if let Some(url) = url.filter(|_| brokers > 1) {
@@ -304,7 +302,11 @@ impl Cluster {
         }
         let is_in_bucket = settings.is_in_bucket();
         if iceberg && !settings.is_set("object.store.url") && !is_in_bucket {
-            settings = settings.with_store_in(&data_dir);
+            settings = settings.with_store_in(&paths::resolve(if data_dir.as_os_str().is_empty() {
+                ".".as_ref()
+            } else {
+                &data_dir
+            })?);
         }
         if temporary.is_some() {
             settings = settings.without_sync();
@@ -336,7 +338,7 @@ impl Cluster {
         })?);
         let brokers = LocalBrokers::new(started, temporary, data_dir, access, time)?;
         let source = ClusterSource::of_brokers(&brokers, py)?;
-        startup::close_clients_if_lost(brokers.local(), &source)?;
+        log::all(py)?;
 
         let acls: Vec<_> = acls.into_iter().flatten().map(|given| given.0).collect();
         if !acls.is_empty() {

@@ -56,8 +56,9 @@ impl Cluster {
         config: Option<Config<'_>>,
         configs: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Broker> {
-        let (brokers, admin, configs) =
-            (self.running()?, self.source()?.asker()?, convert::configs(config.as_deref(), configs)?);
+        let brokers = self.running()?;
+        let admin = self.source()?.asker()?;
+        let configs = runtime::paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
         if let Some((key, _)) = configs.iter().find(|(key, _)| OF_EACH.contains(&key.as_str())) {
             return Err(errors::invalid(format!("{key} is a per-broker setting: the cluster assigns it")));
         }

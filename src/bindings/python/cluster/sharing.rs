@@ -3,41 +3,26 @@
 use std::path::PathBuf;
 
 use pyo3::prelude::*;
-use strandline_cluster::owner::{DirectoryOwner, lock_holder};
-use strandline_python_runtime::errors;
+use strandline_python_runtime::{errors, log};
 use strandline_python_source::ClusterSource;
 
 use crate::clients::client::Client;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, startup};
 
 #[pymethods]
 impl Cluster {
-    /// Return a client, or `None` if the cluster is closed. Closing the last such client stops the cluster.
-    fn _share(&self, py: Python<'_>) -> PyResult<Option<Client>> {
-        Ok(ClusterSource::share(&self.inner.get()?.0, py)?.map(Client::new))
-    }
-
-    /// Return the process that has locked a data directory.
+    /// Return a client of the brokers of a shared directory, and start them if necessary.
     #[staticmethod]
-    fn _lock_holder(directory: PathBuf) -> Option<String> {
-        lock_holder(&directory)
-    }
+    fn _open_shared(py: Python<'_>, directory: PathBuf) -> PyResult<Client> {
+        let name = directory.to_str().ok_or_else(|| errors::invalid("directory is not valid UTF-8"))?;
+        let (source, has_started) = ClusterSource::open_shared(py, &directory)?;
+        let client = Client::new(source.clone());
 
-    /// Return a client of the broker that has locked a data directory, once it has published its address.
-    #[staticmethod]
-    fn _connect_to_owner(py: Python<'_>, directory: PathBuf) -> PyResult<Option<Client>> {
-        let Some(owner) = DirectoryOwner::of(&directory) else { return Ok(None) };
-        let address = owner.bootstrap_servers.clone();
-        if !owner.is_plaintext {
-            return Err(errors::invalid(format!(
-                "the broker that owns {} requires TLS or SASL: call connect({address:?}, ...) with its security settings",
-                directory.display()
-            )));
+        if has_started && let Err(raised) = startup::warn_of_expired(py, &source, vec![name.to_owned()]) {
+            client.close(py)?;
+            return Err(raised);
         }
-
-        let config = owner.schema_registry.iter().map(|url| ("schema.registry.url".to_owned(), url.clone()));
-        let source = ClusterSource::new(py, address, config.collect(), None, None)?;
-        source.watch_owner(directory, owner)?;
-        Ok(Some(Client::new(source)))
+        log::all(py)?;
+        Ok(client)
     }
 }

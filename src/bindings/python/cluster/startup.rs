@@ -3,23 +3,9 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use strandline_cluster::{BrokerSettings, LocalCluster};
+use strandline_cluster::BrokerSettings;
 use strandline_python_names as names;
-use strandline_python_runtime as runtime;
 use strandline_python_source::{ClusterSource, SourceHandle};
-
-/// Closes the clients of a cluster if it fails, because they would wait for its brokers forever.
-pub(super) fn close_clients_if_lost(local: &Arc<LocalCluster>, source: &Arc<ClusterSource>) -> PyResult<()> {
-    let (failed, source) = (local.failed(), Arc::downgrade(source));
-    runtime::handle()?.spawn(async move {
-        if let Some(cause) = failed.await
-            && let Some(source) = source.upgrade()
-        {
-            source.fail(&cause).await;
-        }
-    });
-    Ok(())
-}
 
 /// Returns the data directories, unless the settings configure retention.
 pub(super) fn dirs_with_default_retention(settings: &BrokerSettings) -> Vec<String> {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use strandline_common::blocking::in_place;
-use strandline_common::os::{FileExt, sync_dir};
+use strandline_common::os::{CloseOnFork, FileExt, sync_dir};
 #[cfg(unix)]
 use unix as system;
 #[cfg(windows)]
@@ -137,9 +137,10 @@ impl FileSystem for RealFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let close_on_fork = CloseOnFork::file(&file);
         system::lock(&file)?;
         let dir = path.parent().unwrap_or(Path::new(".")).to_owned();
-        Ok(Box::new(RealFileLock { file, dir }))
+        Ok(Box::new(RealFileLock { _close_on_fork: close_on_fork, file, process: std::process::id(), dir }))
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
@@ -153,16 +154,21 @@ impl FileSystem for RealFs {
 
 #[derive(Debug)]
 struct RealFileLock {
+    _close_on_fork: CloseOnFork,
     file: fs::File,
+    /// The process that took the lock.
+    process: u32,
     /// What is synced if the system has no `syncfs`.
     #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
     dir: PathBuf,
 }
 
-#[cfg(windows)]
 impl Drop for RealFileLock {
     fn drop(&mut self) {
-        system::unlock(&self.file);
+        // Closing the file is not enough while a child shares its descriptor. The child must not unlock it.
+        if self.process == std::process::id() {
+            system::unlock(&self.file);
+        }
     }
 }
 

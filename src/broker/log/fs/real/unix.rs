@@ -87,6 +87,11 @@ pub(super) fn lock(file: &fs::File) -> io::Result<()> {
     Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
+pub(super) fn unlock(file: &fs::File) {
+    // If this fails, closing the last descriptor releases the lock.
+    let _ = rustix::fs::flock(file, FlockOperation::Unlock);
+}
+
 /// Returns the holder of a file's lock. `written` returns the name in the file.
 pub(super) fn lock_holder(file: &fs::File, written: impl FnOnce() -> String) -> io::Result<Option<String>> {
     // Our own lock can only be tested by trying to take it. This comes first, because on macOS the query below sees

@@ -5,11 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use strandline_log::fs::RealFs;
-use tempfile::TempDir;
 
 const PREFIX: &str = "strandline-";
 
-/// A folder that is deleted when it is closed or dropped.
+/// A directory that only its OS user can access, and that is deleted when it is closed or dropped.
+#[derive(Debug)]
 pub struct TemporaryDir {
     path: PathBuf,
     is_closed: bool,
@@ -23,7 +23,11 @@ impl TemporaryDir {
 
     /// Creates a temporary folder in `parent`.
     pub fn inside(parent: &Path) -> io::Result<TemporaryDir> {
-        Ok(TemporaryDir { path: TempDir::with_prefix_in(PREFIX, parent)?.keep(), is_closed: false })
+        let mut builder = tempfile::Builder::new();
+        builder.prefix(PREFIX);
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        Ok(TemporaryDir { path: builder.tempdir_in(parent)?.keep(), is_closed: false })
     }
 
     /// Returns the path of the folder.

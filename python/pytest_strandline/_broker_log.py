@@ -1,0 +1,19 @@
+"""Delivers queued broker log lines while pytest is still capturing the log of a failed test."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator
+from typing import Any
+
+import pytest
+
+
+@pytest.hookimpl(hookwrapper=True, trylast=True)
+def pytest_runtest_call() -> Generator[None, Any, None]:
+    """Flush the log if the test has failed."""
+    outcome = yield
+    # A test run that does not use Strandline must not import it.
+    native = sys.modules.get("strandline._strandline")
+    if outcome.excinfo and native is not None:
+        native._flush_log()

@@ -1,0 +1,89 @@
+//! The permanent failure of an embedded cluster, which closes its clients and is raised by their calls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use strandline_python_runtime::{self as runtime, errors};
+use tokio::sync::watch;
+
+use crate::ClusterSource;
+
+/// Holds the cause of a cluster's failure, for objects that may outlive their [`ClusterSource`]. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct FailureCheck(watch::Sender<Option<Arc<str>>>);
+
+impl FailureCheck {
+    /// Raises `ClusterFailedError` if the cluster has failed.
+    pub fn check(&self) -> PyResult<()> {
+        self.cause().map_or(Ok(()), |cause| Err(errors::cluster_failed(cause.to_string())))
+    }
+
+    /// Returns the exception for the use of a closed client: the cluster's failure, if there is one.
+    pub fn closed_error(&self, client: &str) -> PyErr {
+        self.check().err().unwrap_or_else(|| errors::closed(client))
+    }
+
+    /// Returns the cause, if the cluster has failed.
+    pub fn cause(&self) -> Option<Arc<str>> {
+        self.0.borrow().clone()
+    }
+}
+
+/// Raises if a producer has lost records to its cluster's failure.
+pub type UnsentCheck = Box<dyn FnOnce() -> PyResult<()> + Send>;
+
+impl ClusterSource {
+    /// Raises `ClusterFailedError` if the cluster has failed.
+    pub fn check_failure(&self) -> PyResult<()> {
+        self.failure.check()?;
+        let cause = self.brokers.as_ref().and_then(|brokers| brokers.local.failure());
+        cause.map_or(Ok(()), |cause| Err(errors::cluster_failed(cause)))
+    }
+
+    /// Returns the cluster's failure state.
+    pub fn failure(&self) -> &FailureCheck {
+        &self.failure
+    }
+
+    /// Adds a producer's check to [`ClusterSource::raise_unsent`].
+    pub fn add_unsent_check(&self, check: UnsentCheck) {
+        self.unsent.lock().push(check);
+    }
+
+    /// Raises `ClusterFailedError` if a producer has lost records, and has not raised that itself.
+    pub fn raise_unsent(&self) -> PyResult<()> {
+        let unsent = std::mem::take(&mut *self.unsent.lock());
+        unsent.into_iter().try_for_each(|check| check())
+    }
+
+    /// Closes all clients, because they would wait for the brokers forever. Pending calls fail with `cause`.
+    pub(crate) fn fail(self: Arc<Self>, cause: &str) {
+        if self.failure.cause().is_some() {
+            return;
+        }
+        self.clients.set_cause(cause);
+        self.failure.0.send_replace(Some(cause.into()));
+        tokio::spawn(async move { self.close(Duration::ZERO).await });
+    }
+
+    /// Fails this source when its embedded brokers fail.
+    pub(crate) fn watch_brokers(self: &Arc<Self>) -> PyResult<()> {
+        let Some(brokers) = &self.brokers else { return Ok(()) };
+        let failed = brokers.local.failed();
+        let source = Arc::downgrade(self);
+        let mut state = self.failure.0.subscribe();
+
+        runtime::handle()?.spawn(async move {
+            let cause = tokio::select! {
+                cause = failed => cause,
+                // The source has failed already, or was dropped.
+                _ = state.changed() => None,
+            };
+            if let Some((source, cause)) = source.upgrade().zip(cause) {
+                source.fail(&cause);
+            }
+        });
+        Ok(())
+    }
+}

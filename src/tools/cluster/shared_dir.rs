@@ -1,0 +1,237 @@
+//! A data directory that several processes share: finds its brokers, or starts them in this process.
+//!
+//! ```text
+//! .open.lock       locked while a process looks for the brokers or starts them; also identifies the directory
+//! .unconfigured    exists from before a new directory's first startup until its retention setting is stored
+//! ```
+//!
+//! Crash: the operating system releases a process's locks, and the next process recovers the logs like any restarted
+//! broker. If `.unconfigured` remains, that process stores the retention setting.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use strandline_admin::Admin;
+use strandline_admin::configs::{ConfigChange, ConfigResource};
+use strandline_broker::BrokerStartError;
+use strandline_client::{ClientError, ConnectionFactory};
+use strandline_common::blocking::in_place;
+use strandline_common::ids::NodeId;
+use strandline_config::{ConfigScope, ConfigValues};
+use strandline_log::StorageError;
+use strandline_log::dir::{LOCK, make_root};
+use strandline_log::fs::pinned::{DirectoryLost, PinnedDirFs};
+use strandline_log::fs::{File, FileSystem, OpenMode, RealFs};
+use strandline_log::meta_properties::MetaProperties;
+use strandline_security::ClientSecurity;
+use tokio::runtime::Handle;
+
+use super::owner::{self, DirectoryOwner};
+use super::{BrokerSettings, ClusterAccess, LocalCluster, LocalError, StartError};
+
+const OPEN_LOCK: &str = ".open.lock";
+const UNCONFIGURED: &str = ".unconfigured";
+const HOST: &str = "127.0.0.1";
+
+/// Identifies a shared directory on this machine, wherever it is moved. A copy has another ID.
+pub type SharedDirId = (u64, u64);
+
+/// The running brokers of a directory, each with its log directory.
+pub type DirectoryOwners = Vec<(PathBuf, DirectoryOwner)>;
+
+/// The result of looking for a directory's brokers.
+#[derive(Debug)]
+pub enum BrokerLookup {
+    /// They are running.
+    Running(DirectoryOwners),
+    /// The lookup has started them in this process.
+    Started(Arc<LocalCluster>, DirectoryOwners),
+    /// Another process is starting them, or looking for them.
+    Busy,
+    /// None is running, and the caller did not ask to start them.
+    Stopped,
+}
+
+/// An open shared directory.
+#[derive(Debug)]
+pub struct SharedDir {
+    path: PathBuf,
+    id: SharedDirId,
+    fs: Arc<PinnedDirFs>,
+    /// Keeps a replacement from reusing the ID.
+    _lock_file: Arc<dyn File>,
+}
+
+impl SharedDir {
+    /// Opens the directory at an absolute path, and creates it if it is missing.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn create(path: &Path) -> io::Result<SharedDir> {
+        make_root(&*RealFs::shared(), path)?;
+        SharedDir::open(path, OpenMode::Create)
+    }
+
+    /// Opens the directory that another process has opened, if this process finds it at the same path.
+    pub fn reopen(path: &Path, id: SharedDirId) -> Option<SharedDir> {
+        SharedDir::open(path, OpenMode::Read).ok().filter(|dir| dir.id == id)
+    }
+
+    fn open(path: &Path, mode: OpenMode) -> io::Result<SharedDir> {
+        let fs = PinnedDirFs::new(RealFs::shared(), path, OPEN_LOCK);
+        let lock_file = fs.open(&path.join(OPEN_LOCK), mode)?;
+        Ok(SharedDir { path: path.to_owned(), id: fs.pin()?, fs, _lock_file: lock_file })
+    }
+
+    /// Returns the path at which it was opened.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns its ID.
+    pub fn id(&self) -> SharedDirId {
+        self.id
+    }
+
+    /// Checks that the directory is still at its path.
+    ///
+    /// # Errors
+    /// It was moved, replaced or deleted.
+    pub fn check(&self) -> Result<(), DirectoryLost> {
+        self.fs.check()
+    }
+
+    /// Looks for the directory's brokers once. With `may_start`, starts them if none is running.
+    ///
+    /// # Errors
+    /// The directory cannot be read, or its brokers fail to start.
+    pub fn find_or_start(&self, may_start: bool) -> BoxFuture<'_, Result<BrokerLookup, LocalError>> {
+        Box::pin(async move {
+            let _turn = match self.fs.lock(&self.path.join(OPEN_LOCK)) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(BrokerLookup::Busy),
+                lock => lock.map_err(|error| self.io_error(error))?,
+            };
+
+            let log_dirs = in_place(|| self.log_dirs()).map_err(|error| self.io_error(error))?;
+            for log_dir in &log_dirs {
+                if self.fs.lock_holder(&log_dir.join(LOCK)).map_err(|error| self.io_error(error))?.is_some() {
+                    let owners = owners_of(&log_dirs);
+                    return Ok(if owners.is_empty() { BrokerLookup::Busy } else { BrokerLookup::Running(owners) });
+                }
+            }
+            if !may_start {
+                return Ok(BrokerLookup::Stopped);
+            }
+
+            match self.start(log_dirs.len()).await {
+                Ok(cluster) => Ok(BrokerLookup::Started(Arc::new(cluster), owners_of(&log_dirs))),
+                // `Cluster` and `strandline serve` do not wait for their turn.
+                Err(LocalError::Start {
+                    source: StartError::Open(BrokerStartError::Log(StorageError::Locked { .. })),
+                    ..
+                }) => Ok(BrokerLookup::Busy),
+                Err(error) => Err(error),
+            }
+        })
+    }
+
+    /// Returns the directory itself, or the subdirectory of each broker if there are several.
+    fn log_dirs(&self) -> io::Result<Vec<PathBuf>> {
+        let mut log_dirs = Vec::new();
+        for entry in self.fs.list(&self.path)? {
+            let log_dir = self.path.join(&entry.name);
+            if entry.name.starts_with("broker-") && MetaProperties::is_in(&*self.fs, &log_dir) {
+                log_dirs.push(log_dir);
+            }
+        }
+
+        log_dirs.sort_unstable();
+        Ok(if log_dirs.is_empty() { vec![self.path.clone()] } else { log_dirs })
+    }
+
+    async fn start(&self, brokers: usize) -> Result<LocalCluster, LocalError> {
+        let marker = self.path.join(UNCONFIGURED);
+        if brokers == 1 && !MetaProperties::is_in(&*self.fs, &self.path) {
+            self.fs.open(&marker, OpenMode::Create).map_err(|error| self.io_error(error))?;
+        }
+        let is_unconfigured = self.fs.stat(&marker).map_err(|error| self.io_error(error))?.is_some();
+
+        let settings = self.settings([0, 0]);
+        let cluster = match NodeId::try_from(brokers).unwrap_or(NodeId::MAX) {
+            1 => self.start_single(&settings).await?,
+            count => LocalCluster::start(&settings, count, (HOST, 0), &self.path).await?,
+        };
+
+        if is_unconfigured {
+            let stored = store_unlimited_retention(&cluster, settings).await.map_err(LocalError::Client);
+            if let Err(error) = stored.and_then(|()| self.fs.remove_file(&marker).map_err(|error| self.io_error(error)))
+            {
+                cluster.kill_all().await;
+                return Err(error);
+            }
+        }
+        Ok(cluster)
+    }
+
+    /// Prefers the previous broker's ports, so that clients that know only its address can reconnect.
+    async fn start_single(&self, on_free_ports: &BrokerSettings) -> Result<LocalCluster, LocalError> {
+        let previous = owner::last_published(&self.path).filter(|owner| owner.shared_dir == Some(self.id));
+        let addresses = previous.map(|owner| owner.addresses()).unwrap_or_default();
+
+        let mut ports = [0, 0];
+        for (port, address) in ports.iter_mut().zip(addresses) {
+            // A broker would wait for a port that is in use.
+            if let Some((_, previous_port)) = address
+                && on_free_ports.transport.bind(HOST, previous_port).await.is_ok()
+            {
+                *port = previous_port;
+            }
+        }
+
+        match LocalCluster::alone(self.settings(ports)).await {
+            Err(LocalError::Start { source: StartError::Bind { .. }, .. }) => {
+                LocalCluster::alone(on_free_ports.clone()).await
+            }
+            result => result,
+        }
+    }
+
+    fn settings(&self, [port, registry_port]: [u16; 2]) -> BrokerSettings {
+        let mut settings = BrokerSettings::new().with_metrics().with_file_system(self.fs.clone());
+        settings.shared_dir = Some(self.id);
+        settings.set_data_dir(&self.path);
+        settings.set("group.initial.rebalance.delay.ms", "0");
+        settings.set("listeners", &format!("PLAINTEXT://{HOST}:{port}"));
+        settings.set("schema.registry.listener", &format!("PLAINTEXT://{HOST}:{registry_port}"));
+        ClusterAccess::open().protect_controllers(&mut settings);
+        settings
+    }
+
+    fn io_error(&self, source: io::Error) -> LocalError {
+        LocalError::DataDir { path: self.path.clone(), source }
+    }
+}
+
+fn owners_of(log_dirs: &[PathBuf]) -> DirectoryOwners {
+    log_dirs.iter().filter_map(|log_dir| Some((log_dir.clone(), DirectoryOwner::of(log_dir)?))).collect()
+}
+
+async fn store_unlimited_retention(cluster: &LocalCluster, settings: BrokerSettings) -> Result<(), ClientError> {
+    let connector = ConnectionFactory {
+        transport: settings.transport,
+        clock: settings.socket_clock,
+        runtime: Handle::current(),
+        tokens: None,
+        security: ClientSecurity::default(),
+    };
+    let servers = cluster.bootstrap_servers();
+    let (values, _) = ConfigValues::client(ConfigScope::Admin, [("bootstrap.servers", servers.as_str())])?;
+    let admin = Admin::new(connector, &values)?;
+
+    let change = ConfigChange::Set("log.retention.ms".to_owned(), "-1".to_owned());
+    let results = admin.alter_configs(&[(ConfigResource::Broker(None), vec![change])], false).await;
+    admin.close();
+    results?.into_iter().try_for_each(|(_, result)| result)
+}
