@@ -235,7 +235,11 @@ fn outcome<T>(
     if code == ErrorCode::NONE {
         return Ok(value);
     }
-    Err(ClientError::with_message(code, context(), message.map(|message| &**message)).for_request(api))
+    let message = message.map(|message| &**message);
+    let error = ClientError::with_message(code, context(), message);
+    // A broker may name a permission on another resource, such as a topic that a config refers to.
+    let names_permission = message.is_some_and(|text| text.contains(" permission on "));
+    Err(if names_permission { error } else { error.for_request(api) })
 }
 
 /// Returns the error for an item that the response lacks.
@@ -284,6 +288,17 @@ mod tests {
         while_time_passes(&clock, admin.delete_topics(&["t".to_owned()])).await.unwrap();
         assert_eq!(broker.count(ApiKey::DeleteTopics), 0);
         assert_eq!(controller.count(ApiKey::DeleteTopics), 1);
+    }
+
+    #[test]
+    fn a_denial_names_one_permission() {
+        for (message, names_create) in
+            [("Authorization failed.", true), ("it requires the READ permission on u", false)]
+        {
+            let code = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+            let error = outcome(ApiKey::CreateTopics, code, Some(&message.into()), String::new, ()).unwrap_err();
+            assert_eq!(error.to_string().contains("CREATE permission"), names_create);
+        }
     }
 
     #[tokio::test]
