@@ -11,6 +11,7 @@ const ABSENT_PEER_WARNINGS: &[&str] = &[
     "cannot reach a controller",
     "fencing a broker: its port is closed",
     "no active controller is known",
+    "rejected a quorum request: this controller is the only voter",
     "resigning as the quorum's leader",
 ];
 

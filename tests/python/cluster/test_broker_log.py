@@ -34,6 +34,7 @@ def test_a_lost_partition_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFix
     "options",
     [
         {"schema_registry": True, "iceberg": True},
+        {"brokers": 2},
         {"brokers": 3},
         {"tls": True, "users": {"ann": "secret"}, "acls": []},
         {"isolation": "process"},
