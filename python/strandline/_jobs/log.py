@@ -214,7 +214,7 @@ class StateLog(Generic[StateT]):
         try:
             policy = topics.once_known(self.client.topic(topic).configs, self.pause)["cleanup.policy"].value
         except errors.TopicAuthorizationFailedError:
-            topic_configs.warn_once(self.client.bootstrap_servers, topic, topic_configs.STATE_CHECK)
+            topic_configs.warn_once(self.client, topic, topic_configs.STATE_CHECK)
             return
         if policy != "compact":
             sentence = f"cleanup.policy of topic {topic} is {policy}: it must be compact"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from functools import lru_cache
 from itertools import combinations
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -17,6 +16,7 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # The errors with which brokers and managed services reject a topic config.
 REJECTIONS = (errors.PolicyViolationError, errors.InvalidConfigError, errors.InvalidRequestError)
+_logged_checks: set[tuple[str, str, str]] = set()
 
 
 class TopicConfigs(NamedTuple):
@@ -73,7 +73,7 @@ def configs_for_check(client: Connected, topic: str, check: str) -> dict[str, st
     except errors.UnknownTopicOrPartitionError:
         return {}
     except errors.TopicAuthorizationFailedError:
-        warn_once(client.bootstrap_servers, topic, check)
+        warn_once(client, topic, check)
         return {}
     return {name: entry.value for name, entry in entries.items() if entry.value is not None}
 
@@ -83,7 +83,9 @@ def warn_of_skipped_check(topic: str, check: str) -> None:
     LOG.warning("cannot check %s: grant DESCRIBE_CONFIGS on topic %s", check, topic)
 
 
-@lru_cache(maxsize=1024)
-def warn_once(_bootstrap_servers: str, topic: str, check: str) -> None:
+def warn_once(client: Connected, topic: str, check: str) -> None:
     """Log a skipped check once per cluster and topic, although jobs repeat it at each attempt or micro-batch."""
-    warn_of_skipped_check(topic, check)
+    key = (client.bootstrap_servers, topic, check)
+    if key not in _logged_checks:
+        _logged_checks.add(key)
+        warn_of_skipped_check(topic, check)
