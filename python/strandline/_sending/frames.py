@@ -11,7 +11,7 @@ import json
 import math
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from itertools import chain
@@ -454,14 +454,29 @@ def _plain(series: pandas.Series) -> pyarrow.Array:
 
 
 def _of_dataset(dataset: pyarrow.dataset.Dataset) -> pyarrow.RecordBatchReader:
-    """Stream a dataset. The default readahead buffers far more batches than a producer can use."""
-    return dataset.scanner(batch_readahead=1, fragment_readahead=1).to_reader()
+    """Stream a dataset. With threads, readahead or pre-buffering, pyarrow loads whole files ahead of a slow reader."""
+    import pyarrow as pa
+    import pyarrow.dataset as ds
+
+    def batches() -> Iterator[pyarrow.RecordBatch]:
+        with ExitStack() as restore:
+            if isinstance(getattr(dataset, "format", None), ds.ParquetFileFormat):
+                # New options would lose the dataset's other settings, such as its decryption keys.
+                options = dataset.format.default_fragment_scan_options
+                restore.callback(setattr, options, "pre_buffer", options.pre_buffer)
+                options.pre_buffer = False
+            yield from dataset.to_batches(use_threads=False, batch_readahead=0, fragment_readahead=1)
+
+    return pa.RecordBatchReader.from_batches(dataset.schema, batches())
 
 
 def _of_lazy_frame(query: polars.LazyFrame) -> pyarrow.RecordBatchReader:
     """Stream the result of a query, which starts when the first batch is requested."""
     import polars as pl
 
+    # Earlier versions end the stream silently if the query fails.
+    if tuple(map(int, pl.__version__.split(".")[:2])) < (1, 37):
+        raise TypeError("streaming a LazyFrame needs polars 1.37: upgrade, or call collect() and send the result")
     pa = needs("pyarrow", "send_table of a LazyFrame")
     empty = pl.DataFrame(schema=query.collect_schema())
     check_names(empty, None)

@@ -2,6 +2,9 @@
 
 import asyncio
 import datetime as dt
+import os
+import subprocess
+import sys
 from collections.abc import Callable
 from decimal import Decimal
 from pathlib import Path
@@ -41,6 +44,28 @@ def test_a_lazy_table_is_written_like_its_dataframe(
     asyncio.run(send())
     records = topic.scan(columns=["key", "value"]).to_pyarrow().to_pylist()
     assert records == records[:rows] * 3
+
+
+PRINT_PEAK_MEMORY = """
+import sys, pyarrow as pa, pyarrow.dataset as ds, strandline as sl
+with sl.Cluster() as cluster, cluster.producer() as producer:
+    assert producer.send_table("blobs", ds.dataset(sys.argv[1]), value="blob").rows == 4000
+print(pa.default_memory_pool().max_memory())
+"""
+
+
+def test_a_dataset_is_not_loaded_into_memory(tmp_path: Path) -> None:
+    path = tmp_path / "blobs.parquet"
+    pl.DataFrame({"blob": [os.urandom(10_000) for _ in range(4000)]}).write_parquet(path, row_group_size=50)
+    peak = int(subprocess.check_output([sys.executable, "-c", PRINT_PEAK_MEMORY, path]))
+    assert peak < path.stat().st_size / 2
+
+
+def test_the_lazy_forms_of_a_scan_can_be_sent(producer: sl.Producer, topic: sl.Topic) -> None:
+    producer.send(topic, {"n": 1}).result()
+    scan = topic.scan(value_format="json", columns=["n"])
+    assert producer.send_table(topic, scan.dataset()).rows == 1
+    assert producer.send_table(topic, scan.scan_polars()).rows == 1
 
 
 def test_a_failing_query_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
