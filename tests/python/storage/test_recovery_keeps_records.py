@@ -38,7 +38,7 @@ def test_a_small_log_is_synced_by_age(tmp_path: Path) -> None:
 
     assert "offsets 3 to 3 are damaged" in verify(tmp_path).stdout
     with sl.Cluster(tmp_path) as cluster:
-        assert cluster.topic("orders").latest_offsets() == {0: 20}
+        assert cluster.topic("orders").latest_offsets() == [20]
 
 
 def test_an_unsynced_tail_is_reported_and_set_aside(tmp_path: Path) -> None:
@@ -52,7 +52,7 @@ def test_an_unsynced_tail_is_reported_and_set_aside(tmp_path: Path) -> None:
     assert report.returncode == 1
     assert "will not serve, starting at offset 3" in report.stderr
     with sl.Cluster(tmp_path) as cluster:
-        assert cluster.topic("orders").latest_offsets() == {0: 3}
+        assert cluster.topic("orders").latest_offsets() == [3]
     assert segment.read_bytes() + segment.with_suffix(".log.set-aside").read_bytes() == content
     assert verify(tmp_path).returncode == 0
 
