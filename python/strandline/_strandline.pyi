@@ -4719,9 +4719,10 @@ class _Scannable:
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------
@@ -4787,9 +4788,10 @@ class _Scannable:
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------
@@ -4853,9 +4855,10 @@ class _Scannable:
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------
@@ -4966,9 +4969,10 @@ class _Scannable:
             Raise `OffsetOutOfRangeError` if the topic lacks the offsets in `start`, `end` or `within`.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
-        progress : bool or callable, default False
+        progress : bool or callable, optional
             Pass `True` to show a progress bar (requires tqdm), or a function to be called as
-            `progress(offsets_read, total)` after each batch.
+            `progress(offsets_read, total)` after each batch. By default, terminals and notebooks show
+            progress after one second.
 
         Returns
         -------

@@ -28,8 +28,6 @@ _SHARED: dict[int, Any] = {}
 _OPTIONS = ("params", "partitions", "columns", "key_format", "value_format", "schema", "parse_dates", "errors")
 # The table that takes the place of SHOW TABLES.
 _LISTING = "__strandline_tables"
-# The rows per batch of a table that is only counted.
-_COUNT_BLOCK_ROWS = 1 << 20
 
 
 def sql(
@@ -175,13 +173,8 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
 
-    if columns is not None and not columns and scan.columns:
-        # A query such as count(*) needs only the number of rows, which the batch headers contain.
-        pa = needs("pyarrow", "sql")
-        block = pa.record_batch({scan.columns[0][0]: pa.nulls(_COUNT_BLOCK_ROWS)})
-        blocks, rest = divmod(scan.count(), _COUNT_BLOCK_ROWS)
-        return pa.Table.from_batches([block] * blocks + [block[:rest]])
-    scan, table = reading.held_for_queries(reading.for_names(scan, columns))
+    needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
+    scan, table = reading.held_for_queries(needed)
     if alike := next(alike_names(reading.schema(scan)), None):
         warnings.warn(
             f"DuckDB ignores case, so {alike[1]} of {scan.topic} refers to the column {alike[0]}", stacklevel=4

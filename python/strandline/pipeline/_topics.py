@@ -13,7 +13,7 @@ from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import lineage_of
 from strandline._jobs.topic_configs import COMPACTED, TopicConfigs, configs_for_check
-from strandline._jobs.topics import exists
+from strandline._jobs.topics import ends as log_ends
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._watermarks import Mark, topic_of
 
@@ -29,7 +29,11 @@ _WATERMARK_CONFIGS = TopicConfigs(COMPACTED, tuning={"segment.bytes": str(1 << 2
 
 def has_records(client: Connected, topic: str) -> bool:
     """Return whether a topic exists and its log is not empty."""
-    return exists(client, topic) and client.topic(topic).earliest_offsets() != client.topic(topic).latest_offsets()
+    try:
+        log = client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted")
+    except errors.UnknownTopicOrPartitionError:
+        return False
+    return any(first < end for first, end in log._ranges.values())
 
 
 def retention_of(client: Connected, topic: str) -> int | None:
@@ -120,7 +124,7 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None
     scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
-    began = writer.once_known(lambda: client.topic(marks).latest_offsets()[0])
+    began = writer.once_known(lambda: log_ends(client.topic(marks))[0])
     lineage = lineage_of(client, scan)
     # After a failover, the offsets of the saved mark may have other records.
     if (

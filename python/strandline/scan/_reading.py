@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 # The largest scan that is read once more to fix its types for queries.
 _CHECKED_BYTES = 256 << 20
+# The rows per batch of a table that is only counted.
+_COUNT_BLOCK_ROWS = 1 << 20
 
 
 def batches(scan: NativeScan, views: bool, progress: Progress = False) -> Iterator[NativeBatch]:
@@ -56,6 +58,8 @@ def for_queries(scan: NativeScan) -> NativeScan:
 
 def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None]:
     """Return the scan of `for_queries`, and also its rows if they were read for that and take little memory."""
+    if not scan.columns:
+        return scan, _placeholder_rows(scan.count())
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
     module = needs("pyarrow", "sql")
@@ -68,6 +72,15 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None
     if reader.outgrown:
         return scan.widened(), None
     return scan, module.Table.from_batches(held, schema(scan)) if size <= _CHECKED_BYTES else None
+
+
+def _placeholder_rows(count: int) -> pyarrow.Table:
+    """Return a table that takes no memory, for a query such as count(*). DuckDB requires at least one column."""
+    module = needs("pyarrow", "sql")
+    block = module.record_batch({"row": module.nulls(_COUNT_BLOCK_ROWS)})
+    blocks, rest = divmod(count, _COUNT_BLOCK_ROWS)
+    rows: pyarrow.Table = module.Table.from_batches([block] * blocks + [block[:rest]])
+    return rows
 
 
 def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:

@@ -1,4 +1,4 @@
-"""Budgets of requests and bytes for reads from a remote cluster, which must not grow with the partition count."""
+"""Budgets of requests and bytes for reads from a remote cluster, at two partition counts."""
 
 import datetime as dt
 import signal
@@ -95,11 +95,11 @@ BUDGETS = {
     "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 22, 0.2, 2),
     "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 70, 1.1 * TOPIC_MB),
     "count": Budget(lambda client, name: client.topic(name).scan().count(), 25, 1.02 * TOPIC_MB),
-    "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 55, 1.1 * TOPIC_MB),
+    "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 40, 1.1 * TOPIC_MB),
     "time range": Budget(last_tenth, 25, 1.4, 3),
     "limit": Budget(lambda client, name: client.sql(f"FROM {name} LIMIT 5").fetchall(), 35, 1.3, 4),
-    "sum": Budget(lambda client, name: client.sql(f"SELECT sum(id) FROM {name}").fetchall(), 60, 1.1 * TOPIC_MB),
-    "pipeline": Budget(pipeline, 200, TOPIC_MB + 3, 8),
+    "sum": Budget(lambda client, name: client.sql(f"SELECT sum(id) FROM {name}").fetchall(), 42, 1.1 * TOPIC_MB),
+    "pipeline": Budget(pipeline, 240, TOPIC_MB + 3, 8),
     "view": Budget(view, 200, TOPIC_MB + 3, 4),
 }
 

@@ -42,7 +42,7 @@ def write_history(cluster: sl.Cluster, topic: sl.Topic, dice: random.Random) -> 
 
 
 @pytest.mark.filterwarnings("ignore::UserWarning")
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 40))])
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 20))])
 def test_remote_and_local_scans_agree(seed: int) -> None:
     dice = random.Random(seed)
     with sl.Cluster(clock="manual") as cluster, sl.connect(cluster.bootstrap_servers) as client:

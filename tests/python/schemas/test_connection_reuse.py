@@ -12,7 +12,8 @@ SCHEMA = {"type": "record", "name": "Row", "fields": [{"name": "n", "type": "lon
 
 
 @pytest.mark.parametrize("closes_silently", [False, True])
-def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, topic: sl.Topic, closes_silently: bool) -> None:
+def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, closes_silently: bool) -> None:
+    topic = cluster.create_topic(f"connection-reuse-{closes_silently}")
     ports = []
 
     class Registry(BaseHTTPRequestHandler):
