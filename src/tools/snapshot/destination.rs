@@ -8,8 +8,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use strandline_log::dir::CLEAN_SHUTDOWN;
 pub use strandline_log::dir::WAREHOUSE;
+use strandline_log::dir::{CLEAN_SHUTDOWN, LOCK};
 use strandline_log::fs::{DirEntry, FileLock, FileSystem, FsyncMode, SharedFs};
 use strandline_log::meta_properties::{self, INCOMPLETE};
 
@@ -45,7 +45,7 @@ fn is_written(DirEntry { name, is_dir }: &DirEntry) -> bool {
         }
         false => {
             let name = name.trim_end_matches(".tmp");
-            name.ends_with("-checkpoint") || [meta_properties::FILE, CLEAN_SHUTDOWN].contains(&name)
+            name.ends_with("-checkpoint") || [meta_properties::FILE, CLEAN_SHUTDOWN, LOCK].contains(&name)
         }
     }
 }
