@@ -183,7 +183,8 @@ class Export(BaseJob[JobStatus]):
             chosen = dict(columns) if isinstance(columns, Mapping) else convert.names("columns", columns)
         options = {}
         for option, value in (storage_options or {}).items():
-            options[option] = str(value).lower() if isinstance(value, bool) else str(value)
+            text = str(value).lower() if isinstance(value, bool) else str(value)
+            options[option] = convert.store_option(option, text)
         self._spec = ExportSpec(
             name=name,
             topic=convert.topic("topic", topic),

@@ -47,6 +47,12 @@ impl Convert {
         kinds::path(name, value).map(PathBuf::into_os_string)
     }
 
+    /// Return the value of an object store option, resolved if it names a file.
+    #[staticmethod]
+    fn store_option(name: &str, value: &str) -> PyResult<String> {
+        Ok(strandline_python_runtime::paths::resolve_config(name, value)?)
+    }
+
     /// Return one or more paths.
     #[staticmethod]
     fn paths(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Vec<OsString>> {

@@ -305,7 +305,7 @@ def test_settings_may_be_the_first_argument(cluster: sl.Cluster, topic: sl.Topic
 def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
     assert Path(convert.path("it", "~/data")) == home / "data"
     Path("~/data").mkdir(parents=True)
-    assert convert.path("it", "~/data") == "~/data"
+    assert Path(convert.path("it", "~/data")) == Path.cwd() / "~/data"
 
 
 @pytest.mark.usefixtures("home")
