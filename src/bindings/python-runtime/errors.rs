@@ -14,6 +14,7 @@ use strandline_broker::BrokerStartError;
 use strandline_client::ClientError;
 use strandline_cluster::{LocalError, StartError};
 use strandline_config::ConfigError;
+use strandline_log::fs::pinned::DIRECTORY_LOST;
 use strandline_log::{ReadError, StorageError};
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -94,6 +95,15 @@ fn client_with_message(error: &ClientError, sentence: String) -> PyErr {
 /// Creates the exception for an embedded cluster that has failed permanently.
 pub fn cluster_failed(sentence: String) -> PyErr {
     named(&names::errors::ClusterFailedError, sentence)
+}
+
+/// Creates the exception for brokers that did not stop cleanly. A broker in a child process reports only a message.
+pub fn unclean_stop(message: String) -> PyErr {
+    if message.contains(DIRECTORY_LOST) {
+        cluster_failed(message)
+    } else {
+        coded(ErrorCode::KAFKA_STORAGE_ERROR, message)
+    }
 }
 
 /// Converts an error of a schema registry.

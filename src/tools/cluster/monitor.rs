@@ -1,12 +1,15 @@
 //! Kills a broker that cannot continue safely.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_broker::Broker;
 use strandline_common::clock::SharedClock;
+use strandline_common::ids::Timestamp;
 use strandline_common::supervisor::Supervisor;
-use strandline_log::fs::pinned::PinnedDirFs;
+use strandline_log::fs::FileSystem;
+use strandline_log::fs::pinned::{DirectoryLost, PinnedDirFs};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -61,18 +64,60 @@ pub(super) fn kill_on_failure(
 
 /// Waits until the data directory is moved, replaced or deleted. Returns `None` if the broker stops first.
 fn directory_lost(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     data_dir: Arc<PinnedDirFs>,
     clock: SharedClock,
 ) -> impl Future<Output = Option<String>> + use<> {
     let shutdown = broker.node().shutdown.clone();
+    let broker = Arc::downgrade(broker);
     async move {
+        let mut recent_times = [None; 2];
         loop {
             shutdown.unless_begun(clock.sleep(DIRECTORY_CHECK_INTERVAL)).await?;
             let data_dir = data_dir.clone();
-            if let Err(loss) = shutdown.blocking(move || data_dir.check()).await? {
-                return Some(loss.to_string());
+            let broker = broker.upgrade()?;
+            match shutdown.blocking(move || check_directories(&broker, &data_dir, recent_times)).await? {
+                Ok(modified) => recent_times = [recent_times[1], modified],
+                Err(loss) => return Some(loss.to_string()),
             }
         }
     }
+}
+
+/// Checks the data directory, and its partitions if it has changed since either of the last two checks. One is not enough,
+/// because two changes can share a timestamp. Returns its modification time.
+fn check_directories(
+    broker: &Broker,
+    data_dir: &PinnedDirFs,
+    recent_times: [Option<Timestamp>; 2],
+) -> Result<Option<Timestamp>, DirectoryLost> {
+    let modified = data_dir.stat(broker.replicas().root()).ok().flatten().map(|stat| stat.modified);
+    data_dir.check()?;
+
+    if recent_times != [modified; 2]
+        && let Some(loss) = find_lost_partition(broker, data_dir)
+    {
+        return Err(data_dir.fail(loss));
+    }
+    Ok(modified)
+}
+
+/// Finds an open partition whose directory is gone, so that appends to its open files would be acknowledged and lost.
+/// With several brokers, the scrub reports that as damage instead, and another replica repairs it.
+fn find_lost_partition(broker: &Broker, data_dir: &PinnedDirFs) -> Option<DirectoryLost> {
+    if broker.controller().read(|image| image.brokers().count()) > 1 {
+        return None;
+    }
+
+    let root = broker.replicas().root();
+    let names: HashSet<String> = data_dir.list(root).ok()?.into_iter().map(|entry| entry.name).collect();
+    for partition in broker.replicas().all_open() {
+        let name = partition.id().to_string();
+        let is_missing = !names.contains(&name) && matches!(data_dir.stat(&root.join(&name)), Ok(None));
+        // The broker closes a partition before it removes the directory itself.
+        if is_missing && !partition.is_closed() {
+            return Some(DirectoryLost::Partition(root.join(name)));
+        }
+    }
+    None
 }

@@ -277,6 +277,7 @@ impl BoundBroker {
             // An object store may be unavailable for minutes.
             () = &mut stopped, if settings.is_in_bucket() => return Err(StartError::Stopped),
         };
+        data_dir.watch_for_overwrite();
         let address = address(&clients, &controllers);
         let http_address = http.as_ref().map(HttpServer::address);
         if let Some(http) = http {
@@ -483,6 +484,10 @@ impl RunningBroker {
         if let Err(loss) = self.check_data_dir() {
             self.broker.kill().await;
             return Err(loss.into());
+        }
+        // Logs the damage that was found since the last heartbeat.
+        for replica in self.broker.replicas().damaged() {
+            replica.report();
         }
         self.broker.stop(hands_over).await?;
         tracing::info!(node = self.broker.node().id, "node has stopped");

@@ -90,3 +90,15 @@ def test_a_failing_test_shows_the_lines(tmp_path: Path, pytester: pytest.Pyteste
     """)
     result = pytester.runpytest_subprocess()
     result.stdout.fnmatch_lines(["*Captured log call*", "*strandline.broker*orders-0*"])
+
+
+def test_damage_is_logged_before_the_cluster_closes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
+        for item in ("first", "second", "third"):
+            producer.send("orders", item * 2000).result()
+    (segment,) = tmp_path.glob("orders-0/*.log")
+    segment.write_bytes(segment.read_bytes().replace(b"first", b"wrong", 1))
+
+    with sl.Cluster(tmp_path) as cluster, pytest.raises(sl.errors.CorruptMessageError):
+        cluster.topic("orders").scan().to_pyarrow()
+    until("the damage is logged", lambda: any(segment.name in line for line in broker_lines(caplog)))

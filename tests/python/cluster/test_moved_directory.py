@@ -24,7 +24,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
 
 
 def close_failed(cluster: sl.Cluster) -> None:
-    with pytest.raises(errors.KafkaStorageError, match=CAUSE):
+    with pytest.raises(errors.ClusterFailedError, match=CAUSE):
         cluster.close()
 
 
@@ -106,3 +106,29 @@ def test_a_renamed_directory_can_be_reopened_immediately(tmp_path: Path) -> None
             client.producer().send("orders", "tea").result()
     assert sl.open_log(tmp_path / "moved").topic("orders").record_count == 1
     assert not (tmp_path / "data").exists()
+
+
+def test_a_backup_copied_over_the_directory_stops_the_broker(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    sl.Cluster(data).close()
+    shutil.copytree(data, tmp_path / "backup")
+    cluster = sl.Cluster(data)
+    (data / ".lock").touch()
+    assert cluster.topics() == []
+
+    shutil.copytree(tmp_path / "backup", data, dirs_exist_ok=True)
+    with pytest.raises(errors.ClusterFailedError, match="restore the backup again"):
+        cluster.topics()
+    close_failed(cluster)
+
+
+def test_a_deleted_partition_directory_stops_the_only_broker(tmp_path: Path) -> None:
+    cluster = sl.Cluster(tmp_path)
+    for topic in ("orders", "drafts"):
+        cluster.producer().send(topic, "tea").result()
+    cluster.topic("drafts").delete()
+
+    shutil.rmtree(tmp_path / "orders-0")
+    until("the broker stops", lambda: cluster.brokers[0].state == "died")
+    with pytest.raises(errors.ClusterFailedError, match=f"orders-0 {CAUSE}"):
+        cluster.close()

@@ -10,7 +10,6 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple, PyType};
 use strandline_config::ConfigScope;
-use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
@@ -159,7 +158,7 @@ impl Client {
         let closing = Call::raw(closing, move |py, released: Result<(), String>| {
             strandline_python_runtime::log::all(py)?;
             closed.raise_unsent()?;
-            released.map_err(|problem| errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, problem))?;
+            released.map_err(errors::unclean_stop)?;
             Ok(py.None())
         });
         Ok(closing.whole().after(callbacks))

@@ -29,7 +29,6 @@ use strandline_cluster::{BrokerSettings, ClusterAccess, ClusterSecurity, LocalCl
 use strandline_common::ids::NodeId;
 use strandline_config::bucket;
 use strandline_config::listener::SecurityProtocol;
-use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_records::consumer::{AsyncConsumer, Consumer, ConsumerSpec};
 use strandline_python_records::producer::{AsyncProducer, Producer};
@@ -194,7 +193,7 @@ impl Cluster {
         };
         let closing = Call::raw(closing, |py, closed: Result<(), String>| match closed {
             Ok(()) => log::all(py).map(|()| py.None()),
-            Err(sentence) => Err(errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, sentence)),
+            Err(sentence) => Err(errors::unclean_stop(sentence)),
         });
         Ok(closing.whole().after(callbacks))
     }

@@ -11,15 +11,32 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use super::{DirEntry, File, FileLock, FileStat, FileSystem, OpenMode, RemoteFs, SharedFs, VolumeSpace};
+use strandline_common::ids::Timestamp;
+
+use super::{DirEntry, File, FileLock, FileStat, FileSystem, OpenMode, RemoteFs, SharedFs, VolumeSpace, read_file};
 
 /// Part of every [`DirectoryLost`] message, by which it is recognized in the log of a broker process.
 pub const DIRECTORY_LOST: &str = "was moved, replaced or deleted while in use";
 
 /// A path has stopped referring to the data directory that was opened there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the data directory {} {DIRECTORY_LOST}: open it again at its current location", .0.display())]
-pub struct DirectoryLost(PathBuf);
+pub enum DirectoryLost {
+    /// The whole directory is gone.
+    #[error("the data directory {} {DIRECTORY_LOST}: open it again at its current location", .0.display())]
+    Moved(PathBuf),
+    /// A copy was written over its files.
+    #[error(
+        "the content of {} {DIRECTORY_LOST}: restore the backup again, into an empty directory",
+        .0.display()
+    )]
+    Overwritten(PathBuf),
+    /// The directory of an open partition is gone.
+    #[error(
+        "the partition directory {} {DIRECTORY_LOST}: put it back if you can, and restart the broker",
+        .0.display()
+    )]
+    Partition(PathBuf),
+}
 
 /// The [`FileStat::id`] of a directory and of its lock file.
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +52,8 @@ pub struct PinnedDirFs {
     root: PathBuf,
     lock_file: PathBuf,
     identity: OnceLock<DirectoryIdentity>,
+    /// The lock file's modification time and content, as its holder wrote them.
+    lock_stamp: OnceLock<(Timestamp, Vec<u8>)>,
     loss: OnceLock<DirectoryLost>,
 }
 
@@ -46,6 +65,7 @@ impl PinnedDirFs {
             root: root.to_owned(),
             lock_file: root.join(lock_name),
             identity: OnceLock::new(),
+            lock_stamp: OnceLock::new(),
             loss: OnceLock::new(),
         })
     }
@@ -65,21 +85,54 @@ impl PinnedDirFs {
     /// # Errors
     /// The failure is permanent, even if the directory returns, because operations may have failed halfway.
     pub fn check(&self) -> Result<(), DirectoryLost> {
-        if self.loss.get().is_none() && self.identity.get().is_none_or(|identity| self.is_in_place(identity)) {
-            return Ok(());
+        if let Some(loss) = self.loss.get() {
+            return Err(loss.clone());
         }
-        Err(self.loss.get_or_init(|| DirectoryLost(self.root.clone())).clone())
+        let Some(identity) = self.identity.get() else { return Ok(()) };
+
+        match self.find_loss(identity) {
+            Ok(Some(loss)) => Err(self.fail(loss)),
+            Err(error) if proves_loss(&error) => Err(self.fail(DirectoryLost::Moved(self.root.clone()))),
+            Ok(None) | Err(_) => Ok(()),
+        }
     }
 
-    fn is_in_place(&self, identity: &DirectoryIdentity) -> bool {
-        let found = match self.under.stat(&self.lock_file) {
-            // A copy that is made of hard links shares the lock file.
-            Ok(Some(stat)) if stat.id == identity.lock_file && stat.is_linked => {
-                self.under.stat(&self.root).map(|stat| stat.is_some_and(|stat| stat.id == identity.root))
-            }
-            result => result.map(|stat| stat.is_some_and(|stat| stat.id == identity.lock_file)),
+    /// Rejects all further operations. Returns the first loss.
+    pub fn fail(&self, loss: DirectoryLost) -> DirectoryLost {
+        self.loss.get_or_init(|| loss).clone()
+    }
+
+    /// Also detects a copy that is written over the directory, which keeps its inodes. Call this once the lock file names
+    /// its holder. It has no effect if that file cannot be read, as for a directory in an object store.
+    pub fn watch_for_overwrite(&self) {
+        if let Ok(Some(stat)) = self.under.stat(&self.lock_file)
+            && let Ok(Some(content)) = self.read_lock_file()
+        {
+            self.lock_stamp.get_or_init(|| (stat.modified, content));
+        }
+    }
+
+    fn find_loss(&self, identity: &DirectoryIdentity) -> io::Result<Option<DirectoryLost>> {
+        let moved = || Ok(Some(DirectoryLost::Moved(self.root.clone())));
+        let Some(lock) = self.under.stat(&self.lock_file)?.filter(|lock| lock.id == identity.lock_file) else {
+            return moved();
         };
-        found.unwrap_or_else(|error| !proves_loss(&error))
+        // A copy that is made of hard links shares the lock file.
+        if lock.is_linked && self.under.stat(&self.root)?.is_none_or(|root| root.id != identity.root) {
+            return moved();
+        }
+
+        let is_overwritten = match self.lock_stamp.get() {
+            // A later time alone may come from `touch`.
+            Some((modified, content)) if lock.modified > *modified => self.read_lock_file()?.as_ref() != Some(content),
+            Some((modified, _)) => lock.modified < *modified,
+            None => false,
+        };
+        Ok(is_overwritten.then(|| DirectoryLost::Overwritten(self.root.clone())))
+    }
+
+    fn read_lock_file(&self) -> io::Result<Option<Vec<u8>>> {
+        read_file(&*self.under, &self.lock_file, 4096)
     }
 
     fn check_path(&self, path: &Path) -> io::Result<()> {
