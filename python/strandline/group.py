@@ -109,6 +109,8 @@ class Group:
         >>> lag.committed, lag.end, lag.records
         (1, 2, 1)
         """
+        known = set(self._admin.list_topics(internal=True))
+        self._admin._preconnect_all()
         try:
             committed = self._admin.committed_offsets(self._group_id)
         except GroupIdNotFoundError:
@@ -117,7 +119,6 @@ class Group:
         if not committed:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
                 return self._lag_of(self.jobs())
-        known = set(self._admin.list_topics(internal=True))
         there = [name for name in committed if name.topic in known]
         self._admin._preconnect(there)
         ends = self._admin.latest_offsets(there) if there else {}

@@ -42,6 +42,14 @@ def in_time(ask: Callable[[], _T]) -> _T:
     The clients' calls wait for a minute if no broker answers. The thread that waits for such a call continues until it
     ends.
     """
+    answer = in_background(ask)
+    if not wait([answer], PATIENCE).done:
+        raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
+    return answer.result()
+
+
+def in_background(ask: Callable[[], _T]) -> Future[_T]:
+    """Call `ask` in a daemon thread, so that its requests overlap with the caller's."""
     answer: Future[_T] = Future()
 
     def work() -> None:
@@ -51,9 +59,7 @@ def in_time(ask: Callable[[], _T]) -> _T:
             answer.set_exception(error)
 
     Thread(target=work, name="strandline-look", daemon=True).start()
-    if not wait([answer], PATIENCE).done:
-        raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
-    return answer.result()
+    return answer
 
 
 def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:

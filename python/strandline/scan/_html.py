@@ -5,7 +5,7 @@ from __future__ import annotations
 from html import escape
 from typing import TYPE_CHECKING
 
-from strandline._base.html import MAX_ROWS, in_time, page, size_text, table
+from strandline._base.html import MAX_ROWS, in_background, in_time, page, size_text, table
 from strandline.errors import KafkaError
 from strandline.scan import _preview as preview
 from strandline.types import TopicPartition
@@ -88,8 +88,9 @@ def _total_size(sizes: dict[tuple[str, int], int] | None, topic: str, partitions
 
 def topic(topic: Topic, admin: Admin) -> str:
     """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
+    timeline = in_background(lambda: topic.records_over_time(24))
     try:
-        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(topic.records_over_time(24))))
+        rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(timeline.result())))
     except KafkaError:
         return page(repr(topic), (), ())
     partitions = page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
@@ -113,18 +114,18 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     [described] = admin.describe_topics([topic.name])
     names = [TopicPartition(topic.name, known.partition) for known in described.partitions]
     admin._preconnect(names)
+    sizes = in_background(lambda: _sizes(admin, [described]))
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
     ranges = {name: (starts[name], ends[name]) for name in names}
     counted = admin.count_records(ranges)
     counts = {name.partition: records for name, records in counted.items()}
-    sizes = _sizes(admin, [described])
     return [
         (
             known.partition,
             start,
             end,
             counts[known.partition],
-            _total_size(sizes, described.name, [known.partition]),
+            _total_size(sizes.result(), described.name, [known.partition]),
             known.leader,
             ", ".join(map(str, known.isr)),
         )

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | choosing the broker for a request | [`NetworkClient`], with the cluster's [`metadata`] |
 //! | failures that keep a client from its cluster | [`connection_errors`], shown by [`notices`] |
+//! | overlapping logins | [`preconnect`] |
 //! | config keys as typed values | [`config`] |
 //! | the ends of logs, and the commits of groups | [`offsets`] |
 //! | reading offset ranges as bytes | [`scheduler`]; [`fetch`] for a single request |
@@ -26,6 +27,7 @@ pub mod metadata;
 mod network;
 pub mod notices;
 pub mod offsets;
+pub mod preconnect;
 pub mod scheduler;
 #[cfg(test)]
 mod slow_link_tests;

@@ -261,14 +261,20 @@ impl TopicScan {
     }
 
     /// Returns the same rows for a person: with the format `auto` for the keys, the values or both, as in
-    /// [`TopicScan::auto_shape`]. It reads all records.
+    /// [`TopicScan::auto_shape`]. It reads all records. The caller must read the result immediately.
     ///
     /// # Errors
     /// The errors of [`TopicScan::auto_shape`].
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
-        let scan_schema = self.auto_shape(self.scan_schema.clone(), parts, catalog, None)?;
+        let detect = || self.auto_shape(self.scan_schema.clone(), parts, catalog, None);
+        let scan_schema = match self.source.as_remote() {
+            Some(remote) if self.offsets() > 0 => {
+                remote.sample_for_next_read(&self.ranges, self.read_committed, detect)?
+            }
+            _ => detect()?,
+        };
         if !parts[1] {
             return self.with_shape(scan_schema);
         }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use pyo3::prelude::*;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
-use strandline_network::scheduler::preconnect;
+use strandline_network::{BrokerConnectionPurpose, preconnect};
 use strandline_python_records::consumer::{found_offset, found_time, wanted_times};
 use strandline_python_runtime::call::{Call, faces};
 use strandline_python_runtime::types;
@@ -129,9 +129,16 @@ faces! {
     }
     plain {}
     Admin {
+        /// Start to log in for counting records in partitions that are not known yet.
+        fn _preconnect_all(&self) -> PyResult<()> {
+            let purposes = [BrokerConnectionPurpose::Main, BrokerConnectionPurpose::Fetch];
+            preconnect::to_small_cluster(self.0.source()?.admin()?.network(), &purposes);
+            Ok(())
+        }
+
         /// Start to log in for fetching from these partitions, while their offsets are looked up.
         fn _preconnect(&self, partitions: PartitionsArgument) -> PyResult<()> {
-            preconnect(self.0.source()?.admin()?.network(), &types::names(partitions));
+            preconnect::to_leaders(self.0.source()?.admin()?.network(), &types::names(partitions));
             Ok(())
         }
     }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::TopicPartition;
 use strandline_connection::{ClientError, Result};
 use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
@@ -32,7 +32,7 @@ use self::planner::{FetchPlanner, PlannedRequest, RequestOutcome};
 pub use self::sizing::FetchEstimates;
 use crate::connection_errors::{self, EARLY};
 use crate::leader_fetch::{FetchedBatches, LeaderFetch, PartitionFetch};
-use crate::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
+use crate::network::{MetadataRequestScope, NetworkClient};
 
 /// The time that a range's last attempt gets, even if less of its timeout remains.
 const MIN_ATTEMPT: Duration = Duration::from_secs(1);
@@ -113,23 +113,6 @@ pub type RangeResult = (usize, Result<FetchedChunk>);
 impl Drop for FetchScheduler {
     fn drop(&mut self) {
         self.in_flight.iter().for_each(JoinHandle::abort);
-    }
-}
-
-/// Starts to open the fetch connections to the leaders of these partitions, if an offset lookup has to log in to one of them
-/// first. The two logins then overlap.
-pub fn preconnect<'a>(network: &Arc<NetworkClient>, partitions: impl IntoIterator<Item = &'a TopicPartition>) {
-    let view = network.view();
-    let leader_of = |partition: &TopicPartition| Some(view.leader(&partition.topic, partition.partition)?.0);
-    let leaders: BTreeSet<NodeId> = partitions.into_iter().filter_map(leader_of).collect();
-    if leaders.iter().all(|leader| network.ready(*leader).is_some()) {
-        return;
-    }
-
-    for leader in leaders {
-        let client = network.clone();
-        // The fetch that needs the connection reports a failure.
-        network.spawn(async move { drop(client.connection_for(leader, BrokerConnectionPurpose::Fetch).await) });
     }
 }
 

@@ -32,6 +32,8 @@ use crate::{ScanError, monitor};
 struct SharedReadState {
     estimates: FetchEstimates,
     chunks: ChunkCache,
+    /// Whether the next read belongs to the call that has just validated the cache.
+    is_validated: bool,
     sampled_rows: Option<Arc<SampledRows>>,
 }
 
@@ -164,6 +166,20 @@ impl KafkaFetchSource {
         self.wait(async move { source.current_bounds(Some(&partitions), false).await })
     }
 
+    /// Runs `sample` for a read that follows immediately. The cache is validated beforehand, when it is usually empty, which
+    /// saves that read a round trip.
+    pub(crate) fn sample_for_next_read<T>(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        read_committed: bool,
+        sample: impl FnOnce() -> std::result::Result<T, ScanError>,
+    ) -> std::result::Result<T, ScanError> {
+        self.validate_cache(ranges, read_committed)?;
+        let sampled = sample()?;
+        self.shared.lock().is_validated = true;
+        Ok(sampled)
+    }
+
     /// Empties the cache unless the topic still contains the cached parts of these ranges. A scan of deleted records then fails
     /// whether or not they were sampled.
     fn validate_cache(
@@ -259,7 +275,8 @@ impl ScanSource for KafkaFetchSource {
         ranges: &[PartitionOffsetRange],
         options: RangeReadOptions,
     ) -> std::result::Result<Option<Box<dyn PartitionCursor>>, ScanError> {
-        if !options.is_sample {
+        let is_validated = std::mem::take(&mut self.shared.lock().is_validated);
+        if !options.is_sample && !is_validated {
             self.validate_cache(ranges, options.read_committed)?;
         }
         let cursor = KafkaFetchCursor::new(self, ranges.iter().map(|range| (self, *range)), options);

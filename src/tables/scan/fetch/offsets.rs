@@ -9,8 +9,7 @@ use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::metadata::{CachedTopicMetadata, MetadataSnapshot};
 use strandline_network::offsets::{EARLIEST, LATEST, list_offsets, list_offsets_each, retrying};
-use strandline_network::scheduler::preconnect;
-use strandline_network::{MetadataRequestScope, NetworkClient};
+use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient, preconnect};
 use strandline_protocol::ErrorCode;
 
 use super::KafkaFetchSource;
@@ -80,7 +79,7 @@ impl KafkaFetchSource {
         };
         let cached = self.network.view().topics.get(&self.topic).cloned();
         let cached_partitions = cached.as_deref().map(select).unwrap_or_default();
-        preconnect(&self.network, &cached_partitions);
+        preconnect::to_leaders(&self.network, &cached_partitions);
 
         let mut refreshing = pin!(self.refresh(std::slice::from_ref(&self.topic)));
         let mut speculative = pin!(maybe_done(try_bounds(&self.network, &cached_partitions, read_committed)));
@@ -101,7 +100,7 @@ impl KafkaFetchSource {
                 return Ok(bounds);
             }
         } else {
-            preconnect(&self.network, &partitions);
+            preconnect::to_leaders(&self.network, &partitions);
         }
 
         let indexes: Vec<i32> = partitions.iter().map(|name| name.partition).collect();
@@ -143,7 +142,9 @@ impl KafkaFetchSource {
                 }
             }
             let network = &client.network;
-            preconnect(network, &partitions);
+            preconnect::to_leaders(network, &partitions);
+            // A search ends by asking every coordinator which groups have read its hits.
+            preconnect::to_small_cluster(network, &[BrokerConnectionPurpose::Group]);
             let lookups = join(try_bounds(network, &partitions, false), try_offsets(network, timed, false));
             let (bounds, by_time) = client.in_time(lookups).await?;
 
