@@ -23,7 +23,13 @@ pub(super) fn permission(api: ApiKey, code: ErrorCode) -> Option<String> {
         (None, ApiKey::Metadata | ApiKey::OffsetFetch | ApiKey::DescribeTransactions) => Operation::Describe,
         (None, _) => return None,
     };
-    Some(format!("this requires {operation} permission on the {name}"))
+    // A lookup is usually the first step of reading or writing, so granting only DESCRIBE would lead to a second denial.
+    let advice = match (operation, resource) {
+        (Operation::Describe, RequiredAclResource::Topic) => ", or READ to also consume it, or WRITE to also produce",
+        (Operation::Describe, RequiredAclResource::Group) => ", or READ to also use it for a consumer or job",
+        _ => "",
+    };
+    Some(format!("this requires {operation} permission on the {name}{advice}"))
 }
 
 /// Names the first Kafka release that enables `api` by default. Returns `None` for the APIs of Kafka 2.1.

@@ -103,7 +103,7 @@ def test_a_snapshot_without_configs_keeps_its_records(login: list[str], tmp_path
         ("ann-default", 1_000_000, {}, range(200, 1000)),
         ("ann-small", 100_000, {}, range(30, 100)),
         ("ann-described", 100_000, {"acks": 1}, range(30, 100)),
-        # Splitting could reorder this producer's records.
+        # Without idempotence, batches do not grow beyond a known limit.
         ("ann-unordered", 100_000, {"acks": 1}, range(17)),
     ],
 )
@@ -122,6 +122,29 @@ def test_batches_grow_in_order_without_cluster_permissions(
     assert topic.to_pyarrow()["value"].to_pylist() == values
     accepted = [request for request in broker.requests() if request.client_id == name and not request.error]
     assert max(request.records or 0 for request in accepted) in largest
+
+
+def test_splitting_keeps_the_order_without_idempotence(company: sl.Cluster, ann: sl.Client) -> None:
+    topic = company.create_topic("ann-tiny", max_message_bytes=10_000)
+    company.brokers[0].delay_requests("Produce", 0.025, topic=topic.name)
+    # Three full batches are too large, but the last batch fits.
+    values = [b"%01000d" % number for number in range(50)]
+    with ann.producer(acks=1, linger_ms=10_000) as producer:
+        for value in values:
+            producer.send(topic.name, value)
+    assert topic.to_pyarrow()["value"].to_pylist() == values
+
+
+@pytest.mark.parametrize(("kind", "name"), [("topic", "orders"), ("group", "billing")])
+def test_a_denied_transactional_commit_names_its_resource(kind: str, name: str) -> None:
+    with sl.Cluster() as cluster:
+        cluster.producer().send("orders", b"").result()
+        cluster.brokers[0].fail_requests("TxnOffsetCommit", error=f"{kind.upper()}_AUTHORIZATION_FAILED")
+        consumer = cluster.consumer("orders", group_id="billing", start="earliest", enable_auto_commit=False)
+        next(consumer)
+        producer = cluster.producer(transactional_id="copy")
+        with pytest.raises(sl.KafkaError, match=f"{kind} {name}: this requires READ"), producer.transaction() as tx:
+            tx.send_offsets(consumer)
 
 
 def test_the_registry_inherits_a_jaas_login() -> None:

@@ -307,6 +307,9 @@ impl ProduceBatchScheduler {
             self.results.joined.append(&mut self.all[slot].joined);
             match next {
                 PartitionSendAction::Batch(sealed) => {
+                    if !self.config.idempotent && self.config.acks != 0 {
+                        self.all[slot].hold_if_size_is_untested(&sealed);
+                    }
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += sealed.bytes.len();
                     let topic_id = turn.view.topic_id(&self.all[slot].queue.topic);

@@ -10,6 +10,8 @@
 //! ```
 //! Rules for all producers
 //!   - A batch to repeat is sent before newer ones, alone, and when no older one is in flight.
+//!   - Without idempotence, newer batches wait for a batch that is larger than any written so far. If it had to be split,
+//!     they would overtake its parts.
 //!
 //! Rules for an idempotent producer: a record is in the log once and in order, or it fails
 //!   - A batch gets its sequence number when it is first sent. It keeps id, epoch and number as long as the log may have
@@ -46,6 +48,9 @@ use super::coalescing::BatchCoalescingLimit;
 use crate::ClientError;
 use crate::producer::delivery::{BatchDeliveryHandle, BatchSplitPoint};
 use crate::producer::partition_queue::{UnsentBatch, UnsentBatchQueue};
+
+/// The batch size that every topic is assumed to accept.
+const ALWAYS_ACCEPTED_BYTES: usize = 1024;
 
 /// The id and epoch of a producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +126,10 @@ pub(crate) struct PartitionProduceState {
     hole: Option<(BatchOrderKey, ClientError)>,
     /// The newest batch that was ever sent.
     last_sent: BatchOrderKey,
+    /// The largest batch size that the topic is known to accept.
+    accepted_bytes: usize,
+    /// The batch in flight that newer batches wait for, because it may be too large.
+    size_probe: Option<BatchOrderKey>,
 }
 
 /// What the next batch depends on, beside the partition.
@@ -174,6 +183,8 @@ impl PartitionProduceState {
             gap: None,
             hole: None,
             last_sent: (0, 0),
+            accepted_bytes: ALWAYS_ACCEPTED_BYTES,
+            size_probe: None,
         }
     }
 
@@ -223,7 +234,7 @@ impl PartitionProduceState {
                 return PartitionSendAction::Batch(sealed);
             }
         }
-        if self.has_gap() {
+        if self.has_gap() || self.size_probe.is_some() {
             return PartitionSendAction::Later(None);
         }
         if moment.idempotent {
@@ -286,9 +297,17 @@ impl PartitionProduceState {
         })
     }
 
+    /// Holds back newer batches while this one is in flight, if it may have to be split.
+    pub(super) fn hold_if_size_is_untested(&mut self, sealed: &SealedBatch) {
+        if sealed.count > 1 && sealed.bytes.len() > self.accepted_bytes {
+            self.size_probe = self.size_probe.max(Some(sealed.order));
+        }
+    }
+
     /// Notes that the request of a batch has ended, whatever its result.
     pub(super) fn landed(&mut self, sealed: &SealedBatch) {
         self.in_flight.remove(&sealed.order);
+        self.size_probe.take_if(|order| *order == sealed.order);
     }
 
     /// Notes that a batch is in the log. Returns the refused batches, which are older, each with whether the log has it.
@@ -297,6 +316,7 @@ impl PartitionProduceState {
     /// written only if no newer one has overtaken it, and if the offsets leave room for its records. If the broker forgets
     /// the producer while answers are lost, records of other producers in that room can hide the gap.
     pub(super) fn written(&mut self, sealed: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
+        self.accepted_bytes = self.accepted_bytes.max(sealed.bytes.len());
         if !sealed.is_numbered() {
             return Vec::new();
         }

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use strandline_common::ids::TopicPartition;
 use strandline_network::config::Backoff;
 use strandline_network::offsets;
 use strandline_protocol::{ApiKey, ErrorCode};
@@ -31,7 +32,9 @@ impl TxnStateMachine {
         let is_answer = answer.is_ok();
         let answer = answer.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
-            code => Err(offsets::explained(ClientError::kafka(code, self.context(&step)).for_request(api_of(&step)))),
+            code => {
+                Err(offsets::explained(ClientError::kafka(code, self.context(&step, code)).for_request(api_of(&step))))
+            }
         });
         match answer {
             Ok(response) => {
@@ -54,8 +57,21 @@ impl TxnStateMachine {
         self.advance();
     }
 
-    fn context(&self, step: &InFlightTxnRequest) -> String {
-        format!("{} of transactional.id {}", api_of(step), self.id)
+    /// Names the request, and after a denial also its topics or group.
+    fn context(&self, step: &InFlightTxnRequest, code: ErrorCode) -> String {
+        let resource = match (code, step, self.current.offsets.front()) {
+            (ErrorCode::TOPIC_AUTHORIZATION_FAILED, InFlightTxnRequest::AddPartitions(partitions), _) => {
+                format!(" for topic {}", topic_names(partitions.iter()))
+            }
+            (ErrorCode::TOPIC_AUTHORIZATION_FAILED, _, Some(commit)) => {
+                format!(" for topic {}", topic_names(commit.offsets.keys()))
+            }
+            (ErrorCode::GROUP_AUTHORIZATION_FAILED, _, Some(commit)) => {
+                format!(" for group {}", commit.committer.group)
+            }
+            _ => String::new(),
+        };
+        format!("{} of transactional.id {}{resource}", api_of(step), self.id)
     }
 
     fn reset_backoff(&mut self) {
@@ -314,4 +330,11 @@ fn api_of(step: &InFlightTxnRequest) -> ApiKey {
         InFlightTxnRequest::CommitOffsets => ApiKey::TxnOffsetCommit,
         InFlightTxnRequest::End { .. } => ApiKey::EndTxn,
     }
+}
+
+fn topic_names<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> String {
+    let mut names: Vec<&str> = partitions.map(|partition| partition.topic.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names.join(" or ")
 }
