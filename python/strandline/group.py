@@ -109,6 +109,9 @@ class Group:
         >>> lag.committed, lag.end, lag.records
         (1, 2, 1)
         """
+        return self._lag(for_display=False)
+
+    def _lag(self, *, for_display: bool) -> dict[TopicPartition, Lag]:
         known = set(self._admin.list_topics(internal=True))
         self._admin._preconnect_all()
         try:
@@ -123,7 +126,8 @@ class Group:
         self._admin._preconnect(there)
         ends = self._admin.latest_offsets(there) if there else {}
         ranges = {name: (committed[name].offset, ends[name]) for name in there}
-        records = self._admin.count_records(ranges) if ranges else {}
+        count = self._admin._estimate_records if for_display else self._admin.count_records
+        records = count(ranges) if ranges else {}
         return {name: Lag(*ranges[name], records[name]) for name in there}
 
     def jobs(self) -> dict[TopicPartition, JobCounts]:
@@ -179,7 +183,7 @@ class Group:
         """Return its description, its lag, and its jobs if it is a share group."""
         described = self.describe()
         if described.protocol_type != "share":
-            return described, self.lag(), None
+            return described, self._lag(for_display=True), None
         jobs = self.jobs()
         return described, self._lag_of(jobs), jobs
 

@@ -50,7 +50,7 @@ def _topics(admin: Admin) -> list[tuple[object, ...]]:
     admin._preconnect(names)
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
     counts: dict[str, int] = {}
-    for name, records in admin.count_records({name: (starts[name], end) for name, end in ends.items()}).items():
+    for name, records in admin._estimate_records({name: (starts[name], end) for name, end in ends.items()}).items():
         counts[name.topic] = counts.get(name.topic, 0) + records
     rows: list[tuple[object, ...]] = [
         (
@@ -88,17 +88,15 @@ def _total_size(sizes: dict[tuple[str, int], int] | None, topic: str, partitions
 
 def topic(topic: Topic, admin: Admin) -> str:
     """Show a topic's partitions with offsets, sizes, leaders and in-sync replicas, and its records over time."""
+    # The preview starts first, so that it does not queue behind the downloads for the record counts.
+    first_rows = in_background(lambda: preview.cells(topic.scan()._native, _FIRST))
     timeline = in_background(lambda: topic.records_over_time(24))
     try:
         rows, rate = in_time(lambda: (_partition_rows(topic, admin), sparkline(timeline.result())))
     except KafkaError:
         return page(repr(topic), (), ())
     partitions = page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
-    return (
-        partitions + cells(lambda: preview.cells(topic.scan()._native, _FIRST))
-        if any(row[3] for row in rows)
-        else partitions
-    )
+    return partitions + cells(first_rows.result) if any(row[3] for row in rows) else partitions
 
 
 def cells(read: Callable[[], preview.Cells]) -> str:
@@ -117,7 +115,7 @@ def _partition_rows(topic: Topic, admin: Admin) -> list[tuple[object, ...]]:
     sizes = in_background(lambda: _sizes(admin, [described]))
     starts, ends = admin.earliest_offsets(names), admin.latest_offsets(names)
     ranges = {name: (starts[name], ends[name]) for name in names}
-    counted = admin.count_records(ranges)
+    counted = admin._estimate_records(ranges)
     counts = {name.partition: records for name, records in counted.items()}
     return [
         (

@@ -5,8 +5,8 @@
 //! of up to `MAX_OFFSETS`, and up to `MAX_BYTES` in `MAX_RANGES` for a call. The results are kept, and the next
 //! call continues there. Offsets that were not counted yet are assumed to be records, which is right for most topics.
 //!
-//! Each range is probed first. If the probe finds only plain records, and the range is far too large to finish, fetching more of
-//! it would still leave an estimate, so it is skipped.
+//! Each range is probed first. If the probe finds only plain records, the offsets are probably the right count. Such a range is
+//! skipped if it is far too large to finish, or if the link is too slow to finish in time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ const MAX_OFFSETS: Offset = 100_000;
 const MAX_BYTES: usize = 16 << 20;
 /// How many bytes the probes of one call fetch before that.
 const PROBE_BYTES: usize = 3 << 19;
+/// Below this size, the duration of a transfer says little about the bandwidth.
+const MEASURABLE_BYTES: usize = 128 << 10;
 /// How many ranges one call reads. It returns the kept results of others.
 const MAX_RANGES: usize = 500;
 /// The number of ranges whose results are kept.
@@ -87,6 +89,8 @@ struct CachedRecordCounts {
     /// The size of the batches so far, and the offsets that they span.
     bytes: usize,
     batch_offsets: u64,
+    /// The bytes per second that its leader delivered during the probe, if that was large enough to measure.
+    probe_rate: Option<f64>,
 }
 
 impl CachedRecordCounts {
@@ -104,11 +108,37 @@ impl CachedRecordCounts {
         Ok(())
     }
 
-    /// Returns whether to continue after the probe, with `share` bytes for each call.
-    fn is_worth_counting(&self, start: Offset, end: Offset, share: usize) -> bool {
-        let is_plain = self.tally.records == self.at - start;
-        let remaining_bytes = end.abs_diff(self.at).saturating_mul(self.bytes as u64) / self.batch_offsets.max(1);
-        !is_plain || remaining_bytes <= 2 * share as u64
+    /// Returns the estimated size of the rest of the range; `None` if an offset so far was not a plain record.
+    fn plain_bytes_left(&self, start: Offset, end: Offset) -> Option<u64> {
+        let offsets = end.abs_diff(self.at.min(end));
+        (self.tally.records == self.at - start)
+            .then(|| offsets.saturating_mul(self.bytes as u64) / self.batch_offsets.max(1))
+    }
+}
+
+/// The limits of one call.
+#[derive(Debug, Clone, Copy)]
+struct CountLimits {
+    /// The bytes of each range's probe, and the bytes after it.
+    probe: usize,
+    share: usize,
+    /// How long the plain ranges are worth downloading.
+    plain_time: Duration,
+    /// How long a leader may be silent.
+    timeout: Duration,
+}
+
+/// A range that is being counted.
+struct CountedRange {
+    key: RecordCountCacheKey,
+    end: Offset,
+    known: CachedRecordCounts,
+    has_failed: bool,
+}
+
+impl CountedRange {
+    fn plain_bytes_left(&self) -> Option<u64> {
+        self.known.plain_bytes_left(self.key.2, self.end)
     }
 }
 
@@ -137,20 +167,28 @@ impl RecordCountCache {
     }
 
     /// Counts each range up to its end, or until its share of the bytes is fetched. An error ends only its own range.
-    async fn advance(&self, network: &Arc<NetworkClient>, ranges: &[(RecordCountCacheKey, Offset)], timeout: Duration) {
-        let share = MAX_BYTES / ranges.len().max(1);
-        let probe = PROBE_BYTES / ranges.len().max(1);
+    async fn advance(
+        &self,
+        network: &Arc<NetworkClient>,
+        ranges: &[(RecordCountCacheKey, Offset)],
+        limits: CountLimits,
+    ) {
         let view = network.view();
         let mut by_leader: HashMap<_, Vec<_>> = HashMap::new();
-        for range @ ((_, name, _), _) in ranges {
+        for (key @ (_, name, _), end) in ranges {
             let leader = view.leader(&name.topic, name.partition).map(|(leader, _)| leader);
-            by_leader.entry(leader).or_default().push(range.clone());
+            by_leader.entry(leader).or_default().push(CountedRange {
+                key: key.clone(),
+                end: *end,
+                known: self.get(key, *end),
+                has_failed: false,
+            });
         }
 
         // An unavailable leader must not keep the others from continuing after their probes.
         let mut leaders = Vec::new();
         for ranges in by_leader.into_values() {
-            leaders.push(self.advance_on_leader(network, ranges, [probe, share], timeout));
+            leaders.push(self.advance_on_leader(network, ranges, limits));
         }
         join_all(leaders).await;
     }
@@ -158,55 +196,105 @@ impl RecordCountCache {
     async fn advance_on_leader(
         &self,
         network: &Arc<NetworkClient>,
-        ranges: Vec<(RecordCountCacheKey, Offset)>,
-        [probe, share]: [usize; 2],
-        timeout: Duration,
+        mut ranges: Vec<CountedRange>,
+        limits: CountLimits,
     ) {
-        let mut options =
-            FetchOptions { read_committed: false, check_crcs: false, ..FetchOptions::new(FetchMode::Survey, timeout) };
-        for is_probe in [true, false] {
-            let mut counts = Vec::new();
-            let mut unread = Vec::new();
-            for (key @ (_, partition, start), end) in &ranges {
-                let known = self.get(key, *end);
-                let byte_limit = match is_probe {
-                    true => probe.saturating_sub(known.bytes),
-                    false if known.is_worth_counting(*start, *end, share) => share,
-                    false => 0,
-                };
-                unread.push(FetchRange { partition: partition.clone(), start: known.at, end: *end, byte_limit });
-                counts.push(Some(known));
-            }
+        let clock = &network.connector().clock;
+        let mut options = FetchOptions {
+            read_committed: false,
+            check_crcs: false,
+            ..FetchOptions::new(FetchMode::Survey, limits.timeout)
+        };
 
-            let mut scheduler = FetchScheduler::new(network.clone(), unread, options);
-            while let Ok(Some((index, chunk))) = scheduler.next().await {
-                let (key @ (_, _, start), _) = &ranges[index];
-                if let (Some(mut known), Ok(chunk)) = (counts[index].take(), chunk)
-                    && known.add(&chunk, *start).is_ok()
-                {
-                    self.set(key, known.clone());
-                    counts[index] = Some(known);
-                }
+        let began = clock.monotonic();
+        let probes = ranges.iter().map(|range| limits.probe.saturating_sub(range.known.bytes)).collect();
+        let bytes = self.fetch(network, &mut ranges, probes, &mut options).await;
+        if bytes >= MEASURABLE_BYTES {
+            let rate = bytes as f64 / clock.monotonic().saturating_sub(began).as_secs_f64();
+            for range in ranges.iter_mut().filter(|range| !range.has_failed) {
+                range.known.probe_rate = Some(rate);
+                self.set(&range.key, range.known.clone());
             }
-            options.estimates = scheduler.estimates();
         }
+
+        ranges.retain(|range| {
+            !range.has_failed && range.plain_bytes_left().is_none_or(|bytes| bytes <= 2 * limits.share as u64)
+        });
+        let plain_bytes: u64 = ranges.iter().filter_map(CountedRange::plain_bytes_left).sum();
+        let is_too_slow =
+            |rate: f64| plain_bytes > PROBE_BYTES as u64 && plain_bytes as f64 > rate * limits.plain_time.as_secs_f64();
+        ranges.retain(|range| range.plain_bytes_left().is_none() || !range.known.probe_rate.is_some_and(is_too_slow));
+
+        let shares = vec![limits.share; ranges.len()];
+        self.fetch(network, &mut ranges, shares, &mut options).await;
+    }
+
+    /// Counts the next batches of each range, up to its byte limit. Returns the bytes fetched.
+    async fn fetch(
+        &self,
+        network: &Arc<NetworkClient>,
+        ranges: &mut [CountedRange],
+        byte_limits: Vec<usize>,
+        options: &mut FetchOptions,
+    ) -> usize {
+        let mut unread = Vec::new();
+        for (range, byte_limit) in ranges.iter().zip(byte_limits) {
+            unread.push(FetchRange {
+                partition: range.key.1.clone(),
+                start: range.known.at,
+                end: range.end,
+                byte_limit,
+            });
+        }
+
+        let mut bytes = 0;
+        let mut scheduler = FetchScheduler::new(network.clone(), unread, *options);
+        while let Ok(Some((index, chunk))) = scheduler.next().await {
+            let range = &mut ranges[index];
+            if !range.has_failed
+                && let Ok(chunk) = chunk
+                && range.known.add(&chunk, range.key.2).is_ok()
+            {
+                bytes += chunk.batches.len();
+                self.set(&range.key, range.known.clone());
+            } else {
+                range.has_failed = true;
+            }
+        }
+        options.estimates = scheduler.estimates();
+        bytes
     }
 }
 
 impl Admin {
-    /// Returns the number of records in each of these ranges; see the module. If a leader does not answer, or after
-    /// `within`, offsets that were not counted yet count as records.
+    /// Returns the number of records in each of these ranges, for a display; see the module. After `within`, offsets that were
+    /// not counted yet count as records.
     pub async fn count_records(&self, ranges: &[OffsetRange], within: Duration) -> Vec<i64> {
+        self.count_ranges(ranges, within, true).await
+    }
+
+    /// Like [`Admin::count_records`], but waits for slow transfers. It gives up on a leader that is silent for `timeout`.
+    pub async fn count_records_without_deadline(&self, ranges: &[OffsetRange], timeout: Duration) -> Vec<i64> {
+        self.count_ranges(ranges, timeout, false).await
+    }
+
+    async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, has_deadline: bool) -> Vec<i64> {
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
         let counted = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
         let short = ranges.iter().filter(counted).map(|range| (key(range), range.2));
         let short = short.filter(|(key, end)| self.counts.get(key, *end).at < *end);
         let short: Vec<(RecordCountCacheKey, Offset)> = short.take(MAX_RANGES).collect();
-        let counting = Box::pin(self.counts.advance(&self.network, &short, self.timeout));
+        let limits = CountLimits {
+            probe: PROBE_BYTES / short.len().max(1),
+            share: MAX_BYTES / short.len().max(1),
+            plain_time: within,
+            timeout: if has_deadline { self.timeout } else { within },
+        };
+        let counting = Box::pin(self.counts.advance(&self.network, &short, limits));
         tokio::select! {
             () = counting => {}
-            () = self.network.connector().clock.sleep(within) => {}
+            () = self.network.connector().clock.sleep(within), if has_deadline => {}
         }
         let count = |range: &OffsetRange| {
             let (_, start, end) = range;

@@ -194,7 +194,7 @@ impl Groups {
             Some((name.clone(), committed.offset, *ends.get(name)?))
         };
         let ranges: Vec<OffsetRange> = committed.iter().filter_map(range).collect();
-        let counts = admin.count_records(&ranges, COUNTING).await;
+        let counts = admin.count_records_without_deadline(&ranges, COUNTING).await;
         let lags: HashMap<_, i64> = ranges.iter().map(|(name, ..)| name).zip(counts).collect();
         let mut table = Table::new(&[
             "group",

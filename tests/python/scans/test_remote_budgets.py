@@ -189,6 +189,15 @@ def test_a_slow_transfer_outlasts_the_timeouts(linked: tuple[sl.Cluster, Link], 
     assert link.downloaded < 1e6
 
 
+def test_a_slow_link_does_not_change_a_count(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
+    with linked[0].producer(transactional_id="slow-count") as producer:
+        for _ in range(3):
+            with producer.transaction():
+                producer.send("slow-count", bytes(200_000))
+    link.rate = 250_000
+    assert remote.topic("slow-count").record_count == 3
+
+
 def test_progress_starts_before_the_sample(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
     topic = remote.topic(fill(linked[0], "watched", 1, 10))
     calls = []

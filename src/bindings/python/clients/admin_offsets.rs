@@ -81,7 +81,7 @@ faces! {
             let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
             let admin = self.source()?.asker()?;
             let counting = async move {
-                let counts = admin.count_records(&ranges, PATIENCE).await;
+                let counts = admin.count_records_without_deadline(&ranges, PATIENCE).await;
                 Ok(ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect::<HashMap<_, _>>())
             };
             Ok(Call::new(counting, |py, counts| {
@@ -129,6 +129,18 @@ faces! {
     }
     plain {}
     Admin {
+        /// Like `count_records`, for a display: offsets that are not counted within two seconds count as records.
+        fn _estimate_records<'py>(
+            &self,
+            py: Python<'py>,
+            ranges: HashMap<PartitionArgument, (Offset, Offset)>,
+        ) -> PyResult<Bound<'py, PyAny>> {
+            let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
+            let counts = strandline_python_runtime::wait(py, self.0.source()?.admin()?.count_records(&ranges, PATIENCE))?;
+            let counts: HashMap<_, _> = ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect();
+            Ok(types::by_partition(py, &counts, |count| Ok(count.into_pyobject(py)?.into_any()))?.into_any())
+        }
+
         /// Start to log in for counting records in partitions that are not known yet.
         fn _preconnect_all(&self) -> PyResult<()> {
             let purposes = [BrokerConnectionPurpose::Main, BrokerConnectionPurpose::Fetch];

@@ -96,11 +96,19 @@ async fn offsets(admin: &Client, view: &CachedTopicMetadata, timestamp: i64) -> 
     Ok(names.iter().map(|name| found.get(name).map_or(0, |listed| listed.offset)).collect())
 }
 
-async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
-    let (starts, ends) = (offsets(admin, view, EARLIEST).await?, offsets(admin, view, LATEST).await?);
+async fn log_ranges(admin: &Client, view: &CachedTopicMetadata) -> Result<Vec<(TopicPartition, Offset, Offset)>> {
+    let (starts, ends) = tokio::try_join!(offsets(admin, view, EARLIEST), offsets(admin, view, LATEST))?;
     let ranges = partitions(view).into_iter().zip(starts.into_iter().zip(ends));
-    let ranges: Vec<_> = ranges.map(|(partition, (start, end))| (partition, start, end)).collect();
-    Ok(admin.count_records(&ranges, PATIENCE / 2).await.into_iter().sum())
+    Ok(ranges.map(|(partition, (start, end))| (partition, start.min(end), end)).collect())
+}
+
+async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
+    Ok(admin.count_records_without_deadline(&log_ranges(admin, view).await?, PATIENCE).await.into_iter().sum())
+}
+
+/// Returns the record count in time for a repr.
+async fn estimated_record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {
+    Ok(admin.count_records(&log_ranges(admin, view).await?, PATIENCE / 2).await.into_iter().sum())
 }
 
 /// Returns the size of the leaders' logs in bytes: on their disks, and only in the object store, if that responds.
@@ -154,7 +162,7 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
     };
     let plural = if count == 1 { "" } else { "s" };
     let (records, sizes) =
-        tokio::join!(record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
+        tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
     let records = grouped(records?);
     let size = match sizes {
         Ok(Ok((local, Some(0)))) => bytes(local),
