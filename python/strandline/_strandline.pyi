@@ -152,6 +152,7 @@ __all__ = [
     "_called_names",
     "_commit_soon",
     "_error_table",
+    "_flush_log",
     "_first_misfit",
     "_join_types",
     "_json_rows",
