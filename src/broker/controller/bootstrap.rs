@@ -93,20 +93,6 @@ pub fn read_metadata(fs: &dyn FileSystem, root: &Path) -> Result<Option<Metadata
     snapshot::read(fs, &dir, FIRST)?.map(|bytes| Ok(snapshot::decode(&bytes)?.image)).transpose()
 }
 
-/// Verifies the newest metadata snapshot in the log dir `root`, if there is one. Changes no file.
-///
-/// # Errors
-/// File system errors, and damage.
-pub fn verify_metadata_snapshot(fs: &dyn FileSystem, root: &Path) -> Result<(), ControllerError> {
-    let dir = from_kafka::own_dir(fs, &metadata_dir(root))?;
-    let entries = match fs.list(&dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(StorageError::io("listing", &dir))?,
-    };
-    let newest = entries.iter().filter_map(|entry| SnapshotId::of(&entry.name)).max();
-    newest.map_or(Ok(()), |id| snapshot::read(fs, &dir, id).map(drop))
-}
-
 /// Returns whether the log dir `root` had a metadata log and has lost it. Call it before the controller starts.
 ///
 /// # Errors

@@ -129,7 +129,7 @@ impl MetadataLog {
         limits: SnapshotThresholds,
     ) -> Result<(MetadataLog, RestoredMetadataState), ControllerError> {
         if !dir.is_remote() {
-            verify::verify(dir)?;
+            verify::verify_metadata(dir.file_cache().fs().as_ref(), dir.root(), dir.was_clean())?;
         }
 
         let id = TopicPartition::new(METADATA_TOPIC, 0);

@@ -102,9 +102,7 @@ use storage::SharedMetadataLog;
 use transport::QuorumConnections;
 use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
-pub use bootstrap::{
-    format_dir, has_lost_metadata, metadata_dir, read_metadata, verify_metadata_snapshot, write_metadata,
-};
+pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, write_metadata};
 pub use contact::QuorumContactTracker;
 pub use error::ControllerError;
 pub use leadership::QuorumLeadership;
@@ -113,6 +111,7 @@ pub use options::{ControllerOptions, QuorumTimeouts, SnapshotThresholds};
 pub use replay::replay_metadata;
 pub use state_machine::MetadataUpdate;
 pub use types::QuorumNode;
+pub use verify::verify_metadata;
 
 /// The cluster metadata, its log, and this node's part in the quorum.
 #[derive(Debug)]

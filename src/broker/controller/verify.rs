@@ -10,12 +10,12 @@
 //! A crash causes none of these: it only tears entries after the committed offset.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use strandline_common::ids::{LeaderEpoch, Offset};
+use strandline_log::StorageError;
 use strandline_log::dir::CLEAN_SHUTDOWN;
 use strandline_log::fs::{FileSystem, read_file};
-use strandline_log::{LogDir, StorageError};
 use strandline_record::{Batch, batches};
 
 use super::bootstrap::metadata_dir;
@@ -26,9 +26,8 @@ use super::types::epoch;
 use super::{from_kafka, vote};
 
 /// Returns [`ControllerError::Damaged`] for the first damaged file. Changes no file.
-pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
-    let fs = log_dir.file_cache().fs().as_ref();
-    let outer_dir = metadata_dir(log_dir.root());
+pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Result<(), ControllerError> {
+    let outer_dir = metadata_dir(root);
     let dir = from_kafka::own_dir(fs, &outer_dir)?;
     let files = match fs.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -56,13 +55,13 @@ pub(super) fn verify(log_dir: &LogDir) -> Result<(), ControllerError> {
     let invalid = scan.run(fs, &segments)?;
 
     // In a data directory of Kafka, the clean shutdown may have been Kafka's.
-    let was_clean = log_dir.was_clean() && dir == outer_dir;
+    let was_clean = was_clean && dir == outer_dir;
     let end = scan.end.max(snapshot_end);
 
     // Each of these files rules out a crash as the cause. Without them, recovery truncates the log.
     let mut evidence = Vec::new();
     evidence.extend((end < committed_end).then(|| dir.join(committed::FILE)));
-    evidence.extend((was_clean && invalid.is_some()).then(|| log_dir.root().join(CLEAN_SHUTDOWN)));
+    evidence.extend((was_clean && invalid.is_some()).then(|| root.join(CLEAN_SHUTDOWN)));
     if evidence.is_empty() {
         return Ok(());
     }

@@ -283,6 +283,17 @@ impl LogManifest {
     }
 }
 
+/// Returns whether the manifest and `partition.metadata` in `dir` name different topics. Either the latter is damaged, or a
+/// recreated topic was copied over its predecessor, so neither ID justifies deleting the directory.
+///
+/// # Errors
+/// File system errors.
+pub fn contradicts_topic_id(fs: &dyn FileSystem, dir: &Path) -> Result<bool, StorageError> {
+    let manifest = LogManifest::read(fs, dir)?;
+    let topic_id = super::partition_metadata::read(fs, dir)?;
+    Ok(!manifest.is_empty() && topic_id.is_some_and(|topic_id| topic_id != manifest.topic_id))
+}
+
 fn put_epochs(bytes: &mut Vec<u8>, epochs: &[(Offset, LeaderEpoch)]) {
     bytes.put_u32(epochs.len() as u32);
     for (offset, epoch) in epochs {

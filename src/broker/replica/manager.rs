@@ -285,6 +285,7 @@ impl ReplicaManager {
         let is_removed = match self.get(&id.topic, id.partition) {
             Some(open) => open.topic_id() == spec.topic_id,
             None if !self.closed.lock().contains(&id) => return Ok(self.lost_logs.lock().contains_key(&id)),
+            None if self.has_two_topic_ids(&id)? => false,
             None => self.dir.topic_id(&id)?.is_none_or(|topic_id| topic_id == spec.topic_id),
         };
         if !is_removed {

@@ -54,7 +54,10 @@ impl ReplicaManager {
         let mut removed = BTreeSet::new();
         for id in &closed {
             let _claim = self.openings.claim(id);
-            if self.dir.topic_id(id)?.is_some_and(&is_deleted) && self.closed.lock().remove(id) {
+            if self.dir.topic_id(id)?.is_some_and(&is_deleted)
+                && !self.has_two_topic_ids(id)?
+                && self.closed.lock().remove(id)
+            {
                 self.dir.remove_folder(&self.dir.path_of(id))?;
                 tracing::info!(
                     partition = %id,
@@ -69,6 +72,11 @@ impl ReplicaManager {
             }
         }
         self.forget(&removed)
+    }
+
+    /// Returns whether a closed log may belong to either of two topics. It is then set aside instead of deleted.
+    pub(super) fn has_two_topic_ids(&self, id: &TopicPartition) -> Result<bool, StorageError> {
+        strandline_log::manifest::contradicts_topic_id(self.dir.file_cache().fs().as_ref(), &self.dir.path_of(id))
     }
 
     /// Decides on a folder without a topic id.

@@ -85,6 +85,12 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let (logs, mut problems) = open_logs(&dir)?;
     problems.extend(unfinished_repairs(dir.fs(), root)?);
     problems.extend(metadata_problem(&dir)?);
+    for entry in dir.fs().list(root)?.iter().filter(|entry| entry.name.ends_with("-stray")) {
+        eprintln!(
+            "strandline: {} was set aside, so it is neither served nor verified",
+            root.join(&entry.name).display()
+        );
+    }
     // No broker may start between the scan and the rewrite.
     let _lock = options.drop_damaged.then(|| fs.lock(&root.join(LOCK))).transpose()?;
     let partitions = counted(logs.len() as u64, "partition", "partitions");
@@ -93,7 +99,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let mut salvaged = 0;
     for (id, log) in logs {
         log.report.notes.iter().for_each(|note| eprintln!("strandline: {id}: {note}"));
-        if let Some(offset) = log.unserved_from {
+        if let Some(offset) = log.unserved_from.filter(|_| id.topic != METADATA_TOPIC) {
             problems.push(format!(
                 "{id} in {} has records that a broker will not serve, starting at offset {offset}: restore a backup, or start \
                  the broker to move them to *.set-aside files",
@@ -157,6 +163,14 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError>
 
     let high_watermarks = dir.clean_high_watermarks()?;
     for (id, log) in &logs {
+        let path = dir.root().join(id.to_string());
+        if strandline_log::manifest::contradicts_topic_id(dir.fs(), &path)? {
+            problems.push(format!(
+                "the files in {} name two different topics: if this is a copy, repeat it into an empty directory",
+                path.display()
+            ));
+        }
+
         let end = log.reader.log_end_offset();
         if let Some(expected) = high_watermarks.get(id).filter(|expected| **expected > end) {
             problems.push(format!(
@@ -179,7 +193,9 @@ fn metadata_problem(dir: &ReadOnlyDataDir) -> Result<Option<String>, StorageErro
     let cause = if needs_metadata && strandline_controller::has_lost_metadata(dir.fs(), dir.root())? {
         Some(format!("the metadata log of {} is missing", dir.root().display()))
     } else {
-        strandline_controller::verify_metadata_snapshot(dir.fs(), dir.root()).err().map(|error| error.to_string())
+        strandline_controller::verify_metadata(dir.fs(), dir.root(), dir.is_clean()?)
+            .err()
+            .map(|error| error.to_string())
     };
     Ok(cause.map(|cause| format!("{cause}: start the node to fetch the metadata from its peers, or restore a backup")))
 }

@@ -141,3 +141,21 @@ def test_a_dead_letter_loop_is_reported(caplog: pytest.LogCaptureFixture) -> Non
         with cluster.consumer("orders", group_id="billing", start="earliest", stop_at_end=True) as consumer:
             consumer.process(handle, retries=0, dead_letter="orders")
     assert caplog.text.count("dead_letter='orders' is also an input topic") == 1
+
+
+def test_a_recreated_topic_that_was_copied_over_its_predecessor_is_kept(tmp_path: Path) -> None:
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    with sl.Cluster(data) as cluster:
+        fill(cluster)
+    shutil.copytree(data, backup)
+    with sl.Cluster(data) as cluster:
+        cluster.admin().delete_topic("orders")
+        fill(cluster)
+        cluster.brokers[0].kill()
+    shutil.copytree(data, backup, dirs_exist_ok=True)
+
+    assert "name two different topics" in verify(backup).stderr
+    with sl.Cluster(backup) as cluster:
+        assert "stray-folders" in [finding.code for finding in cluster.doctor().findings]
+    [kept] = backup.glob("orders-0.*-stray/*.log")
+    assert kept.read_bytes() == (data / "orders-0" / kept.name).read_bytes()
