@@ -286,7 +286,7 @@ impl AssembledLogDir {
 }
 
 /// Returns whether the metadata contains SCRAM credentials, delegation tokens or sensitive broker configs.
-fn contains_secrets(image: &MetadataImage) -> bool {
+pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
     let brokers = image.configured(ResourceType::Broker);
     let mut configs = brokers.filter_map(|broker| image.configs(ResourceType::Broker, broker)).flatten();
     // As in Kafka, a key without a definition counts as sensitive. That includes the overrides of a listener.

@@ -23,7 +23,7 @@ use super::archive;
 use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, distribute, identity};
 use super::defaults::shorter_retention;
 use super::destination::Destination;
-use super::folder::{Manifest, partition_of};
+use super::folder::{Manifest, contains_secrets, partition_of};
 use super::lineage::Lineage;
 use super::workspace::Workspace;
 
@@ -135,6 +135,15 @@ impl Restoring<'_> {
             let voters = TargetLogDir::first_voters(&targets);
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
+        }
+        for target in targets.iter().filter(|_| contains_secrets(&copy.image)) {
+            let metadata = strandline_controller::metadata_dir(&target.root);
+            match fs.set_access(&metadata, None) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => copy
+                    .notes
+                    .push(format!("other users may be able to read the secrets in {}: {error}", metadata.display())),
+                _ => {}
+            }
         }
         let is_table = |topic: &String| {
             copy.image.topic_config(topic, key::ICEBERG_MODE.name()).is_some_and(|mode| mode != "disabled")

@@ -102,3 +102,10 @@ def test_errors_hide_the_password_of_a_malformed_url(password: str) -> None:
     with pytest.raises(sl.KafkaError, match="%2F for /") as raised:
         sl.connect("127.0.0.1:1", schema_registry=f"http://bo:{password}@127.0.0.1:1")
     assert "SECRET" not in str(raised.value)
+
+
+def test_restored_credentials_are_private(tmp_path: Path) -> None:
+    with sl.Cluster() as cluster:
+        cluster.snapshot(tmp_path / "backup")
+    run("restore", tmp_path / "backup", tmp_path / "data", "--add-scram", "SCRAM-SHA-512=[name=bo,password=secret]")
+    assert (tmp_path / "data/__cluster_metadata-0").stat().st_mode & 0o077 == 0

@@ -86,6 +86,15 @@ fn alias_in(config: &Map<String, Value>, subject: &Subject) -> Option<Subject> {
     Some(Subject::parse(alias, &subject.context))
 }
 
+/// Names a subject and the ACL resource that protects it.
+fn protected_by(subject: &Subject) -> String {
+    if subject.is_context() {
+        "the cluster".to_owned()
+    } else {
+        format!("{subject} (see the ACLs of topic {})", topic(subject))
+    }
+}
+
 fn denial(principal: &Principal, permission: Permission, name: &str) -> RegistryApiError {
     tracing::info!(%principal, %permission, subject = name, "schema registry: operation denied");
     RegistryApiError::new(40301, format!("{principal} is denied operation {permission} on {name}"))
@@ -111,7 +120,7 @@ impl SchemaRegistry {
         self.authorize_operation(operation, client).await?;
         let targets = self.indirect_targets(operation).await?;
         match targets.iter().find(|target| !self.may(client, Permission::Describe, target)) {
-            Some(target) => Err(denial(client.0, Permission::Describe, &target.to_string())),
+            Some(target) => Err(denial(client.0, Permission::Describe, &protected_by(target))),
             None => Ok(()),
         }
     }
@@ -146,11 +155,11 @@ impl SchemaRegistry {
         let (permission, name) = match needed(operation) {
             SchemaRegistryPermission::Nothing => return Ok(()),
             SchemaRegistryPermission::On(permission, subject) if self.may(client, permission, subject) => return Ok(()),
-            SchemaRegistryPermission::On(permission, subject) => (permission, subject.to_string()),
+            SchemaRegistryPermission::On(permission, subject) => (permission, protected_by(subject)),
             SchemaRegistryPermission::OnContext(context) if self.may(client, Permission::AlterConfigs, &context) => {
                 return Ok(());
             }
-            SchemaRegistryPermission::OnContext(context) => (Permission::AlterConfigs, context.to_string()),
+            SchemaRegistryPermission::OnContext(context) => (Permission::AlterConfigs, protected_by(&context)),
             SchemaRegistryPermission::OfSchema(hint, _) if !is_canonical(hint) => {
                 (Permission::Describe, hint.to_string())
             }
