@@ -250,7 +250,10 @@ fn test_features_lists_the_dependencies_of_the_other_crates() {
 
 #[test]
 fn every_part_that_logs_has_a_logger() {
-    let logs = |source: &Source| source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing");
+    let is_subscriber = |source: &Source| source.file == "src/bindings/python-runtime/log.rs";
+    let logs = |source: &Source| {
+        !is_subscriber(source) && source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing")
+    };
     let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::").replace('-', "_")));
     let loggers: Vec<String> = read("src").iter().filter(|source| logs(source)).map(logger).collect();
     let parts: BTreeSet<&str> = loggers.iter().filter_map(|logger| logger.split("::").nth(1)).collect();

@@ -109,7 +109,7 @@ def moved_to(data: Path, offset: int) -> None:
     """Give the only batch of `orders` in a stopped broker another base offset, which its CRC leaves out."""
     folder = data / "orders-0"
     batch = (folder / f"{0:020}.log").read_bytes()
-    for file in folder.glob("0*"):
+    for file in [*folder.glob("0*"), *folder.glob("manifest.*")]:
         file.unlink()
     (folder / "leader-epoch-checkpoint").unlink()
     (folder / f"{offset:020}.log").write_bytes(struct.pack(">q", offset) + batch[8:])

@@ -1,6 +1,7 @@
 //! The rows for Kafka APIs.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use futures_util::future::LocalBoxFuture;
 use strandline_broker::ResponseAction;
@@ -169,7 +170,7 @@ impl<'a> ForRequest for Call<'a> {
     }
 }
 
-/// Creates team A's topic and the coordinators' topics. Returns the ID of the former.
+/// Creates team A's topic, group and transactional ID. Returns the topic's ID.
 pub(super) async fn create_resources(server: &Server) -> Uuid {
     let configs = vec![CreatableTopicConfig { name: "iceberg.mode".into(), value: Some("key_value".into()) }];
     let topic = CreatableTopic {
@@ -182,9 +183,18 @@ pub(super) async fn create_resources(server: &Server) -> Uuid {
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     let topic_id = server.client(OWNER).call(&request, 7).await.topics[0].topic_id;
 
-    for key_type in [0, 1] {
-        let request = FindCoordinatorRequest { key_type, key: RESOURCE.into(), ..Default::default() };
-        assert_eq!(server.client(OWNER).call(&request, 3).await.error_code, ErrorCode::NONE);
+    let call = |api| for_api(api, Call { client: server.client(OWNER), version: 2, topic_id });
+    for (key_type, create, list) in
+        [(0, ApiKey::OffsetCommit, ApiKey::ListGroups), (1, ApiKey::InitProducerId, ApiKey::ListTransactions)]
+    {
+        let find = FindCoordinatorRequest { key_type, key: RESOURCE.into(), ..Default::default() };
+        let deadline = Instant::now() + crate::cluster::PATIENCE;
+        // Each coordinator first creates and loads its topic.
+        while !call(list).await.text.contains(RESOURCE) {
+            let found = server.client(OWNER).call(&find, 3).await;
+            let created = call(create).await;
+            assert!(Instant::now() < deadline, "{found:?} {created:?}");
+        }
     }
     topic_id
 }
