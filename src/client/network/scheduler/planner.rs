@@ -283,10 +283,13 @@ impl FetchPlanner {
         }
 
         // The following ranges of the partition may start within these batches too.
-        for index in index..self.ranges.len() {
+        let requested = index;
+        for index in requested..self.ranges.len() {
             let state = &mut self.ranges[index];
+            // An overlapping range that has advanced would receive its earlier batches twice.
+            let has_advanced = index != requested && state.fetch_offset > state.range.start;
             let is_covered = state.range.partition == fetch.partition && covered.contains(&state.fetch_offset);
-            if !is_covered || state.is_in_flight || !state.needs_fetch() {
+            if !is_covered || has_advanced || state.is_in_flight || !state.needs_fetch() {
                 break;
             }
             state.sizes = sizes;
