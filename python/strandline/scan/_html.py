@@ -96,7 +96,8 @@ def topic(topic: Topic, admin: Admin) -> str:
     except KafkaError:
         return page(repr(topic), (), ())
     partitions = page(repr(topic), ("partition", "from", "to", "records", "size", "leader", "in sync"), rows, rate)
-    return partitions + cells(first_rows.result) if any(row[3] for row in rows) else partitions
+    records = cells(first_rows.result)
+    return partitions + records if any(row[3] for row in rows) else partitions
 
 
 def cells(read: Callable[[], preview.Cells]) -> str:

@@ -268,7 +268,11 @@ impl TopicScan {
     pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
         let parts = [keys && has(ScanColumn::Key), values && has(ScanColumn::Value)];
-        let detect = || self.auto_shape(self.scan_schema.clone(), parts, catalog, None);
+        let detect = || {
+            // Null keys look the same in every format, so they are not worth a sample of the whole topic.
+            let detects_keys = parts[0] && (self.offsets() == 0 || self.has_keys()?);
+            self.auto_shape(self.scan_schema.clone(), [detects_keys, parts[1]], catalog, None)
+        };
         let scan_schema = match self.source.as_remote() {
             Some(remote) if self.offsets() > 0 => {
                 remote.sample_for_next_read(&self.ranges, self.read_committed, detect)?
@@ -281,6 +285,15 @@ impl TopicScan {
         let own = self.scan_schema.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
         let own: Vec<_> = own.map(|(name, column)| (name.clone(), column.name().to_owned())).collect();
         self.with_shape(scan_schema.choose(Some(&own))?)
+    }
+
+    fn has_keys(&self) -> Result<bool, ScanError> {
+        let mut has_keys = false;
+        self.look(ColumnForm::Key, &mut |_, _| {
+            has_keys = true;
+            Ok(())
+        })?;
+        Ok(has_keys)
     }
 
     /// Returns a scan of all records of its topic.

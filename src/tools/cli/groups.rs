@@ -25,7 +25,7 @@ use super::output::{Output, counted};
 use super::table::Table;
 use super::topics::each;
 
-/// How long counting the records after the committed offsets may take.
+/// How long a leader may be silent while the records after the committed offsets are counted.
 const COUNTING: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]

@@ -93,7 +93,8 @@ def view(client: sl.Client, name: str) -> None:
 BUDGETS = {
     "head": Budget(lambda client, name: repr(client.topic(name).head()), 12, 0.1),
     "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 22, 0.2, 2),
-    "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 70, 1.1 * TOPIC_MB),
+    # A topic this small is counted exactly. On a busy machine, the title repeats a count that missed its deadline.
+    "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 70, 2.1 * TOPIC_MB),
     "count": Budget(lambda client, name: client.topic(name).scan().count(), 25, 1.02 * TOPIC_MB),
     "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 40, 1.1 * TOPIC_MB),
     "time range": Budget(last_tenth, 25, 1.4, 3),
@@ -126,6 +127,11 @@ def test_the_lag_of_a_large_backlog_is_only_probed(backlog: str, link: Link, rem
     assert [lag.records for lag in remote.group("billing").lag().values()] == [240] * 12
     assert link.requests[FETCH] <= 5
     assert link.downloaded < 2e6
+
+
+def test_the_display_of_a_large_topic_only_probes_it(backlog: str, link: Link, remote: sl.Client) -> None:
+    assert "<td>250</td>" in remote.topic(backlog)._repr_html_()
+    assert link.downloaded < 4e6
 
 
 def test_find_reads_many_topics_together(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:
