@@ -1,5 +1,6 @@
 //! The rows for Kafka APIs.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -9,6 +10,8 @@ use strandline_common::ids::Uuid;
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
+use strandline_protocol::messages::metadata::MetadataRequest;
+use strandline_protocol::messages::offset_fetch::OffsetFetchRequest;
 use strandline_protocol::messages::{ForRequest, for_api};
 use strandline_protocol::{ApiKey, ErrorCode, Request, decode_response};
 
@@ -136,6 +139,15 @@ fn fill_fields(fields: &mut dyn VisitMessageFields, version: i16, topic_id: Uuid
     fields.each_field(version, &mut |field| fill(field.name, field.value, version, topic_id));
 }
 
+/// Makes a request name its topics, where null would mean all topics.
+fn replace_null_topics(request: &mut dyn Any, version: i16) {
+    if let Some(request) = request.downcast_mut::<MetadataRequest>() {
+        request.topics = Some(Vec::new());
+    } else if let Some(request) = request.downcast_mut::<OffsetFetchRequest>().filter(|_| version < 8) {
+        request.topics = Some(Vec::new());
+    }
+}
+
 struct Call<'a> {
     client: Client<'a>,
     version: i16,
@@ -149,6 +161,7 @@ impl<'a> ForRequest for Call<'a> {
         let Call { client, version, topic_id } = self;
         Box::pin(async move {
             let mut request = R::default();
+            replace_null_topics(&mut request, version);
             fill_fields(&mut request, version, topic_id);
             let frame = match client.reply(&request, version).await {
                 ResponseAction::Send(frame) => frame,
