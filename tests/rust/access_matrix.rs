@@ -76,8 +76,6 @@ async fn every_api_and_route_enforces_its_permissions() {
         ("delegation.token.secret.key", "secret"),
         ("offsets.topic.num.partitions", "1"),
         ("transaction.state.log.num.partitions", "1"),
-        ("transaction.state.log.replication.factor", "1"),
-        ("transaction.state.log.min.isr", "1"),
         ("object.store.url", "memory://store"),
         ("schema.registry.listener", "http://127.0.0.1:0"),
         ("iceberg.catalog.listener", &format!("http://{catalog}")),

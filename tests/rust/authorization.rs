@@ -118,7 +118,7 @@ impl Server {
         self.connect(user, Listener::Controller, "CONTROLLER")
     }
 
-    fn connect(&self, user: &str, listener: Listener, name: &str) -> Client<'_> {
+    pub(crate) fn connect(&self, user: &str, listener: Listener, name: &str) -> Client<'_> {
         let peer = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let connection = self.broker.connect(peer, listener, name.into());
         connection.authenticate(Principal::user(user));

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use futures_util::future::LocalBoxFuture;
-use strandline_broker::ResponseAction;
+use strandline_broker::{Listener, ResponseAction};
 use strandline_common::ids::Uuid;
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
+use strandline_protocol::messages::elect_leaders::ElectLeadersRequest;
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::offset_fetch::OffsetFetchRequest;
@@ -143,6 +144,8 @@ fn fill_fields(fields: &mut dyn VisitMessageFields, version: i16, topic_id: Uuid
 fn replace_null_topics(request: &mut dyn Any, version: i16) {
     if let Some(request) = request.downcast_mut::<MetadataRequest>() {
         request.topics = Some(Vec::new());
+    } else if let Some(request) = request.downcast_mut::<ElectLeadersRequest>() {
+        request.topic_partitions = Some(Vec::new());
     } else if let Some(request) = request.downcast_mut::<OffsetFetchRequest>().filter(|_| version < 8) {
         request.topics = Some(Vec::new());
     }
@@ -222,7 +225,11 @@ pub(super) async fn check_all(server: &Server, topic_id: Uuid) -> Vec<String> {
         for version in (api.spec().served.min..=api.spec().served.max).rev() {
             let access = access(api, version);
             for (user, is_allowed) in access.callers() {
-                let client = if api.spec().internal { server.controller_client(user) } else { server.client(user) };
+                let client = if api.spec().internal {
+                    server.controller_client(user)
+                } else {
+                    server.connect(user, Listener::Client, "SASL_PLAINTEXT")
+                };
                 let outcome = for_api(api, Call { client, version, topic_id }).await;
                 if access.is_success(&outcome) != is_allowed {
                     failures.push(format!("{api} {version} as {user}: {outcome:?}"));
