@@ -18,12 +18,13 @@ import argparse
 import csv
 import io
 import json
+import logging
 import sys
 import threading
 import zipfile
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence, Sized
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from importlib import metadata
@@ -425,6 +426,18 @@ def plural(items: Sized, one: str) -> str:
     return f"{len(items)} {one}" + ("" if len(items) == 1 else "s")
 
 
+@contextmanager
+def without_broker_warnings() -> Iterator[None]:
+    """Hide the warnings about the broker that the demo kills, which would break up the progress bars."""
+    logger = logging.getLogger("strandline.broker")
+    level = logger.level
+    logger.setLevel(logging.ERROR)
+    try:
+        yield
+    finally:
+        logger.setLevel(level)
+
+
 def show(screen: Screen, arguments: argparse.Namespace) -> int:
     """Run the demo and return the exit code."""
     if find_spec("polars") is None:
@@ -440,7 +453,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
     with screen.step("start the brokers" if several else "start the broker") as step:
         cluster = sl.Cluster(arguments.data_dir, brokers=arguments.brokers, listen=arguments.listen)
         step.what = f"{arguments.brokers} brokers" if several else cluster.bootstrap_servers
-    with cluster:
+    with ExitStack() as outage, cluster:
         with screen.step("create the topic") as step:
             # The flights are from 2013: Kafka's default retention of a week would delete them at once.
             replicas = min(arguments.brokers, 3)
@@ -455,6 +468,8 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
             if several:
                 cluster.wait_healthy()
         victim = Victim(cluster, len(sent) // 2)
+        if victim.broker is not None:
+            outage.enter_context(without_broker_warnings())
         with screen.step("produce") as step:
             produce(cluster, sent, step, victim)
         if victim.broker is not None:
@@ -500,6 +515,7 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         code = verdict(screen, check, found)
         screen.line(f"  finished in {monotonic() - began:.1f} s")
         if arguments.keep:
+            outage.close()
             keep(screen, cluster)
     return code
 

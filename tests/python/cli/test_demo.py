@@ -143,11 +143,14 @@ def test_a_failed_check_sets_the_exit_code(monkeypatch: pytest.MonkeyPatch, caps
 
 
 @pytest.mark.usefixtures("few")
-def test_one_of_three_brokers_is_killed_and_nothing_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
+def test_one_of_three_brokers_is_killed_and_nothing_is_lost(
+    capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
     assert demo.main(["--brokers", "3"]) == 0
     out = capsys.readouterr().out
     assert "was killed before flight 1; the others kept serving" in out
     assert "replication 3, in sync" in out
+    assert "cannot fetch from a leader" not in caplog.text
 
 
 @pytest.mark.usefixtures("few")
