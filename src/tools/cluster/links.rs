@@ -18,7 +18,7 @@ use strandline_common::ids::NodeId;
 /// links.partition(&[BTreeSet::from([0]), BTreeSet::from([1, 2])]);
 /// assert!(links.is_cut(0, 2) && links.is_cut(2, 0) && !links.is_cut(1, 2));
 /// links.heal();
-/// assert_eq!(links, Links::default());
+/// assert_eq!(links, LinkFaults::default());
 /// ```
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkFaults {

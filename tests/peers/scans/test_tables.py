@@ -12,8 +12,8 @@ FIRST = 1_600_000_000_000
 @side_by_side
 def test_a_table_is_sent_scanned_and_copied(bootstrap: str) -> Transcript:
     count = 20_000
-    create(bootstrap, "rows", 3)
-    create(bootstrap, "copy", 3)
+    create(bootstrap, "rows", 3, retention_ms="-1")
+    create(bootstrap, "copy", 3, retention_ms="-1")
     kinds = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
     table = pa.table(
         {
