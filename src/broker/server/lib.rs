@@ -151,6 +151,15 @@ impl Server {
                 }
             });
         }
+
+        let values = broker.node().values();
+        // A fixed size turns off the kernel's tuning, and limits a distant reader to one buffer per round trip.
+        if values.is_set(key::SOCKET_SEND_BUFFER_BYTES)
+            && let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
+            && let Err(reason) = self.listener.limit_send_buffer(bytes)
+        {
+            warn!(address = %self.address, %reason, "could not set the send buffer size to socket.send.buffer.bytes");
+        }
         shutdown.clone().spawn(self.accept(broker, clock, shutdown));
     }
 
@@ -163,13 +172,6 @@ impl Server {
             usize::try_from(values.get(key::SOCKET_REQUEST_MAX_BYTES)).unwrap_or(0),
             usize::try_from(values.get(key::QUEUED_MAX_REQUEST_BYTES)).ok(),
         );
-        // A fixed size turns off the kernel's tuning, and limits a distant reader to one buffer per round trip.
-        if values.is_set(key::SOCKET_SEND_BUFFER_BYTES)
-            && let Ok(bytes) = usize::try_from(values.get(key::SOCKET_SEND_BUFFER_BYTES))
-            && let Err(reason) = self.listener.limit_send_buffer(bytes)
-        {
-            warn!(address = %self.address, %reason, "could not set the send buffer size to socket.send.buffer.bytes");
-        }
         let max_idle = u64::try_from(values.get(key::CONNECTIONS_MAX_IDLE_MS)).ok().map(Duration::from_millis);
         let gate = ConnectionLimiter::default();
         if self.spec.role == Listener::Client {
