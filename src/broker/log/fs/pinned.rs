@@ -9,6 +9,7 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use strandline_common::ids::Timestamp;
@@ -55,6 +56,30 @@ pub struct PinnedDirFs {
     /// The lock file's modification time and content, as its holder wrote them.
     lock_stamp: OnceLock<(Timestamp, Vec<u8>)>,
     loss: OnceLock<DirectoryLost>,
+    is_released: Arc<AtomicBool>,
+}
+
+/// The directory's lock, which records its release.
+#[derive(Debug)]
+struct PinnedDirLock {
+    under: Box<dyn FileLock>,
+    is_released: Arc<AtomicBool>,
+}
+
+impl FileLock for PinnedDirLock {
+    fn set_holder(&self, text: &str) -> io::Result<()> {
+        self.under.set_holder(text)
+    }
+
+    fn sync_volume(&self) -> io::Result<()> {
+        self.under.sync_volume()
+    }
+}
+
+impl Drop for PinnedDirLock {
+    fn drop(&mut self) {
+        self.is_released.store(true, Ordering::Release);
+    }
 }
 
 impl PinnedDirFs {
@@ -67,6 +92,7 @@ impl PinnedDirFs {
             identity: OnceLock::new(),
             lock_stamp: OnceLock::new(),
             loss: OnceLock::new(),
+            is_released: Arc::default(),
         })
     }
 
@@ -123,6 +149,8 @@ impl PinnedDirFs {
         }
 
         let is_overwritten = match self.lock_stamp.get() {
+            // The next broker writes its own name into the lock file.
+            _ if self.is_released.load(Ordering::Acquire) => false,
             // A later time alone may come from `touch`.
             Some((modified, content)) if lock.modified > *modified => self.read_lock_file()?.as_ref() != Some(content),
             Some((modified, _)) => lock.modified < *modified,
@@ -141,6 +169,11 @@ impl PinnedDirFs {
 
     /// Checks after a read, so that a result from another directory is never returned.
     fn checked_read<T>(&self, path: &Path, result: io::Result<T>) -> io::Result<T> {
+        // Readers can outlive the broker, whose directory may then be deleted normally.
+        let is_missing = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing && self.is_released.load(Ordering::Acquire) && self.loss.get().is_none() {
+            return result;
+        }
         self.check_path(path).and(result)
     }
 
@@ -223,6 +256,7 @@ impl FileSystem for PinnedDirFs {
         let lock = self.checked_change(path, || self.under.lock(path))?;
         if path == self.lock_file && self.identity.get().is_none() {
             self.pin()?;
+            return Ok(Box::new(PinnedDirLock { under: lock, is_released: self.is_released.clone() }));
         }
         Ok(lock)
     }
