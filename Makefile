@@ -81,7 +81,7 @@ test-fast: prerequisites $(TOOLS) $(INSTALLED) ## test the main path of every fe
 test: prerequisites $(TOOLS) $(INSTALLED) $(DUCKDB) $(OLD_PYTEST) $(PYTEST_ASYNCIO) test-binaries ## run the tests that need only Rust and Python
 	@(trap - INT; exec $(MAKE) test-rust RUST_TEST_THREADS=1 STRANDLINE_TIMES=0.3 SKIP='--skip a_thousand_brokers_on_disk') >$(RUST_REPORT) 2>&1 & \
 	python=passed; $(MAKE) --no-print-directory --silent test-python || python=FAILED; \
-	rust=passed; wait $$! || { rust=FAILED; sed '/ ok$$/d' $(RUST_REPORT); }; \
+	rust=passed; wait $$! || { rust=FAILED; sed '/ ok$$/d' $(RUST_REPORT); sed -n '/ FAILED$$/p' $(RUST_REPORT); }; \
 	echo "make test: Python tests $$python, Rust tests $$rust in $$((SECONDS / 60)) min $$((SECONDS % 60)) s (Rust log: $(RUST_REPORT))"; \
 	[ $$python = passed ] && [ $$rust = passed ]
 
