@@ -41,7 +41,7 @@ struct SharedReadState {
 #[derive(Clone)]
 pub struct KafkaFetchSource {
     topic: Arc<str>,
-    /// The topic's id, once it is known: a topic that is deleted and created again gets another one.
+    /// The topic ID, once it is known. A recreated topic has a different ID.
     topic_id: Arc<OnceLock<Uuid>>,
     network: Arc<NetworkClient>,
     /// How long a call may make no progress.
