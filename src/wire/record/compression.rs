@@ -17,12 +17,10 @@ use std::str::FromStr;
 
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use twox_hash::XxHash32;
 use zstd::zstd_safe::DCtx;
 use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 
-use super::snappy;
+use super::{lz4, snappy};
 
 /// The compression codec of a batch's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -171,12 +169,7 @@ impl Compression {
                 encoder.write_all(input).and_then(|()| encoder.finish()).map_err(malformed)?;
             }
             Codec::Snappy => snappy::compress(input, out)?,
-            Codec::Lz4 => {
-                let frame = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
-                let mut encoder = FrameEncoder::with_frame_info(frame, &mut *out);
-                encoder.write_all(input).map_err(malformed)?;
-                encoder.finish().map_err(malformed)?;
-            }
+            Codec::Lz4 => lz4::compress(input, out)?,
             Codec::Zstd => compress_zstd(self.level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL), input, out)?,
         }
         Ok(())
@@ -196,7 +189,7 @@ pub fn decompress(codec: Codec, input: &[u8], limit: usize, out: &mut Vec<u8>) -
         }
         Codec::Gzip => drain(MultiGzDecoder::new(input), limit, out),
         Codec::Snappy => snappy::decompress(input, limit, out),
-        Codec::Lz4 => decompress_lz4(input, limit, out),
+        Codec::Lz4 => lz4::decompress(input, limit, out),
         Codec::Zstd => decompress_zstd(input, limit, out),
     }
 }
@@ -206,45 +199,6 @@ fn drain(reader: impl Read, limit: usize, out: &mut Vec<u8>) -> Result<(), Compr
     // Reading one byte more than the limit shows whether the data exceeds it.
     let read = reader.take((limit as u64).saturating_add(1)).read_to_end(out).map_err(malformed)?;
     if read > limit { Err(CompressionError::TooLarge { limit }) } else { Ok(()) }
-}
-
-/// The start of an LZ4 frame. Like Kafka's decoder, this one accepts no other kind of frame.
-const LZ4_MAGIC: [u8; 4] = 0x184D_2204u32.to_le_bytes();
-
-/// Decompresses an LZ4 frame. Its header has the maximum block size, and the decoder allocates two or three such blocks
-/// before it reads one. If the frame is too short to fill them, its header is replaced by one with smaller blocks.
-fn decompress_lz4(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
-    let descriptor = input.strip_prefix(&LZ4_MAGIC).ok_or_else(|| malformed("it is not an LZ4 frame"))?;
-    match smaller_lz4_blocks(descriptor, input.len()) {
-        None => drain(FrameDecoder::new(input), limit, out),
-        Some(smaller) => {
-            let header = [&LZ4_MAGIC, &*smaller].concat();
-            drain(FrameDecoder::new(header.chain(&descriptor[smaller.len()..])), limit, out)
-        }
-    }
-}
-
-/// Returns a copy of the frame descriptor at the start of `bytes` with the smallest block size that is sufficient for a
-/// frame of `len` bytes. Returns `None` if the descriptor already has it, or is invalid.
-///
-/// ```text
-/// FLG u8 (8: content size follows, 1: dictionary id follows) | BD u8 (block size: 64 KiB << 2 * (n - 4), n in bits 4-6)
-/// | [content size u64] | [dictionary id u32] | checksum u8 (the second byte of the XXH32 of what is before it)
-/// ```
-fn smaller_lz4_blocks(bytes: &[u8], len: usize) -> Option<Vec<u8>> {
-    // One byte of a block decompresses to at most 255 bytes.
-    let most = len.saturating_mul(255);
-    let (flags, size) = (*bytes.first()?, bytes.get(1)? >> 4 & 7);
-    let smallest = (4..size).find(|n| (64 << 10) << (2 * (n - 4)) >= most)?;
-    let end = 2 + if flags & 8 != 0 { 8 } else { 0 } + if flags & 1 != 0 { 4 } else { 0 };
-    let checksum = |descriptor: &[u8]| (XxHash32::oneshot(0, descriptor) >> 8) as u8;
-    let mut descriptor = bytes.get(..=end)?.to_vec();
-    if checksum(&descriptor[..end]) != descriptor[end] {
-        return None;
-    }
-    descriptor[1] = descriptor[1] & !0x70 | smallest << 4;
-    descriptor[end] = checksum(&descriptor[..end]);
-    Some(descriptor)
 }
 
 thread_local! {
@@ -404,29 +358,6 @@ mod tests {
             assert_eq!(error, CompressionError::TooLarge { limit: 100_000 }, "{codec}");
             assert!(out.capacity() < 1_000_000, "{codec}: {}", out.capacity());
         }
-    }
-
-    #[test]
-    fn an_lz4_frame_allocates_no_more_than_its_largest_possible_output() {
-        for (len, size, smaller) in [(200, BlockSize::Max4MB, Some(4)), (200, BlockSize::Max64KB, None)] {
-            for mode in [BlockMode::Independent, BlockMode::Linked] {
-                let input = text(len);
-                let frame = FrameInfo::new().block_size(size).block_mode(mode).content_size(Some(len as u64));
-                let mut encoder = FrameEncoder::with_frame_info(frame, Vec::new());
-                encoder.write_all(&input).unwrap();
-                let packed = encoder.finish().unwrap();
-                let descriptor = smaller_lz4_blocks(&packed[4..], packed.len());
-                assert_eq!(descriptor.map(|descriptor| descriptor[1] >> 4), smaller);
-                let mut out = Vec::new();
-                decompress(Codec::Lz4, &packed, len, &mut out).unwrap();
-                assert_eq!(out, input);
-            }
-        }
-        // A frame that may decompress to 2 MiB keeps its 4 MiB blocks, because 1 MiB would be too small.
-        assert_eq!(smaller_lz4_blocks(&[0x60, 0x70, 0x73], 8 << 10), None);
-        // The old LZ4 format without headers has blocks of 8 MiB, and Kafka does not accept it.
-        let error = decompress(Codec::Lz4, &[0x02, 0x21, 0x4c, 0x18, 1, 0, 0, 0, 0], 100, &mut Vec::new()).unwrap_err();
-        assert_eq!(error.to_string(), "it is not an LZ4 frame");
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub mod compression;
 pub mod control;
 mod error;
 mod filter;
+mod lz4;
 pub mod records;
 mod snappy;
 mod varint;
