@@ -91,6 +91,7 @@ const UNSAFE: &[&str] = &[
     "src/broker/log/recovery.rs",
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",
+    "src/broker/server/low_watermark.rs",
     "src/base/common/buffer.rs",
     "src/base/common/os/fork.rs",
     "src/wire/protocol/primitives/string.rs",

@@ -6,6 +6,7 @@
 mod addresses;
 mod tcp;
 
+use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -18,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use tcp::{TcpConnection, TcpTransport};
 
 /// Both directions of a connection.
-pub trait TransportStream: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static {}
+pub trait TransportStream: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + fmt::Debug + 'static> TransportStream for T {}
 

@@ -10,19 +10,25 @@ use parking_lot::Mutex;
 use strandline_common::transport::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream whose operations fail with `ConnectionAborted` after [`StreamCloser::close`].
+/// A stream whose operations fail with `ConnectionAborted` after [`StreamHandle::close`].
 #[derive(Debug)]
 pub(super) struct ClosableStream(Arc<Mutex<Option<BoxStream>>>);
 
-/// Closes a [`ClosableStream`], without keeping it open.
+/// Controls a [`ClosableStream`], without keeping it open.
 #[derive(Debug)]
-pub(super) struct StreamCloser(Weak<Mutex<Option<BoxStream>>>);
+pub(super) struct StreamHandle(Weak<Mutex<Option<BoxStream>>>);
 
-impl StreamCloser {
+impl StreamHandle {
     /// Closes the stream, and returns whether it did. It neither wakes the stream's task nor waits for a write in progress,
     /// which may be reading mapped records from the disk.
     pub(super) fn close(&self) -> bool {
         self.0.upgrade().and_then(|stream| stream.try_lock()?.take()).is_some()
+    }
+
+    /// Calls `operation` with the underlying stream. Only the stream's own task may use this, because it waits for the lock.
+    pub(super) fn with_stream(&self, operation: impl FnOnce(&BoxStream) -> io::Result<()>) -> io::Result<()> {
+        let stream = self.0.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?;
+        operation(stream.lock().as_ref().ok_or(io::ErrorKind::ConnectionAborted)?)
     }
 }
 
@@ -31,8 +37,8 @@ impl ClosableStream {
         ClosableStream(Arc::new(Mutex::new(Some(stream))))
     }
 
-    pub(super) fn closer(&self) -> StreamCloser {
-        StreamCloser(Arc::downgrade(&self.0))
+    pub(super) fn handle(&self) -> StreamHandle {
+        StreamHandle(Arc::downgrade(&self.0))
     }
 
     fn poll_open<T>(&self, poll: impl FnOnce(Pin<&mut BoxStream>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {

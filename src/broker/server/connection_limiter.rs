@@ -17,7 +17,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::closable_stream::StreamCloser;
+use super::closable_stream::StreamHandle;
 
 /// Counts the connections of a listener. Clones share the count.
 #[derive(Debug, Clone, Default)]
@@ -44,7 +44,7 @@ struct TrackedConnection {
     /// The last activity, in nanoseconds of the broker's clock.
     active_at: AtomicU64,
     must_close: Notify,
-    closer: OnceLock<StreamCloser>,
+    closer: OnceLock<StreamHandle>,
 }
 
 /// A connection's slot, which is released when this is dropped.
@@ -99,7 +99,7 @@ impl ConnectionLimiter {
         let mut count = 0;
         for member in self.inner.here.lock().members.values() {
             let is_inactive = member.active_at.load(Ordering::Relaxed) < nanos(since);
-            if is_inactive && member.closer.get().is_some_and(StreamCloser::close) {
+            if is_inactive && member.closer.get().is_some_and(StreamHandle::close) {
                 member.must_close.notify_one();
                 count += 1;
             }
@@ -115,7 +115,7 @@ impl ConnectionLimiter {
 
 impl ConnectionPermit {
     /// Lets [`ConnectionLimiter::close_inactive`] close the connection's stream.
-    pub(super) fn set_closer(&self, closer: StreamCloser) {
+    pub(super) fn set_closer(&self, closer: StreamHandle) {
         self.member.closer.get_or_init(|| closer);
     }
 

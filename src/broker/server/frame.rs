@@ -33,6 +33,8 @@ use strandline_protocol::ApiKey;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 
+use super::low_watermark::ReceiveLowWatermark;
+
 /// The maximum size of the first read of a frame: one page.
 const SCRATCH: usize = 4096;
 /// Frames from this size on get a buffer of the pool.
@@ -183,12 +185,18 @@ pub struct FrameReader {
     /// The share that the next frame waits for.
     share: Option<MemoryPermitFuture>,
     body: Option<PartialFrame>,
+    low_watermark: Option<ReceiveLowWatermark>,
 }
 
 impl FrameReader {
     /// Creates a reader that allocates its frames from `intake`.
     pub fn new(intake: RequestMemoryPool) -> FrameReader {
-        FrameReader { intake, stash: BytesMut::new(), most: None, share: None, body: None }
+        FrameReader { intake, stash: BytesMut::new(), most: None, share: None, body: None, low_watermark: None }
+    }
+
+    /// Uses this watermark while it waits for the rest of a large frame.
+    pub(super) fn set_low_watermark(&mut self, watermark: ReceiveLowWatermark) {
+        self.low_watermark = Some(watermark);
     }
 
     /// Refuses frames of more than `most` bytes from now on; `None`: only those over the usual limit.
@@ -204,7 +212,19 @@ impl FrameReader {
     /// Returns the next complete request without its length field; `None` if the client closed the connection between
     /// two frames.
     pub async fn next<S: AsyncRead + Unpin + ?Sized>(&mut self, stream: &mut S) -> Result<Option<Bytes>, FrameError> {
-        poll_fn(|context| self.poll_next(Pin::new(&mut *stream), context)).await
+        poll_fn(|context| {
+            // Before Linux 4.18, lowering the watermark does not report bytes that have already arrived. So it is
+            // always reset before a read, and raised only afterwards.
+            self.update_low_watermark(0)?;
+            let frame = self.poll_next(Pin::new(&mut *stream), context)?;
+            self.update_low_watermark(self.body.as_ref().map_or(0, |body| body.whole - body.memory.filled()))?;
+            frame.map(Ok)
+        })
+        .await
+    }
+
+    fn update_low_watermark(&mut self, missing_bytes: usize) -> io::Result<()> {
+        self.low_watermark.as_mut().map_or(Ok(()), |watermark| watermark.update(missing_bytes))
     }
 
     fn poll_next<S: AsyncRead + ?Sized>(

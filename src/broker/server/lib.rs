@@ -12,6 +12,7 @@ mod closable_stream;
 mod connection;
 mod connection_limiter;
 pub mod frame;
+mod low_watermark;
 mod pipeline;
 mod read_ahead;
 mod sendfile;
@@ -222,7 +223,11 @@ impl Server {
                 continue;
             }
             let stream = ClosableStream::new(stream);
-            place.set_closer(stream.closer());
+            place.set_closer(stream.handle());
+            let mut reader = FrameReader::new(intake.clone());
+            if self.security.tls.is_some() {
+                reader.set_low_watermark(low_watermark::ReceiveLowWatermark::new(stream.handle()));
+            }
             let session = ConnectionContext {
                 broker: broker.clone(),
                 listener: self.spec.role,
@@ -231,7 +236,7 @@ impl Server {
                 clock: clock.clone(),
                 shutdown: shutdown.clone(),
                 max_idle,
-                reader: FrameReader::new(intake.clone()),
+                reader,
                 permit: place,
             };
             shutdown.spawn(connection::serve(session, Box::new(stream), peer));

@@ -1,8 +1,9 @@
 //! A TCP transport whose accepted connections write large slices of log segments with `sendfile` (Linux only).
 #![cfg(target_os = "linux")]
 
+use std::any::Any;
 use std::io::{self, IoSlice};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -30,6 +31,12 @@ impl Transport for SendfileTransport {
 #[derive(Debug)]
 struct SendfileStream {
     socket: TcpConnection,
+}
+
+/// Returns the socket of a stream that this transport has accepted.
+pub(super) fn socket_of(stream: &BoxStream) -> Option<BorrowedFd<'_>> {
+    let stream: &dyn Any = &**stream;
+    stream.downcast_ref::<SendfileStream>().map(|stream| stream.socket.as_fd())
 }
 
 impl AsyncRead for SendfileStream {

@@ -162,6 +162,13 @@ impl TcpConnection {
     }
 }
 
+#[cfg(unix)]
+impl std::os::fd::AsFd for TcpConnection {
+    fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
 impl AsyncRead for TcpConnection {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_read(context, to)
