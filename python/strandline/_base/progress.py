@@ -43,7 +43,7 @@ def offsets_reporter(progress: Progress | None, name: str, verb: str) -> Iterato
         yield progress
     elif progress:
         yield from _bar(name)
-    elif progress is None and _is_interactive():
+    elif progress is None:
         yield from _status_line(verb)
     else:
         yield lambda _done, _total: None
@@ -72,22 +72,35 @@ def _bar(name: str) -> Iterator[Callable[[int, int], object]]:
         yield move
 
 
+class StatusLine:
+    """A line on stderr that is overwritten in place. It appears after a second, in terminals and notebooks only."""
+
+    def __init__(self) -> None:
+        """Start the timer."""
+        self._due = monotonic() + _QUIET
+        self._width = 0
+
+    def show(self, text: str) -> None:
+        """Replace the text, if an update is due."""
+        if monotonic() < self._due:
+            return
+        self._due = monotonic() + _UPDATE
+        if _is_interactive():
+            self._width = max(self._width, len(text))
+            print(f"\r{text.ljust(self._width)}", end="", file=sys.stderr, flush=True)
+
+    def clear(self) -> None:
+        """Erase the line."""
+        if self._width:
+            print(f"\r{' ' * self._width}\r", end="", file=sys.stderr, flush=True)
+
+
 def _status_line(verb: str) -> Iterator[Callable[[int, int], object]]:
-    due = monotonic() + _QUIET
-    line = ""
-
-    def show(done: int, total: int) -> None:
-        nonlocal due, line
-        if monotonic() >= due:
-            due = monotonic() + _UPDATE
-            line = f"{verb} {done:,} of {total:,} offsets".ljust(len(line))
-            print(f"\r{line}", end="", file=sys.stderr, flush=True)
-
+    line = StatusLine()
     try:
-        yield show
+        yield lambda done, total: line.show(f"{verb} {done:,} of {total:,} offsets")
     finally:
-        if line:
-            print(f"\r{' ' * len(line)}\r", end="", file=sys.stderr, flush=True)
+        line.clear()
 
 
 @contextmanager

@@ -83,6 +83,7 @@ names! {
     scan = "strandline.scan": Committed, Scan, _left_out;
     scan_html = "strandline.scan._html": cluster, topic;
     scan_progress = "strandline.scan._progress": Display, report, report_sampling;
+    send_progress = "strandline._sending.progress": SendDisplay, add_note;
     sql = "strandline._sql.query": sql;
     sql_command = "strandline._sql_command": of_command;
     stream = "strandline.stream": Stream;

@@ -14,6 +14,7 @@ mod producer_state;
 pub mod queue;
 mod retention;
 mod send_failures;
+mod send_progress;
 mod send_table;
 mod slow_close;
 pub mod transaction;

@@ -34,6 +34,7 @@ use strandline_scan::{
 use crate::declared::{Encoding, Schemas};
 use crate::objects;
 use crate::producer_state::ProducerState;
+use crate::send_progress::{SendDisplay, describe_partial_send, with_note};
 
 /// Converts Python's arguments, which say what each column is used for.
 pub(crate) fn options(
@@ -233,7 +234,12 @@ impl Table {
 
     /// Sends the table from the caller's thread. Ctrl-C ends it, and the rows that were accepted by then are sent.
     pub(crate) fn send_now<'py>(self, py: Python<'py>, raised: &SignalException) -> PyResult<Bound<'py, PyAny>> {
-        report(py, self.send(&Thread::Caller(py, raised))?)
+        let display = SendDisplay::start(py)?;
+        let sent = self.send(&Thread::Caller(py, raised, &display));
+        let cleared = display.clear();
+        let sent = sent?;
+        cleared?;
+        report(py, sent)
     }
 
     /// Sends the table from a thread of the runtime, because reading it may run Python code or take long. If the call is
@@ -313,27 +319,13 @@ impl Table {
             .wait(Box::pin(producer.partitions(&topic, producer.config().max_block)))?
             .map_err(ArrowProduceError::from)?;
         let bulk = BulkProducer::new(producer, &topic.name).map_err(ArrowProduceError::from)?;
-        let mut sender = ArrowTableProducer::new(plan, batches, bulk)?.at_pace(pace);
+        let mut sender = ArrowTableProducer::new(plan, bulk)?.at_pace(pace);
 
-        let mut oldest = None;
-        let mut is_done = false;
-        let mut raised_warning = Ok(());
-        while !is_done {
-            thread.steps(&mut |within| match sender.advance(within) {
-                Ok(false) if sender.oldest() == oldest => None,
-                advanced => Some(advanced.map(|has_ended| is_done = has_ended)),
-            })?;
-            // Retention may delete the first rows long before the last row is sent.
-            if std::mem::replace(&mut oldest, sender.oldest()) != oldest
-                && let Some(age) = inner.retention.claim(&inner.source, &topic.name, oldest)
-                && let Some(warning) = thread.wait(Box::pin(inner.retention.check(&inner.source, &topic.name, age)))?
-            {
-                raised_warning = Python::attach(|py| source::warn(py, &[warning]));
-            }
+        if let Err(cause) = send_rows(&mut sender, &mut batches, &inner, &topic.name, thread) {
+            return Err(thread.explain(cause, describe_partial_send(&topic.name, sender.counts())));
         }
-        // A filter that turns warnings into errors must not leave the table half sent.
-        raised_warning?;
 
+        let oldest = sender.oldest();
         let mut warnings = sender.warnings();
         if has_default_key_format {
             warnings.extend(uuid_key_warning(&columns, &options));
@@ -345,6 +337,36 @@ impl Table {
     }
 }
 
+/// Sends all rows, and waits for their results.
+fn send_rows(
+    sender: &mut ArrowTableProducer<'_>,
+    batches: &mut (dyn Iterator<Item = Result<RecordBatch, ArrowError>> + Send),
+    state: &ProducerState,
+    topic: &Arc<str>,
+    thread: &Thread<'_>,
+) -> Result<(), Stopped> {
+    let mut oldest = None;
+    let mut is_done = false;
+    let mut raised_warning = Ok(());
+    while !is_done {
+        thread.steps(&mut |within| Some(sender.advance(&mut *batches, within).map(|has_ended| is_done = has_ended)))?;
+        if let Thread::Caller(py, _, display) = thread {
+            py.check_signals()?;
+            display.update(sender.counts())?;
+        }
+
+        // Retention may delete the first rows long before the last row is sent.
+        if std::mem::replace(&mut oldest, sender.oldest()) != oldest
+            && let Some(age) = state.retention.claim(&state.source, topic, oldest)
+            && let Some(warning) = thread.wait(Box::pin(state.retention.check(&state.source, topic, age)))?
+        {
+            raised_warning = Python::attach(|py| source::warn(py, &[warning]));
+        }
+    }
+    // A filter that turns warnings into errors must not leave the table half sent.
+    Ok(raised_warning?)
+}
+
 /// The failure summary to log, the results of the rows, their oldest timestamp, and the warnings.
 type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
 
@@ -352,6 +374,8 @@ type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
 enum Stopped {
     Send(ArrowProduceError),
     Python(PyErr),
+    /// The cause, and what became of the rows before it.
+    Partway(Box<Stopped>, String),
 }
 
 impl From<ArrowProduceError> for Stopped {
@@ -377,6 +401,7 @@ impl From<Stopped> for PyErr {
         match stopped {
             Stopped::Send(cause) => error(cause),
             Stopped::Python(error) => error,
+            Stopped::Partway(cause, note) => with_note(PyErr::from(*cause), &note),
         }
     }
 }
@@ -387,22 +412,32 @@ fn cancelled() -> Stopped {
 
 /// The thread that sends a table.
 enum Thread<'a> {
-    Caller(Python<'a>, &'a SignalException),
+    Caller(Python<'a>, &'a SignalException, &'a SendDisplay<'a>),
     /// One of the runtime, with what its caller holds while it waits.
     Pool(Weak<()>),
 }
 
 impl Thread<'_> {
+    /// Attaches `note` to the cause. A cancelled call has already raised its exception, so its note is logged.
+    fn explain(&self, cause: Stopped, note: Option<String>) -> Stopped {
+        let Some(note) = note else { return cause };
+        if matches!(self, Thread::Pool(caller) if caller.strong_count() == 0) {
+            log::soon(log::Level::Warning, note);
+            return cause;
+        }
+        Stopped::Partway(Box::new(cause), note)
+    }
+
     /// Returns batches that end with the caller's Ctrl-C.
     fn interruptible(&self, batches: InputBatches) -> InputBatches {
-        let Thread::Caller(_, raised) = self else { return batches };
+        let Thread::Caller(_, raised, _) = self else { return batches };
         let schema = batches.schema();
         Box::new(RecordBatchIterator::new(InterruptibleIterator { batches, raised: (*raised).clone() }, schema))
     }
 
     /// Waits for a future, until the call is interrupted or cancelled.
     fn wait<T: Send>(&self, mut future: BoxFuture<'_, T>) -> Result<T, Stopped> {
-        if let Thread::Caller(py, _) = self {
+        if let Thread::Caller(py, ..) = self {
             return Ok(runtime::wait(*py, future)?);
         }
         let (handle, mut output) = (tokio::runtime::Handle::current(), None);
@@ -419,7 +454,7 @@ impl Thread<'_> {
         step: &mut (dyn FnMut(Duration) -> Option<Result<(), ArrowProduceError>> + Send),
     ) -> Result<(), Stopped> {
         let caller = match self {
-            Thread::Caller(py, _) => return Ok(runtime::step_by_step(*py, step)??),
+            Thread::Caller(py, ..) => return Ok(runtime::step_by_step(*py, step)??),
             Thread::Pool(caller) => caller,
         };
         while caller.strong_count() > 0 && runtime::running().is_some() {

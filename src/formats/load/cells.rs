@@ -1,53 +1,10 @@
-//! Recognises the numbers in the cells of a table.
+//! Infers a column's type from its cells.
 //!
 //! `1.5` and `1,5` have only one reading, so each reveals its decimal sign. `1.234` may be 1234 in one country and a
 //! bit more than 1 in another. Other cells of its column decide, or other columns of the file; if none does, it stays
 //! text.
 
-use strandline_json::number::is_number;
-
-/// A decimal sign.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DecimalSeparator {
-    /// `1.5`, and `1,234.5` with thousands.
-    Point,
-    /// `1,5`, and `1.234,5` with thousands.
-    Comma,
-}
-
-impl DecimalSeparator {
-    fn signs(self) -> (char, char) {
-        match self {
-            DecimalSeparator::Point => ('.', ','),
-            DecimalSeparator::Comma => (',', '.'),
-        }
-    }
-
-    /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
-    pub(crate) fn number(self, cell: &str) -> Option<String> {
-        let (decimal, thousands) = self.signs();
-        // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
-        let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
-        let unspaced =
-            if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
-        let cell = if spaced { &unspaced } else { cell };
-        let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
-        let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
-        let whole = match whole.split_once(thousands) {
-            None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
-            None => whole.to_owned(),
-            Some((first, groups)) => {
-                let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
-                if !sound || !groups.split(thousands).all(|group| group.len() == 3) {
-                    return None;
-                }
-                whole.replace(thousands, "")
-            }
-        };
-        let number = fraction.map_or_else(|| format!("{sign}{whole}"), |fraction| format!("{sign}{whole}.{fraction}"));
-        is_number(number.as_bytes()).then_some(number)
-    }
-}
+use crate::numbers::{DecimalSeparator, is_integer};
 
 /// The largest number of cells that are odd among the others of their column. With more, the others are no rule.
 const MAX_ODD: u64 = 8;
@@ -68,7 +25,7 @@ pub(crate) struct Odd {
 }
 
 /// The properties of a column's cells so far. Empty cells do not count.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     /// The number of cells, without the missing ones.
     cells: u64,
@@ -97,6 +54,13 @@ pub(crate) enum Type {
     Number(DecimalSeparator),
 }
 
+/// Like [`str::trim`], but faster for a cell without padding.
+#[inline]
+pub(crate) fn trimmed(cell: &str) -> &str {
+    let is_visible = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_graphic);
+    if is_visible(cell.as_bytes().first()) && is_visible(cell.as_bytes().last()) { cell } else { cell.trim() }
+}
+
 /// Parses `true` and `false` as programs and spreadsheets write them.
 pub(crate) fn boolean(cell: &str) -> Option<bool> {
     match cell {
@@ -118,7 +82,18 @@ fn has_digit(cell: &str) -> bool {
 
 impl Seen {
     /// Adds a cell. Returns whether it may be odd, because it has no digit at its beginning.
+    #[inline]
     pub(crate) fn see(&mut self, cell: &str, row: u64, line: u64) -> bool {
+        if !is_integer(cell) {
+            return self.see_any(cell, row, line);
+        }
+        self.cells += 1;
+        self.not_booleans += 1;
+        false
+    }
+
+    /// The general path of [`Seen::see`].
+    fn see_any(&mut self, cell: &str, row: u64, line: u64) -> bool {
         let odd = || Odd { row, line, cell: cell.to_owned() };
         if is_missing(cell) {
             self.missing += 1;
@@ -222,6 +197,8 @@ impl Seen {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn kind(cells: &[&str], file: Option<DecimalSeparator>) -> Option<Type> {
@@ -300,5 +277,20 @@ mod tests {
         assert_eq!(seen(&["1", "2", "a", "b"]).exception(), None);
         assert!(!seen(&["Ann", "Bob", "Eve"]).is_odd("Total"));
         assert!(seen(&["2026-01-01", "2026-01-02", "Total"]).is_odd("Total"));
+    }
+
+    proptest! {
+        #[test]
+        fn the_fast_paths_match_the_general_ones(
+            cells in prop::collection::vec("-?[019]{0,4}|[-01.,x \t\u{b}\u{a0}]{0,5}|NA|true", 0..40),
+        ) {
+            let mut fast = Seen::default();
+            let mut general = Seen::default();
+            for (cell, row) in cells.iter().zip(0..) {
+                prop_assert_eq!(trimmed(cell), cell.trim());
+                prop_assert_eq!(fast.see(cell, row, row), general.see_any(cell, row, row));
+                prop_assert_eq!(&fast, &general);
+            }
+        }
     }
 }

@@ -5,19 +5,19 @@
 //! that are no records are skipped with a notice: a title above the names, units below them, rows of empty cells, and totals
 //! at the end.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{Chain, Cursor, Read};
 
-use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
-use super::batches;
-pub use super::cells::DecimalSeparator;
-use super::cells::{Odd, Seen, Type, boolean, is_missing};
+use super::cells::{Odd, Seen, Type, boolean, is_missing, trimmed};
+pub use super::numbers::DecimalSeparator;
 use super::odd_rows::{OddRow, OddRows};
 use super::padding::Unpadded;
+use super::{RecordBatches, batches};
 
 /// The separators that are tried, unless one is given.
 const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
@@ -150,7 +150,7 @@ impl<R: Read> Rows<R> {
         }
         while self.reader.read_record(&mut self.record).map_err(|error| error.to_string())? {
             // The position is before the empty lines that the reader skipped. The row ends with a line, and may have others.
-            let inner = self.record.iter().flat_map(str::bytes).filter(|byte| *byte == b'\n').count() as u64;
+            let inner = memchr::memchr_iter(b'\n', self.record.as_slice().as_bytes()).count() as u64;
             self.line = self.reader.position().line().saturating_sub(inner + 1) + self.taken;
             self.ends_with_lines = inner > 0 && self.cells().last().is_some_and(|cell| cell.contains('\n'));
             // With one column, an empty line may be a missing value, and `""` certainly is one.
@@ -193,7 +193,7 @@ impl<R: Read> Rows<R> {
     }
 
     fn cells(&self) -> impl Iterator<Item = &str> {
-        self.record.iter().map(str::trim)
+        self.record.iter().map(trimmed)
     }
 }
 
@@ -255,7 +255,7 @@ impl Csv {
     ///
     /// # Errors
     /// The reason why it is not a table, with the line and what to do.
-    pub fn look<R: Read>(source: R, options: &CsvOptions) -> Result<Csv, String> {
+    pub fn look(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, String> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
         let (header_names, above) = header(&mut rows, options.header, &mut notices)?;
@@ -399,53 +399,84 @@ impl Csv {
         Ok(Csv { separator: rows.separator, above, key, columns, skipped, count, notices })
     }
 
+    /// Returns the number of records.
+    pub fn record_count(&self) -> u64 {
+        self.count - self.skipped.len() as u64
+    }
+
     /// Reads the same table again and returns its records.
     ///
     /// # Errors
     /// The errors of the source.
-    pub fn records<R: Read>(&self, source: R) -> Result<impl Iterator<Item = Result<RecordBatch, ArrowError>>, String> {
+    pub fn records<'a>(&'a self, source: Box<dyn Read + 'a>) -> Result<RecordBatches<'a>, String> {
         let mut rows = Rows::new(source, Some(self.separator))?;
         for _ in 0..self.above {
             rows.next()?;
         }
         rows.columns = self.columns.len();
+        let fields = self.json_fields();
         let (mut row, mut json) = (0, Vec::new());
         Ok(batches(move |pairs| {
             let has_row = row < self.count && rows.next().map_err(ArrowError::CsvError)?;
             if has_row && !self.skipped.contains(&row) {
-                self.write(&rows.record, &mut json);
+                write_row(&fields, &rows.record, &mut json);
                 let key = self.key.and_then(|key| rows.record.get(key)).filter(|key| !key.trim().is_empty());
-                pairs.push(key, &String::from_utf8_lossy(&json));
+                pairs.push(key, &raw::lossy(Cow::Borrowed(&json)));
             }
             row += 1;
             Ok(has_row)
         }))
     }
 
-    /// Writes a row as a JSON object.
-    fn write(&self, cells: &csv::StringRecord, json: &mut Vec<u8>) {
-        json.clear();
-        json.push(b'{');
-        let columns = self.columns.iter().enumerate().filter_map(|(index, column)| Some((index, column.as_ref()?)));
-        for (index, (name, kind)) in columns {
-            let cell = cells.get(index).unwrap_or_default();
-            raw::put_name(json, name);
-            match (kind, cell.trim()) {
-                (_, "") => json.extend(b"null"),
-                (Type::Number(decimal), cell) => match (decimal.number(cell), boolean(cell)) {
-                    (Some(number), _) => json.extend(number.bytes()),
-                    (None, Some(truth)) => json.extend(truth.to_string().bytes()),
-                    (None, None) if is_missing(cell) => json.extend(b"null"),
-                    (None, None) => write::text(cell, json),
-                },
-                (Type::Boolean, cell) => {
-                    json.extend(boolean(cell).map_or("null", |truth| if truth { "true" } else { "false" }).bytes());
-                }
-                (Type::Text, _) => write::text(cell, json),
-            }
+    fn json_fields(&self) -> Vec<JsonField> {
+        let mut fields = Vec::new();
+        for (index, column) in self.columns.iter().enumerate() {
+            let Some((name, kind)) = column else { continue };
+            let mut prefix = if fields.is_empty() { Vec::new() } else { vec![b','] };
+            write::text(name, &mut prefix);
+            prefix.push(b':');
+            fields.push(JsonField { column: index, prefix, kind: *kind });
         }
-        json.push(b'}');
+        fields
     }
+}
+
+/// A column that appears in the values.
+struct JsonField {
+    column: usize,
+    /// The bytes before the value, such as `,"price":`.
+    prefix: Vec<u8>,
+    kind: Type,
+}
+
+/// Writes a row as a JSON object.
+fn write_row(fields: &[JsonField], cells: &csv::StringRecord, json: &mut Vec<u8>) {
+    json.clear();
+    json.push(b'{');
+    for field in fields {
+        let cell = cells.get(field.column).unwrap_or_default();
+        json.extend_from_slice(&field.prefix);
+        match (field.kind, trimmed(cell)) {
+            (_, "") => json.extend_from_slice(b"null"),
+            (Type::Number(decimal), cell) => match decimal.number(cell) {
+                Some(number) => json.extend_from_slice(number.as_bytes()),
+                None if is_missing(cell) || boolean(cell).is_some() => write_boolean(boolean(cell), json),
+                None => write::text(cell, json),
+            },
+            (Type::Boolean, cell) => write_boolean(boolean(cell), json),
+            (Type::Text, _) => write::text(cell, json),
+        }
+    }
+    json.push(b'}');
+}
+
+fn write_boolean(value: Option<bool>, json: &mut Vec<u8>) {
+    let literal = match value {
+        Some(true) => "true",
+        Some(false) => "false",
+        None => "null",
+    };
+    json.extend_from_slice(literal.as_bytes());
 }
 
 /// Returns the names of the columns, which are empty for columns without one, and the number of non-empty rows before

@@ -2,10 +2,10 @@
 //!
 //! | file | what is in it |
 //! |---|---|
-//! | [`compressed`] | unpacking gzip, zstd and zip: [`ClusterSource`] |
+//! | [`compressed`] | unpacking gzip, zstd and zip: [`InputFile`] |
 //! | [`text`] | converting any encoding to UTF-8 |
 //! | [`csv`] | a table of cells, which become JSON objects: [`Csv`] |
-//! | `cells` | recognising numbers and their decimal sign |
+//! | `numbers`, `cells` | parsing numbers, and inferring column types |
 //! | `padding` | removing blanks around quoted cells |
 //! | `odd_rows` | recognising units and totals, which are no records |
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
@@ -13,11 +13,14 @@
 //! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
 //! its last line is reported before the first record is sent. The types of columns are inferred from their values, and
 //! `odd_rows` tells a row of units from a record by its look. Both can be wrong.
+//!
+//! The public functions accept and return trait objects. Generic code would be compiled in the unoptimized `cli` crate.
 
 mod cells;
 pub mod compressed;
 pub mod csv;
 pub mod lines;
+mod numbers;
 mod odd_rows;
 mod padding;
 pub mod text;
@@ -38,6 +41,9 @@ pub const KEY: &str = "key";
 /// The value: a JSON object.
 pub const VALUE: &str = "value";
 
+/// The records of a file, with the columns of [`schema`]. An error is the last item.
+pub type RecordBatches<'a> = Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>;
+
 /// The number of records per batch.
 const ROWS: usize = 4096;
 
@@ -48,7 +54,7 @@ pub fn schema() -> SchemaRef {
 }
 
 /// Collects keys and values.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Pairs {
     keys: LargeStringBuilder,
     values: LargeStringBuilder,
@@ -61,14 +67,13 @@ impl Pairs {
     }
 }
 
-/// Returns the records of a file in batches. `read` adds at most one record, and returns `false` at the end of the file. An
-/// error is the last item.
-fn batches(
-    mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError>,
-) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
+/// Returns the records of a file in batches. `read` adds at most one record, and returns `false` at the end of the file.
+fn batches<'a>(mut read: impl FnMut(&mut Pairs) -> Result<bool, ArrowError> + 'a) -> RecordBatches<'a> {
+    let mut previous_bytes = 0;
     let mut has_more = true;
-    std::iter::from_fn(move || {
-        let mut pairs = Pairs::default();
+    Box::new(std::iter::from_fn(move || {
+        let values = LargeStringBuilder::with_capacity(ROWS, previous_bytes + previous_bytes / 8);
+        let mut pairs = Pairs { keys: LargeStringBuilder::new(), values };
         while has_more && pairs.values.len() < ROWS {
             let read = read(&mut pairs);
             has_more = matches!(read, Ok(true));
@@ -76,7 +81,8 @@ fn batches(
                 return Some(Err(error));
             }
         }
+        previous_bytes = pairs.values.values_slice().len();
         let (keys, values) = (pairs.keys.finish(), pairs.values.finish());
         (!values.is_empty()).then(|| RecordBatch::try_new(schema(), vec![Arc::new(keys), Arc::new(values)]))
-    })
+    }))
 }

@@ -2,21 +2,16 @@
 
 use std::io::Read;
 
-use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_columns::explained;
 use strandline_json::raw;
 
-use super::batches;
+use super::{RecordBatches, batches};
 use crate::values::{Found, Values};
 
 /// Returns the records of a text in UTF-8. The key is the field with the name `key`: a string without its quotes, any other
 /// value as JSON. With `drops_key`, the values lack that field.
-pub fn records(
-    source: impl Read,
-    key: Option<&str>,
-    drops_key: bool,
-) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
+pub fn records<'a>(source: Box<dyn Read + 'a>, key: Option<&'a str>, drops_key: bool) -> RecordBatches<'a> {
     let mut values = Values::new(source);
     batches(move |pairs| {
         let Some(Found { line, text }) = values.next().map_err(ArrowError::JsonError)? else { return Ok(false) };

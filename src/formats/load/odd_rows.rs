@@ -5,7 +5,8 @@
 
 use std::collections::VecDeque;
 
-use super::cells::{DecimalSeparator, is_missing};
+use super::cells::is_missing;
+use super::numbers::DecimalSeparator;
 
 /// How many rows below the names may be no records.
 const MAX_UNITS: usize = 2;
@@ -54,7 +55,9 @@ fn numbers(cell: &str) -> [Option<f64>; 2] {
 impl Sums {
     /// Adds a cell, or with a `factor` of -1 removes it.
     pub(crate) fn add(&mut self, column: usize, cell: &str, factor: f64) {
-        self.0.resize(self.0.len().max(column + 1), [0.0; 2]);
+        if self.0.len() <= column {
+            self.0.resize(column + 1, [0.0; 2]);
+        }
         for (sum, number) in self.0[column].iter_mut().zip(numbers(cell)) {
             *sum += factor * number.unwrap_or_default();
         }

@@ -5,6 +5,8 @@
 
 use std::io::{self, Read};
 
+use memchr::{memchr, memchr_iter, memchr2};
+
 /// How far ahead the end of a quoted cell is searched, in bytes.
 const LONGEST_CELL: usize = 1 << 20;
 /// How many bytes are read at once.
@@ -92,37 +94,107 @@ impl<R: Read> Unpadded<R> {
         }
         Ok(0)
     }
+
+    /// The general path: returns the next output byte, or `None` at the end.
+    fn next_byte(&mut self) -> io::Result<Option<u8>> {
+        let skipped = match self.state {
+            State::CellStart => self.padding()?,
+            State::AfterMark => self.cell_end(0)?.unwrap_or(0),
+            State::Unquoted | State::Quoted => 0,
+        };
+        self.at += skipped;
+        let Some(mut byte) = self.peek(0)? else { return Ok(None) };
+        self.at += 1;
+        // The parser ends a row at CR, but counts a line only at LF.
+        if byte == b'\r' && !matches!(self.state, State::Quoted) {
+            self.at += usize::from(self.peek(0)? == Some(b'\n'));
+            byte = b'\n';
+        }
+        self.line += u64::from(byte == b'\n');
+        self.state = match (self.state, byte) {
+            (State::Quoted, b'"') => State::AfterMark,
+            (State::Quoted, _) | (State::CellStart | State::AfterMark, b'"') => State::Quoted,
+            _ if self.ends_cell(byte) => State::CellStart,
+            (State::AfterMark, _) => {
+                self.stray_mark.get_or_insert(self.line);
+                State::Unquoted
+            }
+            _ => State::Unquoted,
+        };
+        Ok(Some(byte))
+    }
+
+    /// The fast path: copies buffered bytes up to the first one that may need [`Unpadded::next_byte`]. Returns their number.
+    fn copy_plain(&mut self, output: &mut [u8]) -> usize {
+        let buffered = &self.input[self.at..];
+        let buffered = &buffered[..buffered.len().min(output.len())];
+        let length = match (self.state, buffered.first()) {
+            (State::Quoted, _) => memchr(b'"', buffered).unwrap_or(buffered.len()),
+            (State::AfterMark, _) | (_, Some(b'"' | b' ' | b'\t')) => 0,
+            (State::CellStart | State::Unquoted, _) => {
+                let end = memchr2(b'"', b'\r', buffered).unwrap_or(buffered.len());
+                // Trailing blanks may be the padding of a quoted cell.
+                buffered[..end].iter().rposition(|byte| !matches!(byte, b' ' | b'\t')).map_or(0, |last| last + 1)
+            }
+        };
+        let plain = &buffered[..length];
+        let Some(last) = plain.last() else { return 0 };
+
+        output[..length].copy_from_slice(plain);
+        self.at += length;
+        self.line += memchr_iter(b'\n', plain).count() as u64;
+        if !matches!(self.state, State::Quoted) {
+            self.state = if self.ends_cell(*last) { State::CellStart } else { State::Unquoted };
+        }
+        length
+    }
 }
 
 impl<R: Read> Read for Unpadded<R> {
     fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        for (written, slot) in output.iter_mut().enumerate() {
-            let skipped = match self.state {
-                State::CellStart => self.padding()?,
-                State::AfterMark => self.cell_end(0)?.unwrap_or(0),
-                State::Unquoted | State::Quoted => 0,
-            };
-            self.at += skipped;
-            let Some(mut byte) = self.peek(0)? else { return Ok(written) };
-            self.at += 1;
-            // The parser ends a row at CR, but counts a line only at LF.
-            if byte == b'\r' && !matches!(self.state, State::Quoted) {
-                self.at += usize::from(self.peek(0)? == Some(b'\n'));
-                byte = b'\n';
-            }
-            *slot = byte;
-            self.line += u64::from(byte == b'\n');
-            self.state = match (self.state, byte) {
-                (State::Quoted, b'"') => State::AfterMark,
-                (State::Quoted, _) | (State::CellStart | State::AfterMark, b'"') => State::Quoted,
-                _ if self.ends_cell(byte) => State::CellStart,
-                (State::AfterMark, _) => {
-                    self.stray_mark.get_or_insert(self.line);
-                    State::Unquoted
-                }
-                _ => State::Unquoted,
-            };
+        let mut written = self.copy_plain(output);
+        while written < output.len()
+            && let Some(byte) = self.next_byte()?
+        {
+            output[written] = byte;
+            written += 1;
+            written += self.copy_plain(&mut output[written..]);
         }
-        Ok(output.len())
+        Ok(written)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_fast_path_matches_the_general_one(
+            text in "([a,;\" \t\r\n]|abc|, \"|\" ,|\r\n){0,200}",
+            separator in prop::sample::select(b",;\t \"".to_vec()),
+            read_size in 1..40usize,
+            buffered in any::<prop::sample::Index>(),
+        ) {
+            let mut general = Unpadded::new(text.as_bytes(), separator);
+            // The first block may end anywhere.
+            let (first_block, rest) = text.as_bytes().split_at(buffered.index(text.len() + 1));
+            let mut fast = Unpadded { input: first_block.to_vec(), ..Unpadded::new(rest, separator) };
+
+            let mut output = vec![0; read_size];
+            loop {
+                let length = fast.read(&mut output).unwrap();
+                let expected: Vec<u8> = std::iter::from_fn(|| general.next_byte().unwrap()).take(read_size).collect();
+                prop_assert_eq!(&output[..length], &expected[..]);
+                prop_assert_eq!(fast.line, general.line);
+                prop_assert_eq!(fast.stray_mark, general.stray_mark);
+                prop_assert_eq!(fast.lacks_closing_mark(), general.lacks_closing_mark());
+                if length == 0 {
+                    break;
+                }
+            }
+        }
     }
 }

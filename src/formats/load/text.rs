@@ -12,8 +12,8 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 const BLOCK: usize = 64 << 10;
 
 /// Reads a source as UTF-8, without a byte order mark.
-pub struct Utf8Reader<R> {
-    source: R,
+pub struct Utf8Reader<'a> {
+    source: Box<dyn Read + 'a>,
     encoding: &'static Encoding,
     decoder: Option<Decoder>,
     decoded: Vec<u8>,
@@ -45,9 +45,10 @@ fn marked(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
     })
 }
 
-impl<R: Read> Utf8Reader<R> {
+impl<'a> Utf8Reader<'a> {
     /// Reads a source in `encoding` (by default UTF-8), unless its beginning reveals another one.
-    pub fn new(source: R, encoding: Option<&'static Encoding>) -> Utf8Reader<R> {
+    pub fn new(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> Utf8Reader<'a> {
+        let source = Box::new(source);
         let encoding = encoding.unwrap_or(UTF_8);
         Utf8Reader { source, encoding, decoder: None, decoded: Vec::new(), given: 0, line: 1, ended: false }
     }
@@ -78,7 +79,7 @@ impl<R: Read> Utf8Reader<R> {
             let (result, read, more) =
                 decoder.decode_to_utf8_without_replacement(rest, &mut self.decoded[written..], self.ended);
             self.decoded.truncate(written + more);
-            self.line += self.decoded[written..].iter().filter(|byte| **byte == b'\n').count() as u64;
+            self.line += memchr::memchr_iter(b'\n', &self.decoded[written..]).count() as u64;
             rest = &rest[read..];
             match result {
                 DecoderResult::InputEmpty => return Ok(()),
@@ -99,7 +100,7 @@ impl<R: Read> Utf8Reader<R> {
     }
 }
 
-impl<R: Read> Read for Utf8Reader<R> {
+impl Read for Utf8Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.given == self.decoded.len() && !self.ended {
             self.fill()?;
@@ -112,7 +113,7 @@ impl<R: Read> Read for Utf8Reader<R> {
     }
 }
 
-impl<R> std::fmt::Debug for Utf8Reader<R> {
+impl std::fmt::Debug for Utf8Reader<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Utf8")
             .field("encoding", &self.encoding.name())
@@ -126,7 +127,6 @@ impl<R> std::fmt::Debug for Utf8Reader<R> {
 ///
 /// # Errors
 /// The errors of the source.
-/// The source's.
 pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     const MARKS: [&[u8]; 3] = [b"\xEF\xBB\xBF", b"\xFF\xFE", b"\xFE\xFF"];
     let mut beginning = Vec::new();

@@ -70,9 +70,15 @@ impl<R: Read> Values<R> {
                 Ok(None)
             }
             (Some(value), _) => {
+                let text = str::from_utf8(value).map_err(|error| error.to_string())?;
+                if memchr::memchr2(b'\n', b'\r', value).is_none() {
+                    self.used += value.len();
+                    self.after_cr = false;
+                    return Ok(Some(Found { line, text: text.to_owned() }));
+                }
+
                 // Valid JSON has line breaks only between its parts.
-                let text = str::from_utf8(value).map_err(|error| error.to_string())?.split(['\n', '\r']);
-                let text = text.map(str::trim).collect();
+                let text = text.split(['\n', '\r']).map(str::trim).collect();
                 self.advance(value.len());
                 Ok(Some(Found { line, text }))
             }
@@ -97,6 +103,8 @@ impl<R: Read> Values<R> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn values(text: &str) -> Result<Vec<(u64, String)>, String> {
@@ -142,6 +150,22 @@ mod tests {
         ] {
             let error = values(text).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn single_line_values_match_multiline_ones(
+            objects in prop::collection::vec(("[a é\u{a0}]{0,5}", "[\r\n]{0,2}", "[\r\n ,]{0,3}"), 0..20),
+        ) {
+            let mut text = String::new();
+            let mut expected = Vec::new();
+            for (name, line_breaks, after) in objects {
+                let line = 1 + text.replace("\r\n", "\n").matches(['\r', '\n']).count() as u64;
+                expected.push((line, format!("{{ \"{name}\":1}}")));
+                text.push_str(&format!("{{ \"{name}\":{line_breaks}1}}{after}"));
+            }
+            prop_assert_eq!(values(&text), Ok(expected));
         }
     }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_schema::ArrowError;
 use strandline_client::ClientError;
-use strandline_client::producer::{BulkProducer, ProducerRecord, bulk::BulkSendReport};
+use strandline_client::producer::bulk::{BulkSendCounts, BulkSendReport};
+use strandline_client::producer::{BulkProducer, ProducerRecord};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 
@@ -24,10 +25,12 @@ const SLICE: usize = 8192;
 /// The number of rows between two checks of the clock.
 const LOOK_UP: usize = 64;
 
+/// A trait object, so that the loop over the rows is compiled in this optimized crate instead of the caller's.
+type Batches<'a> = dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a;
+
 /// Sends a table; see the module.
-pub struct ArrowTableProducer<'a, I> {
+pub struct ArrowTableProducer<'a> {
     plan: ArrowProducePlan,
-    batches: I,
     bulk: BulkProducer<'a>,
     clock: SharedClock,
     /// The rest of the current `RecordBatch`.
@@ -41,17 +44,12 @@ pub struct ArrowTableProducer<'a, I> {
     pace: Option<ReplayRate>,
 }
 
-impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer<'a, I> {
-    /// Creates a sender for the rows of `batches`, which all have the plan's schema, to the topic of `bulk`. Sends
-    /// nothing yet.
+impl<'a> ArrowTableProducer<'a> {
+    /// Creates a sender for the topic of `bulk`. Sends nothing yet.
     ///
     /// # Errors
     /// [`ArrowProduceError::Invalid`] for a partition that the topic lacks.
-    pub fn new(
-        plan: ArrowProducePlan,
-        batches: I,
-        bulk: BulkProducer<'a>,
-    ) -> Result<ArrowTableProducer<'a, I>, ArrowProduceError> {
+    pub fn new(plan: ArrowProducePlan, bulk: BulkProducer<'a>) -> Result<ArrowTableProducer<'a>, ArrowProduceError> {
         if let Some(partition) = plan.fixed_partition() {
             let (topic, known) = (bulk.topic(), bulk.partition_count());
             if usize::try_from(partition).is_err() {
@@ -65,7 +63,6 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer
         let clock = bulk.producer().network().connector().clock.clone();
         Ok(ArrowTableProducer {
             plan,
-            batches,
             bulk,
             clock,
             batch: None,
@@ -78,18 +75,19 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer
     }
 
     /// Returns the same sender, which holds back each row until its timestamp is due at this pace.
-    pub fn at_pace(self, pace: Option<ReplayRate>) -> ArrowTableProducer<'a, I> {
+    pub fn at_pace(self, pace: Option<ReplayRate>) -> ArrowTableProducer<'a> {
         ArrowTableProducer { pace, ..self }
     }
 
     /// Sends rows for about this time. Returns whether all rows are done: each was written, or is known to have failed.
+    /// Every call must pass the same `batches`, which have the plan's schema.
     ///
     /// # Errors
     /// An error that ends the sending; the rows that were accepted by then are still sent.
-    pub fn advance(&mut self, within: Duration) -> Result<bool, ArrowProduceError> {
+    pub fn advance(&mut self, batches: &mut Batches<'_>, within: Duration) -> Result<bool, ArrowProduceError> {
         let deadline = self.clock.monotonic() + within;
         while !self.ended {
-            if self.slice.is_none() && !self.prepare()? {
+            if self.slice.is_none() && !self.prepare(batches)? {
                 self.ended = true;
                 break;
             }
@@ -101,6 +99,11 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer
             }
         }
         Ok(self.bulk.finish(deadline))
+    }
+
+    /// Counts the rows so far by state.
+    pub fn counts(&mut self) -> BulkSendCounts {
+        self.bulk.counts()
     }
 
     /// Returns the oldest timestamp in the table's column of timestamps, among the rows so far.
@@ -143,14 +146,14 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer
     }
 
     /// Prepares the next slice; returns `false` if there is none.
-    fn prepare(&mut self) -> Result<bool, ArrowProduceError> {
+    fn prepare(&mut self, batches: &mut Batches<'_>) -> Result<bool, ArrowProduceError> {
         let broken = |row| move |source| ArrowProduceError::Data { row, source };
         // Most of the earlier rows are done by now.
         self.bulk.harvest();
         loop {
             let batch = match self.batch.take() {
                 Some(batch) => batch,
-                None => match self.batches.next() {
+                None => match batches.next() {
                     None => return Ok(false),
                     Some(batch) => batch.map_err(broken(self.sent))?,
                 },
@@ -226,7 +229,7 @@ impl<'a, I: Iterator<Item = Result<RecordBatch, ArrowError>>> ArrowTableProducer
     }
 }
 
-impl<I> fmt::Debug for ArrowTableProducer<'_, I> {
+impl fmt::Debug for ArrowTableProducer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ArrowTableProducer").field("topic", self.bulk.topic()).finish_non_exhaustive()
     }

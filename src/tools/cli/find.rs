@@ -2,10 +2,8 @@
 //!
 //! On a terminal, stderr shows how far the search is. After Ctrl-C it prints the hits so far, and ends with exit code 1.
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use strandline_admin::Admin;
@@ -23,10 +21,8 @@ use strandline_store::ObjectStoreOptions;
 
 use super::Failure;
 use super::connect::{self, Connect};
+use super::progress::StatusLine;
 use super::scan::{self, Format};
-
-/// The time between two updates of the progress.
-const PROGRESS: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: strandline find 4711\n         \
@@ -101,7 +97,7 @@ impl Find {
             (Arc::new(source) as _, catalog.clone(), positions.clone())
         });
         let added = finder.add_all(searched_topics.collect());
-        let searched = added.and_then(|()| search(&mut finder, connector, &stop));
+        let searched = added.and_then(|()| search(&mut finder, &stop));
         let found = finder.finish();
         let groups = match found.hits.is_empty() {
             true => None,
@@ -142,7 +138,7 @@ impl Find {
             finder.add(topic.source(), &catalog, positions.clone())?;
         }
         let stop = stop_signal(connector)?;
-        let searched = search(&mut finder, connector, &stop);
+        let searched = search(&mut finder, &stop);
         let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?
             .map(|(source, _)| GroupOffsetsByTopic::of_log(Arc::new(source)));
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
@@ -182,20 +178,15 @@ fn stop_signal(connector: &ConnectionFactory) -> Result<Shutdown, Failure> {
 }
 
 /// Searches until the end or the signal, and shows the progress on a terminal.
-fn search(finder: &mut TopicSearcher, connector: &ConnectionFactory, stop: &Shutdown) -> Result<(), ScanError> {
-    let (is_shown, mut due, mut width) = (std::io::stderr().is_terminal(), connector.clock.monotonic() + PROGRESS, 0);
+fn search(finder: &mut TopicSearcher, stop: &Shutdown) -> Result<(), ScanError> {
+    let status = StatusLine::start();
     let mut step = Ok(true);
     while matches!(step, Ok(true)) && !stop.has_begun() {
         step = finder.step();
-        if is_shown && connector.clock.monotonic() >= due {
+        status.show(|| {
             let [done, total] = <[u64; 2]>::from(finder.progress()).map(|count| grouped(count as i64));
-            let line = format!("searched {done} of {total} offsets");
-            eprint!("\r{line}");
-            (due, width) = (connector.clock.monotonic() + PROGRESS, line.len());
-        }
-    }
-    if width > 0 {
-        eprint!("\r{:width$}\r", "");
+            format!("searched {done} of {total} offsets")
+        });
     }
     step.map(drop)
 }

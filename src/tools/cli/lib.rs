@@ -36,6 +36,7 @@ mod pandas_index;
 #[cfg_attr(not(feature = "parquet"), path = "parquet_absent.rs")]
 mod parquet;
 mod produce;
+mod progress;
 mod quotas;
 mod reassign;
 mod record_format;

@@ -20,9 +20,10 @@ use strandline_codecs::declared::DeclaredSchema;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
 use strandline_common::ids::Timestamp;
+use strandline_common::numbers::grouped;
 use strandline_config::ConfigScope;
 use strandline_load::csv::DecimalSeparator;
-use strandline_load::{self as files, Csv, CsvOptions, InputFile, Utf8Reader, lines, text};
+use strandline_load::{self as files, Csv, CsvOptions, InputFile, RecordBatches, Utf8Reader, lines, text};
 use strandline_scan::plan::{KeyOrValueColumnMapping, with_key};
 use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer};
 
@@ -32,11 +33,10 @@ use super::escape::unescape;
 use super::output::{Output, counted};
 use super::pandas_index::with_index;
 use super::parquet;
+use super::progress::{ProgressReader, StatusLine, UPDATE_INTERVAL};
 use super::schema_file::SchemaFile;
 use super::timestamps::{warn_if_expired, with_timestamps};
 
-/// How long one step of sending may take.
-const STEP: Duration = Duration::from_secs(1);
 /// How long closing the producer may take.
 const CLOSE: Duration = Duration::from_secs(5);
 
@@ -121,9 +121,9 @@ impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (name, declared) = (self.file.display().to_string(), self.schema.read()?);
         let fail = |error: String| Failure::Sentence(format!("{name}: {error}"));
-        let mut file = open(&self.file)
-            .map_err(|error| fail(error.to_string()))
-            .and_then(|file| InputFile::new(file).map_err(fail))?;
+        let status = &StatusLine::start();
+        let handle = open(&self.file).map_err(|error| fail(error.to_string()))?;
+        let mut file = InputFile::new(handle.try_clone()?).map_err(fail)?;
         let format = self.format(file.inner_name()).or_else(|error| {
             // The content may say more than the name.
             file.check_text().map_err(fail).and(Err(error))
@@ -145,32 +145,18 @@ impl Load {
                         arrow(file).map_err(|error| error.to_string())
                     }
                 };
-                let rows: Result<usize, ArrowError> = read().map_err(fail)?.map(|batch| Ok(batch?.num_rows())).sum();
+                let rows = count_rows(with_progress(read().map_err(fail)?, status, "checked"));
                 let rows = rows.map_err(|error| fail(error.to_string()))?;
                 let table = || self.table(with_index(read().map_err(fail)?, rows));
-                declared.as_ref().map(|_| self.check(table()?, &declared)).transpose()?;
-                let oldest = self.oldest_timestamp(table)?;
-                self.send(table()?, declared, oldest)
+                declared.as_ref().map(|_| self.check(table()?, &declared, status)).transpose()?;
+                let oldest = self.oldest_timestamp(table, status)?;
+                self.send(table()?, rows as u64, declared, oldest, status)
             }
             Format::Jsonl => {
-                let mut all =
-                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
-                all.try_for_each(|batch| batch.map(drop)).map_err(|error| fail(plain(&error)))?;
-                drop(all);
-                if declared.is_some() {
-                    let all = lines::records(
-                        Utf8Reader::new(file.read()?, self.encoding),
-                        self.key.as_deref(),
-                        self.no_keep_key,
-                    );
-                    self.check(self.pairs(Box::new(all), true), &declared)?;
-                }
-                let all =
-                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
-                let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(all), false)))?;
-                let all =
-                    lines::records(Utf8Reader::new(file.read()?, self.encoding), self.key.as_deref(), self.no_keep_key);
-                self.send(self.pairs(Box::new(all), declared.is_some()), declared, oldest)
+                let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
+                let rows = count_rows(lines::records(Box::new(source), None, false));
+                let rows = rows.map_err(|error| fail(plain(&error)))?;
+                self.send_text(&mut file, None, rows as u64, declared, status)
             }
             Format::Csv => {
                 let options = CsvOptions {
@@ -184,18 +170,49 @@ impl Load {
                     fields: declared.as_ref().and_then(|it| it.fields()).unwrap_or_default(),
                     declared: declared.as_ref().map(|it| it.text_and_number_fields()).unwrap_or_default(),
                 };
-                let csv = Csv::look(Utf8Reader::new(file.read()?, self.encoding), &options).map_err(fail)?;
+                let source = ProgressReader { source: self.decode(&mut file)?, file: handle, status };
+                let csv = Csv::look(Box::new(source), &options).map_err(fail)?;
+                status.clear();
                 csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
-                if declared.is_some() {
-                    let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
-                    self.check(self.pairs(Box::new(records), true), &declared)?;
-                }
-                let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
-                let oldest = self.oldest_timestamp(|| Ok(self.pairs(Box::new(records), false)))?;
-                let records = csv.records(Utf8Reader::new(file.read()?, self.encoding)).map_err(fail)?;
-                self.send(self.pairs(Box::new(records), declared.is_some()), declared, oldest)
+                self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)
             }
         }
+    }
+
+    /// Reads the file from its start, as UTF-8.
+    fn decode<'a>(&self, file: &'a mut InputFile) -> io::Result<Box<dyn Read + 'a>> {
+        Ok(Box::new(Utf8Reader::new(file.read()?, self.encoding)))
+    }
+
+    /// Reads the records of a text file from its start. Without `csv`, the file is JSON.
+    fn records<'a>(&'a self, file: &'a mut InputFile, csv: Option<&'a Csv>) -> Result<RecordBatches<'a>, Failure> {
+        let source = self.decode(file)?;
+        match csv {
+            Some(csv) => {
+                csv.records(source).map_err(|error| Failure::Sentence(format!("{}: {error}", self.file.display())))
+            }
+            None => Ok(lines::records(source, self.key.as_deref(), self.no_keep_key)),
+        }
+    }
+
+    /// Checks a well-formed text file against the schema and `--timestamp`, and sends its `total` records.
+    fn send_text(
+        &self,
+        file: &mut InputFile,
+        csv: Option<&Csv>,
+        total: u64,
+        declared: Declaration,
+        status: &StatusLine,
+    ) -> Result<(), Failure> {
+        if declared.is_some() {
+            self.check(self.pairs(self.records(file, csv)?, true), &declared, status)?;
+        }
+
+        let records = self.records(file, csv)?;
+        let oldest = self.oldest_timestamp(|| Ok(self.pairs(records, false)), status)?;
+
+        let rows = self.pairs(self.records(file, csv)?, declared.is_some());
+        self.send(rows, total, declared, oldest, status)
     }
 
     /// Returns the format of the file, whose name before it was packed may be `inner_name`.
@@ -253,11 +270,7 @@ impl Load {
     }
 
     /// Returns the rows of keys and values. Under a schema, the values are read as JSON.
-    fn pairs<'a>(
-        &self,
-        mut batches: Box<dyn Iterator<Item = Result<RecordBatch, ArrowError>> + 'a>,
-        is_json: bool,
-    ) -> Rows<'a> {
+    fn pairs<'a>(&self, mut batches: RecordBatches<'a>, is_json: bool) -> Rows<'a> {
         let key = if self.key.is_some() {
             KeyOrValueColumnMapping::Column(files::KEY.to_owned())
         } else {
@@ -281,8 +294,9 @@ impl Load {
     }
 
     /// Checks that all rows fit the schema.
-    fn check(&self, (mut batches, options): Rows<'_>, declared: &Declaration) -> Result<(), Failure> {
+    fn check(&self, (batches, options): Rows<'_>, declared: &Declaration, status: &StatusLine) -> Result<(), Failure> {
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
+        let mut batches = with_progress(batches, status, "checked the schema of");
         let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
         Err(Failure::Sentence(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
     }
@@ -291,6 +305,7 @@ impl Load {
     fn oldest_timestamp<'a>(
         &self,
         read: impl FnOnce() -> Result<Rows<'a>, Failure>,
+        status: &StatusLine,
     ) -> Result<Option<Timestamp>, Failure> {
         let Some(column) = &self.timestamp else { return Ok(None) };
         let fail = |problem: String| Failure::Sentence(format!("{}: {problem}; nothing was sent", self.file.display()));
@@ -300,7 +315,7 @@ impl Load {
 
         let mut oldest: Option<Timestamp> = None;
         let mut has_rows = false;
-        for batch in batches {
+        for batch in with_progress(batches, status, "checked the timestamps of") {
             let batch = batch.map_err(|error| fail(plain(&error)))?;
             let visited = plan.each_record(&batch, &self.topic, |_, record| {
                 has_rows = true;
@@ -318,10 +333,13 @@ impl Load {
 
     fn send(
         &self,
-        (batches, options): Rows<'_>,
+        (mut batches, options): Rows<'_>,
+        total: u64,
         declared: Declaration,
         oldest: Option<Timestamp>,
+        status: &StatusLine,
     ) -> Result<(), Failure> {
+        status.clear();
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let own: Vec<_> = self.compression.iter().map(|codec| ("compression.type", codec.as_str())).collect();
         let values = self.connect.values(ConfigScope::Producer, &own)?;
@@ -334,8 +352,14 @@ impl Load {
                 let admin = Admin::with_network(producer.network().clone(), LOOKUP_TIMEOUT);
                 runtime.block_on(warn_if_expired(&admin, &self.topic, oldest));
             }
-            let mut sender = ArrowTableProducer::new(plan, batches, BulkProducer::new(&producer, &topic.name)?)?;
-            while !sender.advance(STEP)? {}
+            let mut sender = ArrowTableProducer::new(plan, BulkProducer::new(&producer, &topic.name)?)?;
+            while !sender.advance(&mut batches, UPDATE_INTERVAL)? {
+                status.show(|| {
+                    let sent = grouped(sender.counts().acknowledged as i64);
+                    format!("sent {sent} of {} records", grouped(total as i64))
+                });
+            }
+            status.clear();
             sender.warnings().iter().for_each(|warning| eprintln!("strandline: {}: {warning}", self.file.display()));
             let report = sender.into_report();
             report.mark_observed();
@@ -355,6 +379,23 @@ impl Load {
             }
         })
     }
+}
+
+fn count_rows(batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>) -> Result<usize, ArrowError> {
+    batches.map(|batch| Ok(batch?.num_rows())).sum()
+}
+
+/// Shows how many records have been read from `batches`.
+fn with_progress(
+    batches: impl Iterator<Item = Result<RecordBatch, ArrowError>>,
+    status: &StatusLine,
+    verb: &str,
+) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
+    let mut rows = 0;
+    batches.inspect(move |batch| {
+        rows += batch.as_ref().map_or(0, RecordBatch::num_rows);
+        status.show(|| format!("{verb} {} records", grouped(rows as i64)));
+    })
 }
 
 /// Returns the record batches of a file in one of Arrow's formats.

@@ -21,6 +21,7 @@ use super::scan::Format;
 use super::table::Table;
 use strandline_columns::encoder::ObjectEncoder;
 use strandline_common::datetime;
+use strandline_common::text::escape_controls;
 use strandline_json::raw;
 use strandline_json::write::Style;
 
@@ -220,14 +221,10 @@ fn clipped(value: Value) -> Value {
         Value::Array(_) | Value::Object(_) => value.to_string(),
         _ => return value,
     };
-    let mut shown = String::new();
-    for (index, letter) in text.chars().enumerate() {
-        if index == CELL {
-            shown.push('…');
-            break;
-        }
-        if letter.is_control() { shown.extend(letter.escape_default()) } else { shown.push(letter) }
-    }
+    let shown = match text.char_indices().nth(CELL) {
+        Some((end, _)) => escape_controls(&text[..end], &[]) + "…",
+        None => escape_controls(&text, &[]),
+    };
     Value::String(shown)
 }
 

@@ -17,6 +17,9 @@ impl Producer {
     /// memory. Reading pauses while the producer's buffer is full. Failed rows are reported in the result
     /// and logged as errors.
     ///
+    /// In a terminal or notebook, progress appears on stderr after a second. If the call is interrupted or
+    /// fails partway, a note on the exception says how many rows were acknowledged.
+    ///
     /// Parameters
     /// ----------
     /// topic : str or Topic
@@ -151,7 +154,8 @@ impl AsyncProducer {
     /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
     ///
     /// The data is read in a background thread. If the call is cancelled, rows that are already buffered
-    /// are still sent, and the rest are skipped.
+    /// are still sent, the rest are skipped, and a logged warning says how many rows were acknowledged. If the
+    /// call fails partway, a note on the exception reports that number.
     ///
     /// Parameters
     /// ----------

@@ -81,6 +81,17 @@ impl BulkSendReport {
     }
 }
 
+/// The state of the records that a [`BulkProducer`] has received so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BulkSendCounts {
+    /// Records that were written.
+    pub acknowledged: u64,
+    /// Records that failed permanently.
+    pub failed: u64,
+    /// Records that are buffered or await a response.
+    pub in_flight: u64,
+}
+
 /// The written records of one partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PartitionWriteSummary {
@@ -289,6 +300,11 @@ impl<'a> BulkProducer<'a> {
         self.runs.harvest();
     }
 
+    /// Counts the records by state. Never waits.
+    pub fn counts(&mut self) -> BulkSendCounts {
+        self.runs.counts()
+    }
+
     /// Sends the accepted records without waiting for `linger.ms`, and waits up to `deadline` for all results. Returns
     /// whether all are known.
     pub fn finish(&mut self, deadline: Duration) -> bool {
@@ -357,6 +373,18 @@ impl BulkDeliveryTracker {
         records.push((index, 0));
         let before = self.open[at].replace(BulkProducerBatchRecords { batch: batch.clone(), first: number, records });
         self.closed.extend(before);
+    }
+
+    fn counts(&mut self) -> BulkSendCounts {
+        self.closed.extend(self.open.iter_mut().filter_map(|run| run.take_if(|run| run.batch.is_done())));
+        self.harvest();
+
+        let unfinished = self.open.iter().flatten().chain(&self.closed);
+        BulkSendCounts {
+            acknowledged: self.report.written.values().map(|written| written.count).sum(),
+            failed: self.report.failed.len() as u64,
+            in_flight: unfinished.map(|run| run.records.len() as u64).sum(),
+        }
     }
 
     fn close_all(&mut self) {

@@ -8,14 +8,15 @@ use super::*;
 type Read = Result<(Vec<(Option<String>, String)>, Vec<String>), String>;
 
 fn read(text: &str, options: &CsvOptions) -> Read {
-    let csv = Csv::look(text.as_bytes(), options)?;
+    let csv = Csv::look(Box::new(text.as_bytes()), options)?;
     let mut records = Vec::new();
-    for batch in csv.records(text.as_bytes())? {
+    for batch in csv.records(Box::new(text.as_bytes()))? {
         let batch = batch.unwrap();
         let (keys, values) = (batch.column(0).as_string::<i64>(), batch.column(1).as_string::<i64>());
         let key = |row| keys.is_valid(row).then(|| keys.value(row).to_owned());
         records.extend((0..batch.num_rows()).map(|row| (key(row), values.value(row).to_owned())));
     }
+    assert_eq!(csv.record_count(), records.len() as u64);
     Ok((records, csv.notices.clone()))
 }
 

@@ -1,0 +1,112 @@
+//! Converts a cell to a JSON number. Common forms take a fast path, which a property test compares with the general one.
+
+use std::borrow::Cow;
+
+use strandline_json::number::is_number;
+
+/// A decimal sign.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DecimalSeparator {
+    /// `1.5`, and `1,234.5` with thousands.
+    Point,
+    /// `1,5`, and `1.234,5` with thousands.
+    Comma,
+}
+
+impl DecimalSeparator {
+    fn signs(self) -> (char, char) {
+        match self {
+            DecimalSeparator::Point => ('.', ','),
+            DecimalSeparator::Comma => (',', '.'),
+        }
+    }
+
+    /// Returns the cell as a JSON number with the same digits; `None` if it is not a number with this decimal sign.
+    #[inline]
+    pub(crate) fn number(self, cell: &str) -> Option<Cow<'_, str>> {
+        let (whole, rest) = split_digits(cell);
+        match rest {
+            [] => is_whole_part(whole).then_some(Cow::Borrowed(cell)),
+            [separator @ (b'.' | b','), fraction @ ..]
+                if is_whole_part(whole) && !fraction.is_empty() && fraction.iter().all(u8::is_ascii_digit) =>
+            {
+                let (before, after) = cell.split_at(cell.len() - rest.len());
+                let may_be_grouped = fraction.len() == 3 && whole.len() <= 3 && whole != b"0";
+                match (self, *separator) {
+                    (DecimalSeparator::Point, b'.') => Some(Cow::Borrowed(cell)),
+                    (DecimalSeparator::Comma, b',') => Some(Cow::Owned([before, ".", &after[1..]].concat())),
+                    _ => may_be_grouped.then(|| Cow::Owned([before, &after[1..]].concat())),
+                }
+            }
+            [b'.' | b',' | b'e' | b'E' | 0x80..=0xFF, ..] => self.any_number(cell).map(Cow::Owned),
+            _ => None,
+        }
+    }
+
+    /// The general path of [`DecimalSeparator::number`].
+    #[inline(never)]
+    fn any_number(self, cell: &str) -> Option<String> {
+        let (decimal, thousands) = self.signs();
+        // Spreadsheets of some countries separate thousands with non-breaking spaces; ordinary texts have other spaces.
+        let spaced = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
+        let unspaced =
+            if spaced { cell.replace(['\u{a0}', '\u{202f}'], &thousands.to_string()) } else { String::new() };
+        let cell = if spaced { &unspaced } else { cell };
+        let (sign, digits) = cell.strip_prefix('-').map_or(("", cell), |digits| ("-", digits));
+        let (whole, fraction) = digits.split_once(decimal).map_or((digits, None), |(w, f)| (w, Some(f)));
+        let whole = match whole.split_once(thousands) {
+            None if whole.is_empty() && fraction.is_some() => "0".to_owned(),
+            None => whole.to_owned(),
+            Some((first, groups)) => {
+                let sound = (1..=3).contains(&first.len()) && !first.starts_with('0');
+                if !sound || !groups.split(thousands).all(|group| group.len() == 3) {
+                    return None;
+                }
+                whole.replace(thousands, "")
+            }
+        };
+        let number = fraction.map_or_else(|| format!("{sign}{whole}"), |fraction| format!("{sign}{whole}.{fraction}"));
+        is_number(number.as_bytes()).then_some(number)
+    }
+}
+
+/// Splits a cell into its leading digits, without a minus sign, and the bytes after them.
+#[inline]
+fn split_digits(cell: &str) -> (&[u8], &[u8]) {
+    let unsigned = cell.as_bytes().strip_prefix(b"-").unwrap_or(cell.as_bytes());
+    unsigned.split_at(unsigned.iter().take_while(|byte| byte.is_ascii_digit()).count())
+}
+
+/// Returns whether JSON allows these digits before a decimal point.
+#[inline]
+fn is_whole_part(digits: &[u8]) -> bool {
+    !matches!(digits, [] | [b'0', _, ..])
+}
+
+/// Returns whether a cell is a JSON integer, which has the same value with either decimal separator.
+#[inline]
+pub(crate) fn is_integer(cell: &str) -> bool {
+    let (digits, rest) = split_digits(cell);
+    rest.is_empty() && is_whole_part(digits)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_fast_path_matches_the_general_one(
+            cells in prop::collection::vec("-?[019]{0,4}(([.,]|[-+eE x:\u{a0}\u{202f}é])[019]{0,4}){0,3}", 200),
+        ) {
+            for cell in &cells {
+                for separator in [DecimalSeparator::Point, DecimalSeparator::Comma] {
+                    let fast = separator.number(cell).map(Cow::into_owned);
+                    prop_assert_eq!(fast, separator.any_number(cell), "{:?}", cell);
+                }
+            }
+        }
+    }
+}
