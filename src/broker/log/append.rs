@@ -13,7 +13,7 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, TimestampType};
 use super::error::{AppendError, RecordValidationError, StorageError, timestamp_text};
 use super::fs::FsyncMode;
 use super::log::Log;
-use super::producer_state::{ProducerBatch, SequenceCheckResult};
+use super::producer_state::{ProducerBatch, SequenceCheckResult, SequenceError};
 use super::segment::BatchInfo;
 use super::transaction_index::{self, AbortedTxn};
 use super::verification::{FirstTxnBatch, TxnVerificationGuard};
@@ -107,14 +107,7 @@ impl Log {
 
         // Only single appends count as a rejection, because a failed coalesced append is repeated batch by batch.
         if let Err(AppendError::RetriableSequenceGap { producer_id, .. }) = result {
-            self.producers.defer_producer(producer_id);
-        }
-        if let Err(AppendError::OutOfOrderSequence { producer_id, sequence, expected }) = result {
-            let current_epoch = self.epochs.entries().last().filter(|entry| entry.epoch == leader_epoch);
-            let epoch_start = current_epoch.map_or(self.log_end, |entry| entry.start_offset);
-            if leader_epoch > 0 && self.producers.allow_gap_retry(producer_id, sequence, expected, epoch_start) {
-                return Err(AppendError::RetriableSequenceGap { producer_id, expected });
-            }
+            self.gap_retries.record_retry(producer_id);
         }
         result
     }
@@ -172,7 +165,7 @@ impl Log {
 
             if let Some(producer) = &producer
                 && let SequenceCheckResult::Duplicate(original) =
-                    self.check_producer(producer, marker, &producers, append_options)?
+                    self.check_producer(producer, marker, &producers, append_options, now)?
             {
                 return Ok(AppendInfo {
                     first_offset: original.first_offset(),
@@ -334,6 +327,7 @@ impl Log {
         marker: Option<EndTxnMarker>,
         earlier: &[ProducerBatch],
         append_options: AppendOptions,
+        now: Timestamp,
     ) -> Result<SequenceCheckResult, AppendError> {
         let verified = || {
             batch.transactional.then(|| self.verifications.verified(batch.producer_id, append_options.guard)).flatten()
@@ -344,14 +338,19 @@ impl Log {
                 self.producers.check_marker(batch, marker.coordinator_epoch, append_options.transaction_version)?;
             }
             (None, AppendOrigin::Client) => {
-                let result = self.producers.check(batch, earlier, verified())?;
+                let result = self.producers.check(batch, earlier, verified());
                 let producer_id = batch.producer_id;
-                if self.producers.may_skip_first_batch(batch)
-                    && earlier.iter().all(|other| other.producer_id != producer_id)
-                {
-                    return Err(AppendError::RetriableSequenceGap { producer_id, expected: 0 });
+                let is_known = self.producers.get(producer_id).is_some()
+                    || earlier.iter().any(|other| other.producer_id == producer_id);
+                let expected = match result {
+                    Err(SequenceError::OutOfOrderSequence { expected, .. }) => expected,
+                    Ok(_) if !is_known => 0,
+                    _ => return Ok(result?),
+                };
+                if self.gap_retries.is_retriable(producer_id, batch.first_sequence, expected, now) {
+                    return Err(AppendError::RetriableSequenceGap { producer_id, expected });
                 }
-                return Ok(result);
+                return Ok(result?);
             }
             (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
         }
@@ -540,6 +539,7 @@ impl Log {
         match (&batch.producer, batch.marker) {
             (Some(producer), None) => {
                 self.producers.update(producer);
+                self.gap_retries.record_append(producer.producer_id);
                 self.producers.note_append_time(producer, now);
             }
             (Some(producer), Some(marker)) => {

@@ -22,7 +22,7 @@ use super::leader_epoch::LeaderEpochs;
 use super::manifest::ManifestState;
 use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
-use super::producer_state::ProducerStates;
+use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{Segment, SegmentConfig};
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
@@ -38,6 +38,7 @@ pub struct Log {
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) active: ActiveSegment,
     pub(super) producers: ProducerStates,
+    pub(super) gap_retries: GapRetryWindow,
     /// The first batches of transactions that wait for an answer of the coordinator.
     pub(super) verifications: TxnVerifications,
     pub(super) epochs: LeaderEpochs,
@@ -264,9 +265,15 @@ impl Log {
         self.epochs.assign(epoch, self.log_end);
     }
 
+    /// Records that this replica took over as the leader at `time`, which makes sequence gaps retriable for a short period.
+    pub fn record_leader_change(&mut self, time: Timestamp) {
+        self.gap_retries = GapRetryWindow::open(time, self.config.producer_id_expiration_ms);
+    }
+
     /// Removes producers that were inactive for `producer.id.expiration.ms`.
     pub fn expire_producers(&mut self, now: Timestamp) {
         self.producers.expire(now, self.config.producer_id_expiration_ms);
+        self.gap_retries.expire(now);
         self.verifications.expire(now, self.config.producer_id_expiration_ms);
     }
 

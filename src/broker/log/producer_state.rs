@@ -20,6 +20,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
+pub(crate) use self::gaps::GapRetryWindow;
 pub use self::retained::PreFailoverProducerBatches;
 use super::verification::TxnVerificationStatus;
 
@@ -89,8 +90,6 @@ pub struct ProducerStateEntry {
     pub batches: VecDeque<BatchMetadata>,
     /// Older batches in that epoch, whose responses a leader change may have lost.
     pub retained: PreFailoverProducerBatches,
-    /// How many sequence gaps were answered with a retriable error since its last append. It is not stored.
-    pub retriable_gaps: usize,
     /// The largest timestamp of its last batch, used for expiration; -1 if it never wrote.
     pub last_timestamp: Timestamp,
     /// The epoch of the transaction coordinator that ended its last transaction; -1 if there was none.
@@ -116,7 +115,6 @@ impl Default for ProducerStateEntry {
             epoch: -1,
             batches: VecDeque::new(),
             retained: PreFailoverProducerBatches::default(),
-            retriable_gaps: 0,
             last_timestamp: -1,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
@@ -177,7 +175,6 @@ impl ProducerStateEntry {
         self.set_epoch(batch.epoch);
         let evicted = if self.batches.len() == BATCHES { self.batches.pop_front() } else { None };
         self.retained.update(batch, evicted);
-        self.retriable_gaps = 0;
 
         self.batches.push_back(BatchMetadata {
             last_sequence: batch.last_sequence,
@@ -274,8 +271,6 @@ pub struct ProducerStates {
     /// When each producer last appended, if its records are much older than that. Otherwise a producer that loads
     /// historical records would expire while it works, and its retries would be appended twice.
     late_appends: HashMap<ProducerId, Timestamp>,
-    /// The unknown producers that were asked to retry a batch with a nonzero sequence.
-    deferred_producers: BTreeSet<ProducerId>,
 }
 
 /// Compares what a snapshot stores.
@@ -382,7 +377,6 @@ impl ProducerStates {
 
     /// Updates the state with an appended batch.
     pub fn update(&mut self, batch: &ProducerBatch) {
-        self.deferred_producers.remove(&batch.producer_id);
         let entry = self.producers.entry(batch.producer_id).or_default();
         entry.update(batch);
         if let (true, Some(first)) = (batch.transactional, entry.current_txn_first_offset) {
@@ -494,7 +488,6 @@ impl ProducerStates {
         self.open_txns.clear();
         self.ended_txns.clear();
         self.late_appends.clear();
-        self.deferred_producers.clear();
     }
 
     /// Returns whether there are no producers.

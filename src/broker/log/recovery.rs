@@ -32,7 +32,7 @@ use super::manifest::{self, LogManifest};
 use super::order::OffsetOrderValidator;
 use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
 use super::producer_snapshot;
-use super::producer_state::ProducerStates;
+use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
 use super::segment_checkpoint::{self, SegmentCheckpoint};
 use super::set_aside;
@@ -188,6 +188,7 @@ impl LogLoader {
             segments,
             active: ActiveSegment::reopened(created),
             producers,
+            gap_retries: GapRetryWindow::default(),
             verifications: TxnVerifications::default(),
             epochs,
             log_start,

@@ -1,56 +1,93 @@
-//! Sequence gaps that follow a leader change are retriable at first.
+//! Shortly after a leader change, a batch that skips sequence numbers gets a retriable error before Kafka's rules apply.
 //!
 //! librdkafka has one thread per broker. The new leader's thread can send a later batch before the old leader's thread
-//! has requeued the earlier ones. On OUT_OF_ORDER_SEQUENCE_NUMBER, the producer bumps its epoch and resends all
-//! unacknowledged batches of every partition, which duplicates those that were stored. On a retriable error, it resends
-//! them in order under the same epoch.
-//!
-//! If the overtaken batch is the producer's first, accepting the later one would lose it. The log cannot tell that case
-//! from a producer whose state has expired, so it asks for a single retry, which every idempotent producer allows.
+//! has requeued the earlier ones. Under Kafka's rules, a known producer gets OUT_OF_ORDER_SEQUENCE_NUMBER, bumps its epoch
+//! and duplicates its stored but unacknowledged batches. An unknown producer's batch is accepted, which loses the overtaken
+//! ones. On a retriable error, librdkafka instead resends the batches in order under the same epoch.
 
-use strandline_common::ids::{Offset, ProducerId};
+use std::collections::BTreeMap;
 
-use super::{BATCHES, ProducerBatch, ProducerStates};
+use strandline_common::ids::{ProducerId, Timestamp};
 
-/// How many gaps are retriable between two appends. The limit lets a producer recover from a permanent gap, such as one
-/// left by an unclean election.
-const MAX_RETRIABLE_GAPS: usize = BATCHES;
-/// How many unknown producers can await their retry. Further ones are accepted immediately.
-const MAX_DEFERRED_PRODUCERS: usize = 1024;
+/// How long gaps are retriable. librdkafka waits this long for a hung leader (`socket.timeout.ms`) before it requeues.
+const WINDOW_MS: i64 = 60_000;
+/// How many gaps are retriable between two appends of a producer. If the gap is permanent, as after an unclean election or
+/// the expiry of its state, a producer with `retries=3` has one retry left.
+const MAX_RETRIES: u8 = 2;
+/// How many producers can await a retry. Kafka's rules apply to any others.
+const MAX_PRODUCERS: usize = 1024;
 
-impl ProducerStates {
-    /// Returns whether a batch may have overtaken its producer's first one, and has not been retried yet.
-    pub(crate) fn may_skip_first_batch(&self, batch: &ProducerBatch) -> bool {
-        batch.leader_epoch > 0
-            && batch.first_sequence > 0
-            && !self.producers.contains_key(&batch.producer_id)
-            && !self.deferred_producers.contains(&batch.producer_id)
-            && self.deferred_producers.len() < MAX_DEFERRED_PRODUCERS
+/// The period after a leader change in which sequence gaps are retriable. The default window is closed.
+#[derive(Debug, Default)]
+pub(crate) struct GapRetryWindow {
+    /// The time of the leader change.
+    start: Timestamp,
+    duration_ms: u64,
+    /// How often each producer was asked to retry since its last append.
+    retries: BTreeMap<ProducerId, u8>,
+}
+
+impl GapRetryWindow {
+    /// Opens a window. It closes before a producer that writes to the new leader can expire.
+    pub(crate) fn open(start: Timestamp, producer_expiration_ms: i64) -> GapRetryWindow {
+        let duration_ms = WINDOW_MS.min(producer_expiration_ms).unsigned_abs();
+        GapRetryWindow { start, duration_ms, retries: BTreeMap::new() }
     }
 
-    /// Records that an unknown producer was asked to retry.
-    pub(crate) fn defer_producer(&mut self, producer_id: ProducerId) {
-        self.deferred_producers.insert(producer_id);
-    }
-
-    /// Records that a batch had `sequence` instead of `expected`, and returns whether the producer should retry it.
-    /// `leader_epoch_start` is the first offset of the current leader epoch.
-    pub(crate) fn allow_gap_retry(
-        &mut self,
-        producer_id: ProducerId,
-        sequence: i32,
-        expected: i32,
-        leader_epoch_start: Offset,
-    ) -> bool {
-        let Some(entry) = self.producers.get_mut(&producer_id) else { return false };
-
+    /// Returns whether a producer should retry a batch that has `sequence` instead of `expected`.
+    pub(crate) fn is_retriable(&self, producer_id: ProducerId, sequence: i32, expected: i32, now: Timestamp) -> bool {
         // Sequences wrap from `i32::MAX` to 0.
-        let is_ahead = (sequence.wrapping_sub(expected) & i32::MAX) <= i32::MAX / 2;
-        // Once this leader has appended a whole window, no batch can still be in flight to the previous one.
-        let spans_leader_change = entry.batches.front().is_some_and(|oldest| oldest.last_offset < leader_epoch_start);
+        let skipped = sequence.wrapping_sub(expected) & i32::MAX;
+        let is_ahead = (1..=i32::MAX / 2).contains(&skipped);
 
-        let is_retriable = is_ahead && spans_leader_change && entry.retriable_gaps < MAX_RETRIABLE_GAPS;
-        entry.retriable_gaps += usize::from(is_retriable);
-        is_retriable
+        let has_retries_left = match self.retries.get(&producer_id) {
+            Some(retries) => *retries < MAX_RETRIES,
+            None => self.retries.len() < MAX_PRODUCERS,
+        };
+        self.is_open(now) && is_ahead && has_retries_left
+    }
+
+    /// Records that a producer was asked to retry.
+    pub(crate) fn record_retry(&mut self, producer_id: ProducerId) {
+        *self.retries.entry(producer_id).or_default() += 1;
+    }
+
+    /// Records that a producer's batch was appended.
+    pub(crate) fn record_append(&mut self, producer_id: ProducerId) {
+        self.retries.remove(&producer_id);
+    }
+
+    /// Forgets all producers if the window has closed.
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        if !self.is_open(now) {
+            *self = GapRetryWindow::default();
+        }
+    }
+
+    fn is_open(&self, now: Timestamp) -> bool {
+        // A clock that is set back must not keep the window open indefinitely.
+        now.abs_diff(self.start) < self.duration_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_closes_and_forgets_producers_that_never_retry() {
+        for (expiration_ms, duration_ms) in [(86_400_000, WINDOW_MS), (3_000, 3_000)] {
+            let mut window = GapRetryWindow::open(0, expiration_ms);
+            window.record_retry(7);
+
+            window.expire(duration_ms - 1);
+            assert_eq!(window.retries.len(), 1);
+            assert!(window.is_retriable(7, 1, 0, duration_ms - 1));
+            assert!(!window.is_retriable(7, 1, 0, duration_ms));
+            assert!(!window.is_retriable(7, 1, 0, -duration_ms));
+
+            window.expire(duration_ms);
+            assert!(window.retries.is_empty());
+        }
     }
 }

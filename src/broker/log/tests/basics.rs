@@ -118,28 +118,30 @@ fn a_topic_can_replace_timestamps_and_compression() {
 }
 
 #[test]
-fn a_sequence_gap_is_retriable_until_the_new_leader_has_appended_a_whole_window() {
+fn a_sequence_gap_is_retriable_twice_shortly_after_a_leader_change() {
+    let is_retriable = |result| matches!(result, Err(AppendError::RetriableSequenceGap { .. }));
+    let is_out_of_order = |result| matches!(result, Err(AppendError::OutOfOrderSequence { .. }));
+
     // The second run crosses the point where sequences wrap.
     for first in [100, i32::MAX - 2] {
         let (mut log, _) = open(&memory(), LogConfig::default());
-        let mut append = |delta: i32, leader_epoch| {
+        let batch = |delta: i32| {
             let base_sequence = first.wrapping_add(delta) & i32::MAX;
-            let batch = build(NOW, &["a"], Compression::NONE, BatchProducerFields { id: 7, epoch: 0, base_sequence });
-            log.append_as_leader(batch, leader_epoch, NOW)
+            build(NOW, &["a"], Compression::NONE, BatchProducerFields { id: 7, epoch: 0, base_sequence })
         };
-        assert!(matches!(append(0, 1), Err(AppendError::RetriableSequenceGap { expected: 0, .. })));
-        append(0, 1).unwrap();
-        assert!(matches!(append(2, 1), Err(AppendError::OutOfOrderSequence { .. })), "the leader has not changed");
-        assert!(matches!(append(-9, 2), Err(AppendError::OutOfOrderSequence { .. })), "an old batch is not a gap");
+        log.append_as_leader(batch(0), 1, NOW).unwrap();
+        assert!(is_out_of_order(log.append_as_leader(batch(2), 1, NOW)), "the leader has not changed");
 
+        log.record_leader_change(NOW);
+        assert!(is_out_of_order(log.append_as_leader(batch(-9), 2, NOW)), "an old batch is not a gap");
         for next in 1..=5 {
-            for _ in 0..5 {
-                assert!(matches!(append(next + 1, 2), Err(AppendError::RetriableSequenceGap { .. })));
+            for _ in 0..2 {
+                assert!(is_retriable(log.append_as_leader(batch(next + 1), 2, NOW)));
             }
-            assert!(matches!(append(next + 1, 2), Err(AppendError::OutOfOrderSequence { .. })), "the gap is permanent");
-            assert_eq!(append(next, 2).unwrap().first_offset, i64::from(next));
+            assert!(is_out_of_order(log.append_as_leader(batch(next + 1), 2, NOW)), "the gap is permanent");
+            assert_eq!(log.append_as_leader(batch(next), 2, NOW).unwrap().first_offset, i64::from(next));
         }
-        assert!(matches!(append(7, 2), Err(AppendError::OutOfOrderSequence { .. })));
+        assert!(is_out_of_order(log.append_as_leader(batch(7), 2, NOW + 60_000)));
     }
 }
 
@@ -150,6 +152,7 @@ fn a_batch_that_overtakes_the_first_one_of_its_producer_is_retried() {
         |id, base_sequence| build(NOW, &["a"], Compression::NONE, BatchProducerFields { id, epoch: 0, base_sequence });
     let is_deferred = |result| matches!(result, Err(AppendError::RetriableSequenceGap { expected: 0, .. }));
     log.append_as_leader(batch(1, 0), 0, NOW).unwrap();
+    log.record_leader_change(NOW);
 
     let options = crate::AppendOrigin::Client.into();
     assert!(is_deferred(log.append_coalesced(&[batch(7, 1), batch(7, 2)], 1, options, NOW)));
