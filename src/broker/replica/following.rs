@@ -17,6 +17,7 @@ use strandline_metrics::traffic::TopicCounterKind;
 use strandline_record::batches;
 
 use super::error::FollowerAppendError;
+use super::lost_records::RecordLoss;
 use super::partition::{Partition, PartitionInner, ReplicaRole};
 
 /// A follower's fetch position.
@@ -87,6 +88,7 @@ impl Partition {
         let stalls = &self.shared_state.stalls;
         let (mut inner, lock_wait) = stalls.lock(&self.inner);
         self.check_fetch_position(&inner, requested)?;
+        inner.leader_high_watermark = data.high_watermark;
 
         // The leader cannot detect divergence before its log start offset, because it has discarded those epochs. Empty
         // the log: merely advancing its start offset would let unverified records reappear after a crash.
@@ -244,6 +246,7 @@ impl Partition {
         if to < high_watermark {
             let leader = self.leader_id();
             tracing::error!(partition = %id, from, to, high_watermark, leader, "truncating below the high watermark: the leader lacks committed records, which are lost");
+            self.shared_state.losses.record(id, RecordLoss::Offsets(to..high_watermark));
         } else if to < from {
             tracing::info!(partition = %id, from, to, "truncating records that the leader lacks");
         }

@@ -24,6 +24,7 @@
 mod cleaner;
 mod coalescing;
 mod disk_latency;
+mod election_times;
 mod error;
 mod fetcher;
 mod following;
@@ -33,6 +34,7 @@ mod link;
 mod log_ends;
 mod lost;
 mod lost_logs;
+mod lost_records;
 mod manager;
 mod mirroring;
 mod opening;
@@ -62,6 +64,7 @@ pub use fetcher::{
 pub use following::{FetchPosition, LeaderFetchData};
 pub use isr::IsrState;
 pub use link::BrokerAddressLookup;
+pub use lost_records::RecordLoss;
 pub use manager::{PartitionSpec, ReplicaManager};
 pub use partition::{Partition, PendingProduceAck};
 pub use reading::{FetchRequestReplicaState, FetchResult, PartitionReadParams};

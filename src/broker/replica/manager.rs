@@ -266,6 +266,8 @@ impl ReplicaManager {
         let mut removed = BTreeSet::new();
         let mut result = Ok(());
         for spec in specs {
+            self.shared_state.election_times.take(&spec);
+            self.shared_state.losses.forget(&spec.id);
             match self.remove_partition(&spec) {
                 Ok(true) => _ = removed.insert(spec.id),
                 Ok(false) => {}

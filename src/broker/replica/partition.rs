@@ -33,6 +33,7 @@ use strandline_protocol::ErrorCode;
 use super::PartitionSpec;
 use super::error::LeaderHint;
 use super::isr::{IsrProposal, IsrState, IsrUpdateOutcome, LeaderAndIsr, LeaderState};
+use super::lost_records::RecordLoss;
 use super::remote_dir::ON_DISK;
 use super::shared_state::{IsrChangeRequest, SharedReplicaState};
 use super::throttle::ThrottledReplicaRoles;
@@ -67,6 +68,8 @@ pub(super) struct PartitionInner {
     pub(super) role: ReplicaRole,
     /// Incremented when this broker stops leading, which invalidates the appends that await replication.
     pub(super) leadership_period: u32,
+    /// The high watermark in the last fetch response, which can be beyond the end of a lagging follower's log.
+    pub(super) leader_high_watermark: Offset,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
@@ -128,6 +131,7 @@ impl Partition {
                 log,
                 role: ReplicaRole::Following,
                 leadership_period: 0,
+                leader_high_watermark: 0,
                 replicas: Vec::new(),
                 isr: Vec::new(),
             }),
@@ -187,6 +191,7 @@ impl Partition {
                     effects
                 }
                 ReplicaRole::Following => {
+                    self.record_election(&mut inner, spec);
                     let offsets = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) =
@@ -217,6 +222,20 @@ impl Partition {
         if has_new_state {
             // A replica that was removed from the ISR must fetch again to rejoin.
             self.wake_followers();
+        }
+    }
+
+    /// Records that this replica has become the leader, and reports any committed records that it is known to lack.
+    fn record_election(&self, inner: &mut PartitionInner, spec: &PartitionSpec) {
+        if spec.leader_epoch > 0 {
+            let elected_at = self.shared_state.election_times.take(spec);
+            inner.log.record_leader_change(elected_at.unwrap_or_else(|| self.shared_state.clock.now()));
+        }
+
+        let missing = inner.log.log_end_offset()..std::mem::take(&mut inner.leader_high_watermark);
+        if !missing.is_empty() {
+            tracing::error!(partition = %self.id, offsets = ?missing, "the new leader lacks committed records, which are lost");
+            self.shared_state.losses.record(&self.id, RecordLoss::Offsets(missing));
         }
     }
 

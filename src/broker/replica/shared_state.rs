@@ -15,9 +15,11 @@ use strandline_log::fs::{RemoteFs, SharedFs};
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
+use super::election_times::ElectionTimes;
 use super::error::FollowerAppendError;
 use super::following::FetchPosition;
 use super::full_disk::DiskStatus;
+use super::lost_records::RecordLosses;
 use super::stalls::DiskStallMonitor;
 use super::throttle::ReplicationThrottles;
 
@@ -50,7 +52,7 @@ pub struct IsrChangeRequest {
 
 /// State that all partitions share; see [the module](self).
 pub(super) struct SharedReplicaState {
-    clock: SharedClock,
+    pub(super) clock: SharedClock,
     max_lag_ms: AtomicU64,
     eligible: RwLock<IsrEligibility>,
     pub(super) throttles: Arc<ReplicationThrottles>,
@@ -65,6 +67,8 @@ pub(super) struct SharedReplicaState {
     pub(super) stalls: DiskStallMonitor,
     /// Whether the log start offset of a replicated partition has moved since the offsets were saved.
     pub(super) has_new_log_start: AtomicBool,
+    pub(super) election_times: ElectionTimes,
+    pub(super) losses: RecordLosses,
 }
 
 impl SharedReplicaState {
@@ -85,6 +89,8 @@ impl SharedReplicaState {
             disks: DiskStatus::default(),
             bucket: OnceLock::new(),
             has_new_log_start: AtomicBool::new(false),
+            election_times: ElectionTimes::default(),
+            losses: RecordLosses::default(),
         })
     }
 
