@@ -88,6 +88,7 @@ impl Broker {
         Box::pin(async move {
             self.lifecycle.join(endpoints).await?;
             // The image is now at least as new as this start's registration.
+            self.partitions.detect_lost_records();
             self.partitions.set_strays_aside().await;
             self.metadata.joined();
             // This also removes partitions that were moved away before this start.
@@ -96,6 +97,7 @@ impl Broker {
             self.health.count_strays().await;
             self.coordinators.load_all();
             self.node.shutdown.spawn(self.lifecycle.clone().beat());
+            self.coordinators.transactions.producer_ids.start_prefetching().await;
             Ok(())
         })
     }
@@ -242,6 +244,9 @@ impl BrokerLifecycle {
         let want_shut_down = self.leaves.load(Ordering::Acquire);
         let (id, epoch) = (self.node.id, self.node.epoch());
         let knows_itself = self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.epoch == epoch));
+        if knows_itself {
+            self.partitions.detect_lost_records();
+        }
         let damaged = self.replicas.damaged();
         let request = BrokerHeartbeatRequest {
             broker_id: id,

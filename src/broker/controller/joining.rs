@@ -219,6 +219,21 @@ pub(super) async fn join(core: Arc<ControllerCore>) {
 }
 
 impl Controller {
+    /// Returns whether this node started without a metadata log, as it does with a new data directory.
+    pub fn started_empty(&self) -> bool {
+        self.core.started_empty
+    }
+
+    /// Returns whether this node has caught up with the quorum, and can vote if it is meant to.
+    pub fn is_in_sync(&self) -> bool {
+        let core = &self.core;
+        let id = core.node.id;
+        let requests_vote = core.joining.wants_vote || core.joining.wants_first_vote;
+        let should_vote = core.voter(id).is_some() || requests_vote && !core.state.image.read().is_drained(id);
+        let can_vote = core.is_voter(id, core.node.directory_id) && !core.peers.staleness.is_stale();
+        core.is_caught_up() && (can_vote || !should_vote)
+    }
+
     /// Handles a hello request. The leader adds the node to the quorum.
     pub fn handle_hello(&self, request: QuorumHelloRequest) -> BoxFuture<'_, QuorumHelloResponse> {
         Box::pin(async move {

@@ -137,6 +137,8 @@ struct ControllerCore {
     cluster_id: Option<String>,
     joining: QuorumJoinState,
     identity: QuorumIdentity,
+    /// Whether the metadata log was empty at startup.
+    started_empty: bool,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
     /// The time of the last such request.
@@ -269,6 +271,7 @@ impl Controller {
                 leadership: watch::Sender::new(QuorumLeadership::default()),
                 cluster_id,
                 identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
+                started_empty: is_new,
                 joining: QuorumJoinState::new(servers, wants_vote, is_new && is_initial_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),

@@ -345,7 +345,10 @@ impl Status {
         let topics = counted(self.topics as u64, "topic", "topics");
         let counts =
             self.counts().into_iter().filter_map(|(word, count)| Some((word, count.filter(|count| *count > 0)?)));
-        let counts: Vec<String> = counts.map(|(word, count)| format!("{count} {word}")).collect();
+        let mut counts: Vec<String> = counts.map(|(word, count)| format!("{count} {word}")).collect();
+        if self.health.problems().iter().any(|problem| problem.cause == "log-lost") {
+            counts.push("data loss reported above".to_owned());
+        }
         let well = if counts.is_empty() { "all in sync".to_owned() } else { counts.join(", ") };
         writeln!(output, "\n{partitions} of {topics}: {well}")?;
         let troubles = self.trouble_rows();

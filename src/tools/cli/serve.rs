@@ -40,7 +40,7 @@ pub(super) struct Serve {
     /// Port to listen on, short for --listen 127.0.0.1:PORT
     #[arg(long, conflicts_with_all = ["listen", "from_env", "for_parent"])]
     port: Option<u16>,
-    /// Serve metrics (/metrics) and health checks (/healthz, /readyz) on this address [default: disabled]
+    /// Serve metrics (/metrics) and health checks (/healthz, /readyz, /readyz/in-sync) on this address [default: disabled]
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
     /// Log level: error, warn, info, debug, trace, or a filter such as `info,strandline::replica=debug`. Logs go to

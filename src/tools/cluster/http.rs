@@ -5,6 +5,7 @@
 //! | `/metrics` | all metrics, as text for Prometheus |
 //! | `/healthz` | 200 as long as the process answers |
 //! | `/readyz` | 200 if the node has no severe problem, otherwise 503; a line for each problem |
+//! | `/readyz/in-sync` | 200 if the node has caught up since its startup and has no severe problem of its own, otherwise 503 |
 //! | `/` | the [`console`](strandline_console), if clients need no authentication |
 //!
 //! The server begins before the node joins its cluster, so that
@@ -273,6 +274,7 @@ fn router(broker: &Served) -> Router {
         )
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
+        .route("/readyz/in-sync", get(in_sync))
         .with_state(broker.clone())
 }
 
@@ -320,7 +322,19 @@ async fn ready(State(broker): State<Served>) -> Response {
     let lines: String = problems.iter().map(line).collect();
     match problems.iter().any(|problem| problem.is_severe) {
         true => (StatusCode::SERVICE_UNAVAILABLE, lines).into_response(),
-        false => format!("ready\n{lines}").into_response(),
+        false => {
+            let catching_up = broker.catching_up().map(|text| format!("warning: {text}\n")).unwrap_or_default();
+            format!("ready\n{lines}{catching_up}").into_response()
+        }
+    }
+}
+
+async fn in_sync(State(broker): State<Served>) -> Response {
+    let Some(broker) = broker.upgrade() else { return ending() };
+    let reasons = broker.out_of_sync_reasons();
+    match reasons.is_empty() {
+        true => "in sync\n".into_response(),
+        false => (StatusCode::SERVICE_UNAVAILABLE, reasons.join("\n") + "\n").into_response(),
     }
 }
 

@@ -83,6 +83,7 @@ const NODE: &[Row] = &[
     ("GET", "/metrics", "", Public),
     ("GET", "/healthz", "", Public),
     ("GET", "/readyz", "", Public),
+    ("GET", "/readyz/in-sync", "", Public),
     ("GET", "/", "", Disabled),
     ("GET", "/api/cluster", "", Disabled),
     ("GET", "/api/brokers", "", Disabled),

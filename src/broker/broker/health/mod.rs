@@ -6,7 +6,9 @@
 //! The ages of the quorum's facts are computed when they are read. The facts about files are collected once a second, so that
 //! no reader waits for a disk. While the disk hangs, its free space is reported as unknown.
 
+mod catch_up;
 mod controllers;
+mod lost_records;
 mod problems;
 
 use std::collections::BTreeSet;
@@ -29,6 +31,7 @@ use strandline_security::nodes::{self, CertificateHostnameMonitor};
 
 use crate::partitions::LocalPartitions;
 use crate::{Broker, disk};
+use catch_up::CatchUpState;
 pub(crate) use controllers::of_controllers;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
 
@@ -54,6 +57,7 @@ pub(crate) struct HealthMonitor {
     listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
     certificates: Mutex<CertificateHealthState>,
     strays: AtomicUsize,
+    catch_up: Mutex<CatchUpState>,
 }
 
 /// The certificates at the last look.
@@ -71,6 +75,27 @@ impl Broker {
         self.health.current()
     }
 
+    /// Describes what this node is still catching up with after its startup, if anything.
+    pub fn catching_up(&self) -> Option<String> {
+        self.health.catching_up()
+    }
+
+    /// Returns why a rolling restart must wait for this node. Once it has caught up, only its own faults count.
+    pub fn out_of_sync_reasons(&self) -> Vec<String> {
+        let id = self.node.id;
+        let catching_up = self.catching_up();
+        let is_stopping = self.node.shutdown.has_begun()
+            || self.metadata.read(|image| image.broker(id).is_some_and(|broker| broker.in_controlled_shutdown));
+
+        let mut problems = self.health().problems;
+        problems.retain(|problem| problem.is_severe);
+        if catching_up.is_none() && !is_stopping {
+            let ignored = HealthProblemCause::CAUSED_BY_PEERS.map(HealthProblemCause::name);
+            problems.retain(|problem| ignored.iter().all(|cause| *problem.cause != **cause));
+        }
+        problems.iter().map(|problem| problem.text.to_string()).chain(catching_up).collect()
+    }
+
     /// Adds the certificates of a listener to the facts.
     pub fn watch_certificates(&self, listener: &str, security: &Arc<ListenerSecurity>) {
         if security.tls.is_some() {
@@ -83,7 +108,7 @@ impl Broker {
 impl HealthMonitor {
     pub(crate) fn new(partitions: Arc<LocalPartitions>) -> HealthMonitor {
         let (listeners, certificates, strays) = Default::default();
-        HealthMonitor { partitions, listeners, certificates, strays }
+        HealthMonitor { partitions, listeners, certificates, strays, catch_up: Mutex::default() }
     }
 
     /// Returns the facts and the problems.
@@ -131,6 +156,7 @@ impl HealthMonitor {
             is_full: room.was_full(),
             damaged: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
             lost,
+            record_losses: replicas.record_losses(),
             repairing: replicas.repairing(),
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
@@ -141,6 +167,13 @@ impl HealthMonitor {
             silent_leaders: self.silent_leaders(),
         };
         NodeHealth { problems: problems::of(&node_health, &circumstances), ..node_health }
+    }
+
+    fn catching_up(&self) -> Option<String> {
+        let LocalPartitions { node, metadata, .. } = &*self.partitions;
+        let has_joined = metadata.controller.is_in_sync() && self.standing(true) == ClusterMembershipStatus::Active;
+        let backlog = metadata.read(|image| self.catch_up.lock().advance(node.id, has_joined, image))?;
+        Some(format!("node {} is catching up: {backlog}", node.id))
     }
 
     fn describe_damage(&self, CorruptReplica { partition, damage, obstacle }: &CorruptReplica) -> String {
@@ -208,6 +241,8 @@ impl HealthMonitor {
                 let health = self.clone();
                 node.shutdown.blocking(move || health.look_at_certificates()).await;
             }
+            // The node must notice that it has caught up even if nothing probes it.
+            self.catching_up();
             let mut problems = self.current().problems;
             // The broker's joining, fencing and stopping have lines of their own.
             problems.retain(|problem| *problem.cause != *HealthProblemCause::NotServing.name());

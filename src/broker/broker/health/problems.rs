@@ -5,7 +5,9 @@
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 use strandline_protocol::Str;
 use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth};
+use strandline_replica::RecordLoss;
 
+use super::lost_records;
 use crate::clock_skew::MAX_SKEW_MS;
 
 /// A day, in milliseconds.
@@ -57,6 +59,10 @@ impl HealthProblemCause {
         HealthProblemCause::CertificateExpires,
         HealthProblemCause::CertificateUnusable,
     ];
+
+    /// The severe problems that the failure of other nodes can cause.
+    pub(super) const CAUSED_BY_PEERS: [HealthProblemCause; 3] =
+        [HealthProblemCause::NoQuorum, HealthProblemCause::MetadataBehind, HealthProblemCause::NotServing];
 
     /// Returns its name, which does not change between releases.
     pub(super) fn name(self) -> &'static str {
@@ -117,6 +123,8 @@ pub(super) struct HealthCheckContext {
     pub(super) damaged: Vec<String>,
     /// The unreplicated partitions whose files were missing at startup, with their saved end offsets.
     pub(super) lost: Vec<(TopicPartition, Offset)>,
+    /// The partitions that have lost committed records in an election, or with a data directory.
+    pub(super) record_losses: Vec<(TopicPartition, RecordLoss)>,
     /// The replicas that are being fetched again.
     pub(super) repairing: Vec<TopicPartition>,
     /// The mean duration of the recent slow writes, if the disk is slow.
@@ -190,6 +198,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
             let count = circumstances.repairing.len();
             format!("node {id} is fetching damaged replicas again ({count} in all, including {first}): check the disk of {dir}")
         }),
+        HealthProblemCause::LogLost if circumstances.lost.is_empty() => lost_records::describe(id, &circumstances.record_losses),
         HealthProblemCause::LogLost => circumstances.lost.first().map(|(first, end)| {
             format!(
                 "node {id} has lost the only copy of {first} before offset {end}, because its files are missing from {dir} \

@@ -72,7 +72,7 @@ codes! {
     StoreUnreachable "store-unreachable" "A broker cannot write to its object store, so it cannot acknowledge writes."
     LogDamaged "log-damaged" "A replica has corrupt or missing records."
     LogRepairing "log-repairing" "A damaged replica is being fetched again from its leader."
-    LogLost "log-lost" "The files of an unreplicated partition were missing at startup."
+    LogLost "log-lost" "A partition has lost committed records, or its last complete replica."
     StrayFolders "stray-folders" "A node has directories that do not belong to any partition."
     Certificate "certificate" "A node's certificate is unusable, has expired, or will expire within 30 days."
     ClockDiffers "clock-differs" "A broker's clock differs from its peers', or the controller's from this host's."
