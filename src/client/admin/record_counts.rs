@@ -5,8 +5,9 @@
 //! of up to `MAX_OFFSETS`, and up to `MAX_BYTES` in `MAX_RANGES` for a call. The results are kept, and the next
 //! call continues there. Offsets that were not counted yet are assumed to be records, which is right for most topics.
 //!
-//! Each range is probed first. If the probe finds only plain records, the offsets are probably the right count. Such a range is
-//! skipped if it is far too large to finish, or if the link is too slow to finish in time.
+//! Each range is probed first. If the probe finds only plain records, the offsets are probably the right count, so the download
+//! of that range has a time limit. If such ranges also look far too large to finish, one per leader is downloaded to confirm
+//! that, and only then are the others skipped. So a size estimate never turns an exact total into an estimate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,9 +27,11 @@ const MAX_OFFSETS: Offset = 100_000;
 /// How many bytes one call fetches, in equal shares for its ranges.
 const MAX_BYTES: usize = 16 << 20;
 /// How many bytes the probes of one call fetch before that.
-const PROBE_BYTES: usize = 3 << 19;
-/// Below this size, the duration of a transfer says little about the bandwidth.
-const MEASURABLE_BYTES: usize = 128 << 10;
+const PROBE_BYTES: usize = 256 << 10;
+/// How many bytes of a range confirm that it is too large, unless its share is smaller.
+const CONFIRMATION_BYTES: usize = 9 << 20;
+/// How many bytes are requested from a leader before the time limit is first checked. Each later round is twice as large.
+const FIRST_ROUND_BYTES: usize = 2 << 20;
 /// How many ranges one call reads. It returns the kept results of others.
 const MAX_RANGES: usize = 500;
 /// The number of ranges whose results are kept.
@@ -89,8 +92,6 @@ struct CachedRecordCounts {
     /// The size of the batches so far, and the offsets that they span.
     bytes: usize,
     batch_offsets: u64,
-    /// The bytes per second that its leader delivered during the probe, if that was large enough to measure.
-    probe_rate: Option<f64>,
 }
 
 impl CachedRecordCounts {
@@ -119,13 +120,15 @@ impl CachedRecordCounts {
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
 struct CountLimits {
-    /// The bytes of each range's probe, and the bytes after it.
+    /// The bytes of each range's probe, and its bytes in total.
     probe: usize,
     share: usize,
     /// How long the plain ranges are worth downloading.
     plain_time: Duration,
     /// How long a leader may be silent.
     timeout: Duration,
+    /// Whether to continue the ranges that an earlier call has skipped, so that repeated calls become exact.
+    resumes_skipped: bool,
 }
 
 /// A range that is being counted.
@@ -133,12 +136,23 @@ struct CountedRange {
     key: RecordCountCacheKey,
     end: Offset,
     known: CachedRecordCounts,
+    /// The bytes that this call has fetched.
+    fetched_bytes: usize,
     has_failed: bool,
 }
 
 impl CountedRange {
     fn plain_bytes_left(&self) -> Option<u64> {
         self.known.plain_bytes_left(self.key.2, self.end)
+    }
+
+    fn is_unfinished(&self) -> bool {
+        !self.has_failed && self.known.at < self.end
+    }
+
+    fn may_be_skipped(&self, limits: &CountLimits) -> bool {
+        let is_resumed = limits.resumes_skipped && self.known.bytes > self.fetched_bytes;
+        !is_resumed && self.plain_bytes_left().is_some_and(|bytes| bytes > 2 * limits.share as u64)
     }
 }
 
@@ -181,6 +195,7 @@ impl RecordCountCache {
                 key: key.clone(),
                 end: *end,
                 known: self.get(key, *end),
+                fetched_bytes: 0,
                 has_failed: false,
             });
         }
@@ -188,55 +203,74 @@ impl RecordCountCache {
         // An unavailable leader must not keep the others from continuing after their probes.
         let mut leaders = Vec::new();
         for ranges in by_leader.into_values() {
-            leaders.push(self.advance_on_leader(network, ranges, limits));
+            leaders.push(LeaderCounter::new(self, network, limits).count(ranges));
         }
         join_all(leaders).await;
     }
+}
 
-    async fn advance_on_leader(
-        &self,
-        network: &Arc<NetworkClient>,
-        mut ranges: Vec<CountedRange>,
-        limits: CountLimits,
-    ) {
-        let clock = &network.connector().clock;
-        let mut options = FetchOptions {
+/// Counts the ranges of one leader, for one call.
+struct LeaderCounter<'a> {
+    cache: &'a RecordCountCache,
+    network: &'a Arc<NetworkClient>,
+    limits: CountLimits,
+    options: FetchOptions,
+}
+
+impl<'a> LeaderCounter<'a> {
+    fn new(cache: &'a RecordCountCache, network: &'a Arc<NetworkClient>, limits: CountLimits) -> LeaderCounter<'a> {
+        let options = FetchOptions {
             read_committed: false,
             check_crcs: false,
             ..FetchOptions::new(FetchMode::Survey, limits.timeout)
         };
+        LeaderCounter { cache, network, limits, options }
+    }
 
-        let began = clock.monotonic();
+    fn now(&self) -> Duration {
+        self.network.connector().clock.monotonic()
+    }
+
+    async fn count(mut self, mut ranges: Vec<CountedRange>) {
+        let limits = self.limits;
         let probes = ranges.iter().map(|range| limits.probe.saturating_sub(range.known.bytes)).collect();
-        let bytes = self.fetch(network, &mut ranges, probes, &mut options).await;
-        if bytes >= MEASURABLE_BYTES {
-            let rate = bytes as f64 / clock.monotonic().saturating_sub(began).as_secs_f64();
-            for range in ranges.iter_mut().filter(|range| !range.has_failed) {
-                range.known.probe_rate = Some(rate);
-                self.set(&range.key, range.known.clone());
-            }
+        self.fetch(&mut ranges, probes).await;
+        ranges.retain(CountedRange::is_unfinished);
+
+        let deadline = self.now() + limits.plain_time;
+        let (mut oversized, mut regular): (Vec<_>, Vec<_>) =
+            ranges.into_iter().partition(|range| range.may_be_skipped(&limits));
+        self.download(&mut regular, limits.share, deadline).await;
+
+        let Some(first) = oversized.first_mut() else { return };
+        let earlier_bytes = first.known.bytes.saturating_sub(first.fetched_bytes);
+        let confirmation = limits.share.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
+        self.download(std::slice::from_mut(first), confirmation, deadline).await;
+        let is_confirmed = first.is_unfinished() && first.plain_bytes_left().is_some();
+        if !is_confirmed {
+            self.download(&mut oversized, limits.share, deadline).await;
         }
+    }
 
-        ranges.retain(|range| {
-            !range.has_failed && range.plain_bytes_left().is_none_or(|bytes| bytes <= 2 * limits.share as u64)
-        });
-        let plain_bytes: u64 = ranges.iter().filter_map(CountedRange::plain_bytes_left).sum();
-        let is_too_slow =
-            |rate: f64| plain_bytes > PROBE_BYTES as u64 && plain_bytes as f64 > rate * limits.plain_time.as_secs_f64();
-        ranges.retain(|range| range.plain_bytes_left().is_none() || !range.known.probe_rate.is_some_and(is_too_slow));
-
-        let shares = vec![limits.share; ranges.len()];
-        self.fetch(network, &mut ranges, shares, &mut options).await;
+    /// Continues each range until this call has fetched `budget` bytes of it. Plain ranges stop at the deadline.
+    async fn download(&mut self, ranges: &mut [CountedRange], budget: usize, deadline: Duration) {
+        let mut round_bytes = FIRST_ROUND_BYTES / ranges.len().max(1);
+        loop {
+            let is_late = self.now() >= deadline;
+            let byte_limit = |range: &CountedRange| {
+                let has_stopped = !range.is_unfinished() || (is_late && range.plain_bytes_left().is_some());
+                if has_stopped { 0 } else { budget.saturating_sub(range.fetched_bytes).min(round_bytes) }
+            };
+            let byte_limits = ranges.iter().map(byte_limit).collect();
+            if self.fetch(ranges, byte_limits).await == 0 {
+                return;
+            }
+            round_bytes = round_bytes.saturating_mul(2);
+        }
     }
 
     /// Counts the next batches of each range, up to its byte limit. Returns the bytes fetched.
-    async fn fetch(
-        &self,
-        network: &Arc<NetworkClient>,
-        ranges: &mut [CountedRange],
-        byte_limits: Vec<usize>,
-        options: &mut FetchOptions,
-    ) -> usize {
+    async fn fetch(&mut self, ranges: &mut [CountedRange], byte_limits: Vec<usize>) -> usize {
         let mut unread = Vec::new();
         for (range, byte_limit) in ranges.iter().zip(byte_limits) {
             unread.push(FetchRange {
@@ -248,7 +282,7 @@ impl RecordCountCache {
         }
 
         let mut bytes = 0;
-        let mut scheduler = FetchScheduler::new(network.clone(), unread, *options);
+        let mut scheduler = FetchScheduler::new(self.network.clone(), unread, self.options);
         while let Ok(Some((index, chunk))) = scheduler.next().await {
             let range = &mut ranges[index];
             if !range.has_failed
@@ -256,12 +290,13 @@ impl RecordCountCache {
                 && range.known.add(&chunk, range.key.2).is_ok()
             {
                 bytes += chunk.batches.len();
-                self.set(&range.key, range.known.clone());
+                range.fetched_bytes += chunk.batches.len();
+                self.cache.set(&range.key, range.known.clone());
             } else {
                 range.has_failed = true;
             }
         }
-        options.estimates = scheduler.estimates();
+        self.options.estimates = scheduler.estimates();
         bytes
     }
 }
@@ -290,6 +325,7 @@ impl Admin {
             share: MAX_BYTES / short.len().max(1),
             plain_time: within,
             timeout: if has_deadline { self.timeout } else { within },
+            resumes_skipped: !has_deadline,
         };
         let counting = Box::pin(self.counts.advance(&self.network, &short, limits));
         tokio::select! {

@@ -174,7 +174,9 @@ impl FetchPlanner {
 
             let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
-            let remaining_bytes = sizes.estimate(offsets).min(state.range.byte_limit);
+            // Responses hold whole batches, so a request for exactly the limit would need a second one to reach it.
+            let slack = if sizes.is_empty() { 0 } else { sizes.batch_bytes() };
+            let remaining_bytes = sizes.estimate(offsets).min(state.range.byte_limit.saturating_add(slack));
             let max_bytes = remaining_bytes.min(estimates.window / 2).max(sizes.batch_bytes()).max(state.min_bytes);
             let is_awaited = is_waiting && index == self.front;
             if !is_awaited && (offsets == 0 || max_bytes > room) {
