@@ -96,7 +96,7 @@ class _Runner(BaseRunner[MirrorStatus]):
     def __init__(self, mirror: Mirror, until: str | None) -> None:
         super().__init__(mirror.name, mirror._client, until, _status({}, 0))
         self._mirror = mirror
-        self._progress = (0, 0)
+        self._progress = (0, 0.0, 0)
         self._progressed_at = monotonic()
 
     @property
@@ -104,7 +104,7 @@ class _Runner(BaseRunner[MirrorStatus]):
         return "failed" if self.final_state is None and self.status.failures else super().state
 
     def _check_progress(self) -> None:
-        progress = (self._native.last_round(), self.status.written)
+        progress = (self._native.last_round(), self._native.last_transfer(), self.status.written)
         if progress != self._progress:
             self._progress = progress
             self._progressed_at = monotonic()

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition};
-use strandline_connection::ClientError;
+use strandline_connection::{ClientError, TransferProgress};
 use strandline_network::MetadataRequestScope;
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::PartitionData;
@@ -29,6 +29,8 @@ const SHORT_WAIT: Duration = Duration::from_millis(5);
 const BUFFER: usize = 16 << 20;
 /// How often the copier looks for new lanes and for ended backoffs.
 const TICK: Duration = Duration::from_millis(50);
+/// How often a request in flight is checked for progress. A fetch that finds no records ends sooner, so it never counts.
+const TRANSFER_CHECK: Duration = Duration::from_secs(1);
 
 /// One of the two clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -210,10 +212,28 @@ impl Run {
         *(if side == Side::Source { &mut progress.doubts_source } else { &mut progress.doubts_target }) |= has_errors;
     }
 
+    /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.
+    async fn watched<T>(&self, request: impl Future<Output = T>) -> T {
+        let transfer = TransferProgress::default();
+        let mut request = Box::pin(transfer.track(request));
+        loop {
+            tokio::select! {
+                biased;
+                answer = &mut request => return answer,
+                () = self.mirror.clock().sleep(TRANSFER_CHECK) => {}
+            }
+            let advanced_at = transfer.latest();
+            // An append that was uploaded quickly and then waits for replicas is not a slow transfer.
+            if self.mirror.clock().monotonic().saturating_sub(advanced_at) < TRANSFER_CHECK / 2 {
+                self.progress.lock().last_transfer = advanced_at;
+            }
+        }
+    }
+
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
             tickets.iter().zip(&appends).map(|(it, append)| (&it.id, append.records)).collect();
-        let answers = requests::append(self.mirror.target.network(), leader, &tickets, appends).await;
+        let answers = self.watched(requests::append(self.mirror.target.network(), leader, &tickets, appends)).await;
         let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
         self.answer((Side::Target, &tickets), answers, |lane, ticket, answer: PartitionProduceResponse| {
             let range = (answer.log_start_offset, answer.mirror_end);
@@ -258,7 +278,7 @@ impl Run {
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
         let (source, clock) = (self.mirror.source.network(), self.mirror.clock());
         let sent = clock.now();
-        let answers = requests::fetch(source, leader, &tickets, max_wait).await;
+        let answers = self.watched(requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         // Only then can a partition without batches not have lost its room to others.
         let has_nothing = answers.iter().flatten().flatten().all(is_empty);

@@ -39,6 +39,7 @@ pub(super) struct Progress {
     surveys: u64,
     pub(super) copied: u64,
     last_round: Timestamp,
+    pub(super) last_transfer: Duration,
     /// Whether the schemas were copied up to the end that they had at the beginning.
     pub(super) has_schemas: bool,
     /// Whether a request has failed since the copier last refreshed the metadata of that cluster.
@@ -202,6 +203,11 @@ impl Run {
             }
         }
         Status { topics, copied: progress.copied, last_round: progress.last_round, ..Status::default() }
+    }
+
+    /// Returns when a slow fetch or append last advanced, on the monotonic clock; zero if none has.
+    pub fn last_transfer(&self) -> Duration {
+        self.progress.lock().last_transfer
     }
 
     /// Returns the topics that have failed for this cause.

@@ -84,6 +84,11 @@ impl NativeMirror {
         Ok((counts(run.status()), is_last))
     }
 
+    /// Return when a slow fetch or append last advanced, in seconds on a monotonic clock; 0 if none has.
+    fn last_transfer(&self) -> f64 {
+        self.running.lock().as_ref().map_or(0.0, |(run, _)| run.last_transfer().as_secs_f64())
+    }
+
     /// Return when the run last completed a round, in milliseconds since the epoch; 0 if it has not.
     fn last_round(&self) -> i64 {
         self.running.lock().as_ref().map_or(0, |(run, _)| run.status().last_round)
