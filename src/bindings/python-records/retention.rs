@@ -4,10 +4,13 @@
 //! change. If they are not available, for example without the permission, the default retention is assumed.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use strandline_admin::retention::{DEFAULT_RETENTION_MS, LOOKUP_TIMEOUT, TopicRetention};
 use strandline_common::ids::Timestamp;
+use strandline_python_runtime as runtime;
+use strandline_python_runtime::log::{self, Level};
 use strandline_python_source::ClusterSource;
 
 /// The age in milliseconds below which a record is not checked.
@@ -19,8 +22,8 @@ const UNKNOWN: i64 = 60_000;
 const HOUR: i64 = 3_600_000;
 
 /// For each topic, the age and the time from which its records are checked; `i64::MAX` if no more are.
-#[derive(Default)]
-pub(crate) struct Retention(Mutex<HashMap<String, (i64, Timestamp)>>);
+#[derive(Clone, Default)]
+pub(crate) struct Retention(Arc<Mutex<HashMap<String, (i64, Timestamp)>>>);
 
 impl Retention {
     /// Returns the age of a record, if it needs a call of [`Retention::check`]. No other record of the topic needs one
@@ -41,11 +44,31 @@ impl Retention {
     }
 
     /// Returns the warning, if retention deletes a record of this age.
-    pub(crate) async fn check(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
+    ///
+    /// A slow lookup says nothing about the topic. It continues in the background, and logs the warning if one is due.
+    pub(crate) async fn check(&self, source: &Arc<ClusterSource>, topic: &str, age: i64) -> Option<String> {
+        let retention = self.clone();
+        let source = source.clone();
+        let topic = topic.to_owned();
+        let mut lookup = Box::pin(async move { retention.look_up(&source, &topic, age).await });
+        if let Ok(warning) = tokio::time::timeout(LOOKUP_TIMEOUT, &mut lookup).await {
+            return warning;
+        }
+
+        runtime::handle().ok()?.spawn(async move {
+            if let Some(warning) = lookup.await {
+                log::soon(Level::Warning, warning);
+            }
+        });
+        None
+    }
+
+    async fn look_up(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
-        let (limit, lasts, setting) = match tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(topic)).await {
-            Ok(Some(TopicRetention { max_age_ms: limit, .. })) => (limit, KNOWN, format!("is {limit}")),
-            _ => (DEFAULT_RETENTION_MS, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
+        let (limit, lasts, setting) = match admin.topic_retention(topic).await {
+            Some(TopicRetention { max_age_ms: limit, .. }) => (limit, KNOWN, format!("is {limit}")),
+            None if source.is_cluster_closed() => return None,
+            None => (DEFAULT_RETENTION_MS, UNKNOWN, "could not be read (its default is 7 days)".to_owned()),
         };
         if age <= limit {
             self.0.lock().insert(topic.to_owned(), (limit, source.now().saturating_add(lasts)));

@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use strandline_admin::retention::LOOKUP_TIMEOUT;
 use strandline_common::ids::Offset;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -128,8 +127,7 @@ impl RangeCheck {
         };
         let admin = cluster.admin()?;
         let topic = scan.topic().to_owned();
-        let lookup = async { tokio::time::timeout(LOOKUP_TIMEOUT, admin.topic_retention(&topic)).await };
-        if !runtime::wait(py, lookup)?.ok().flatten().is_some_and(|retention| retention.is_compacted) {
+        if !runtime::wait(py, admin.topic_retention(&topic))?.is_some_and(|retention| retention.is_compacted) {
             return Ok(());
         }
 

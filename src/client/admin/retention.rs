@@ -9,8 +9,8 @@ use crate::configs::ConfigResource;
 
 /// The default of `retention.ms`.
 pub const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
-/// The timeout for a lookup that serves only a warning.
-pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a sender waits for a lookup that serves only a warning.
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a topic's records are removed.
 #[derive(Debug, Clone, Copy)]
