@@ -1,12 +1,14 @@
 //! The schemas of a topic's keys or values, requested from a registry when the first record with one is read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arrow_schema::Schema;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use strandline_record::RecordView;
-use strandline_registry::client::{RegisteredSchema, RegistryClient, RegistryError};
+use strandline_registry::client::{RegisteredSchema, RegistryClient, RegistryError, concurrency};
 use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{RegistryApiError, RegistryImage};
 use tokio::runtime::Handle;
@@ -64,6 +66,8 @@ pub struct ValueSchemas {
     subject: OnceLock<String>,
     /// Ids whose schema the registry does not have, or that cannot be used.
     missing: Mutex<HashMap<SchemaKey, RegistryError>>,
+    /// The schemas that were downloaded since [`ValueSchemas::take_download_count`].
+    downloads: AtomicUsize,
 }
 
 impl PartialEq for ValueSchemas {
@@ -91,7 +95,13 @@ impl ValueSchemas {
     }
 
     fn of(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
-        Arc::new(ValueSchemas { catalog, form, subject: OnceLock::new(), missing: Mutex::default() })
+        Arc::new(ValueSchemas {
+            catalog,
+            form,
+            subject: OnceLock::new(),
+            missing: Mutex::default(),
+            downloads: AtomicUsize::new(0),
+        })
     }
 
     /// Returns what the columns show.
@@ -177,23 +187,75 @@ impl ValueSchemas {
     /// # Errors
     /// The registry does not answer. An id that it does not have is no error yet.
     pub async fn load<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> Result<(), RegistryError> {
-        let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
-        let (mut last, subject) = (None, self.subject());
+        let keys = self.unknown(self.keys_of(records));
+        for keys in keys.chunks(concurrency(keys.len())) {
+            self.request(keys).await?;
+        }
+        Ok(())
+    }
+
+    /// Requests these schemas concurrently; blocks as [`ValueSchemas::get`] does. It stops once an ID is missing, because
+    /// arbitrary bytes can look like thousands of IDs.
+    ///
+    /// # Errors
+    /// The registry does not answer.
+    pub fn prefetch(self: &Arc<Self>, keys: impl IntoIterator<Item = SchemaKey>) -> Result<(), RegistryError> {
+        let Catalog::Registry(_, runtime) = &self.catalog else { return Ok(()) };
+        let keys = self.unknown(keys);
+        for keys in keys.chunks(concurrency(keys.len())) {
+            if !self.missing.lock().is_empty() {
+                break;
+            }
+            let schemas = self.clone();
+            let keys = keys.to_vec();
+            blocking(runtime, async move { schemas.request(&keys).await })?;
+        }
+        Ok(())
+    }
+
+    /// Returns how many schemas were downloaded since the last call.
+    pub fn take_download_count(&self) -> usize {
+        self.downloads.swap(0, Ordering::Relaxed)
+    }
+
+    /// Returns the schema IDs of these records.
+    pub fn keys_of<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> BTreeSet<SchemaKey> {
+        let mut keys = BTreeSet::new();
+        let mut last = None;
         for record in records {
             let Some((data, header)) = self.data(&record) else { continue };
             let Ok((key, _)) = framing::split(data, header) else { continue };
-            if last.replace(key) == Some(key)
-                || client.known_of(&key, subject).is_some()
-                || self.missing.lock().contains_key(&key)
-            {
-                continue;
-            }
-            match self.noted(&key, client.schema_of(&key, subject).await) {
-                Err(error) if !error.is_of_schema() => return Err(error),
-                _ => {}
+            if last.replace(key) != Some(key) {
+                keys.insert(key);
             }
         }
-        Ok(())
+        keys
+    }
+
+    /// Returns the distinct IDs that need a request.
+    fn unknown(&self, keys: impl IntoIterator<Item = SchemaKey>) -> Vec<SchemaKey> {
+        let Catalog::Registry(client, _) = &self.catalog else { return Vec::new() };
+        let mut keys = BTreeSet::from_iter(keys);
+        keys.retain(|key| client.known_of(key, self.subject()).is_none() && !self.missing.lock().contains_key(key));
+        keys.into_iter().collect()
+    }
+
+    fn request<'a>(&'a self, keys: &'a [SchemaKey]) -> BoxFuture<'a, Result<(), RegistryError>> {
+        Box::pin(async move {
+            let Catalog::Registry(client, _) = &self.catalog else { return Ok(()) };
+            let mut requests = Vec::new();
+            for key in keys {
+                requests.push(client.schema_of(key, self.subject()));
+            }
+            let results = join_all(requests).await;
+            for (key, result) in keys.iter().zip(results) {
+                match self.noted(key, result) {
+                    Err(error) if !error.is_of_schema() => return Err(error),
+                    _ => {}
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Returns the key or value of a record, and the header that may have the id of its schema.
@@ -208,6 +270,9 @@ impl ValueSchemas {
         key: &SchemaKey,
         found: Result<RegisteredSchema, RegistryError>,
     ) -> Result<RegisteredSchema, RegistryError> {
+        if found.is_ok() && matches!(self.catalog, Catalog::Registry(..)) {
+            self.downloads.fetch_add(1, Ordering::Relaxed);
+        }
         if let Err(error) = &found
             && error.is_of_schema()
         {

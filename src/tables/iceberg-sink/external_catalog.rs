@@ -12,6 +12,7 @@
 //!
 //! The other catalog gets each commit after the table has it. If it does not answer, it gets them together later.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use strandline_connection::ConnectionFactory;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, TableOwner};
 use strandline_registry::percent;
-use strandline_security::http::{HttpRequestSpec, HttpUrl, exchange};
+use strandline_security::http::{HttpPool, HttpRequestSpec, HttpUrl};
 use strandline_security::tls::{TlsClient, TlsSettings};
 use strandline_store::tables_folder;
 use tokio::sync::OnceCell;
@@ -38,14 +39,21 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const LARGEST: usize = 64 << 20;
 
 /// Another catalog.
-#[derive(Debug)]
 pub(crate) struct ExternalCatalog {
     url: HttpUrl,
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
     connector: ConnectionFactory,
+    /// The pool may repeat a request. That is safe, because each commit names the table state that it requires.
+    connections: HttpPool,
     /// The beginning of all paths, which the catalog names, once the namespace exists.
     prefix: OnceCell<String>,
+}
+
+impl fmt::Debug for ExternalCatalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ExternalCatalog").field("url", &self.url).finish_non_exhaustive()
+    }
 }
 
 impl ExternalCatalog {
@@ -57,7 +65,15 @@ impl ExternalCatalog {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
-        Ok(Some(ExternalCatalog { url, options, tls, connector: connector.clone(), prefix: OnceCell::new() }))
+        let connections = HttpPool::new(connector.transport.clone(), connector.clock.clone());
+        Ok(Some(ExternalCatalog {
+            url,
+            options,
+            tls,
+            connector: connector.clone(),
+            connections,
+            prefix: OnceCell::new(),
+        }))
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -203,8 +219,8 @@ impl ExternalCatalog {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
         let tls = self.tls.as_ref().filter(|_| url.is_secure);
         let content = HttpRequestSpec { method, body, largest: LARGEST };
-        let response = tokio::select! {
-            response = exchange(&self.connector.transport, tls, url, &headers, content) => response?,
+        let (response, _) = tokio::select! {
+            response = self.connections.exchange(None, tls, url, &headers, content) => response?,
             () = self.connector.clock.sleep(PATIENCE) => {
                 return Err(format!("{}:{}: no response within {PATIENCE:?}", url.host, url.port));
             }

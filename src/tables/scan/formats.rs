@@ -137,7 +137,11 @@ impl TopicScan {
         }
         let Some(schemas) = catalog(form)? else { return Ok(found.plain_format()) };
         schemas.set_topic(self.topic());
-        for id in &found.ids {
+        for (index, id) in found.ids.iter().enumerate() {
+            // One request rules out most data that only looks as if it had IDs.
+            if index == 1 {
+                schemas.prefetch(found.ids.iter().copied())?;
+            }
             if !is_known(&schemas, id)? {
                 return Ok(found.plain_format());
             }

@@ -9,6 +9,7 @@ use strandline_codecs::infer::{PIECE, Sample};
 use strandline_codecs::json_schema::annotations::with_untyped;
 use strandline_codecs::json_schema::settles;
 use strandline_columns::{DateFields, Inference, settled};
+use strandline_registry::framing;
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, TopicScan};
@@ -158,14 +159,27 @@ impl TopicScan {
         let form = schemas.form();
         schemas.set_topic(self.topic());
         let mut seen = Sample::new(schemas);
-        let (mut sample, mut size) = (Vec::new(), 0);
+        let mut sample = Vec::new();
         match rows {
             None => self.look(form, &mut |data, header| seen.add(data, header))?,
-            Some(rows) => self.sample(rows as u64).look(form, &mut |data, header| {
-                size += data.len();
-                sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
-                seen.add(data, header)
-            })?,
+            Some(rows) => {
+                let scan = self.sample(rows as u64);
+                let mut size = 0;
+                let mut ids = HashSet::new();
+                scan.look(form, &mut |data, header| {
+                    size += data.len();
+                    sample.extend((size < PIECE).then(|| (data.to_vec(), header.map(<[u8]>::to_vec))));
+                    ids.extend(framing::split(data, header).ok().map(|(id, _)| id));
+                    Ok(())
+                })?;
+
+                schemas.prefetch(ids)?;
+                if size < PIECE {
+                    sample.iter().try_for_each(|(data, header)| seen.add(data, header.as_deref()))?;
+                } else {
+                    scan.look(form, &mut |data, header| seen.add(data, header))?;
+                }
+            }
         }
         if !seen.has_schema(self.topic(), rows.is_none())? {
             let all = self.whole_topic()?.sample(INFERRED_FROM as u64);

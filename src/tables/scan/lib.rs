@@ -15,6 +15,7 @@
 //! | `time_range` | the rows between two times, in a log that is not sorted by time ([`TimeRange`]) |
 //! | `ends` | the offsets of the first and last rows |
 //! | `sample` | the records from which formats and types are inferred |
+//! | `schema_prefetch` | requesting the schemas of many records concurrently |
 //! | `infer`, `untyped` | inferring the columns of values, and values that the sample had no type for |
 //! | [`formats`], `json_keys` | the format `auto`; keys that are JSON objects |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
@@ -72,6 +73,7 @@ mod rows;
 mod sample;
 pub mod scan;
 pub mod schema;
+mod schema_prefetch;
 mod selection;
 mod send;
 pub mod source;

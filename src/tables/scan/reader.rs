@@ -22,6 +22,7 @@ use super::ranges::open_ranges;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
+use super::schema_prefetch::prefetch_schemas;
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, SharedScanSource};
 use super::time_range::TimeRange;
@@ -414,6 +415,9 @@ impl ScanReader {
             }
             bytes += part.iter().map(|slice| slice.bytes.len()).sum::<usize>();
             parts.push(part);
+        }
+        if let Some(schemas) = &self.scan_schema.schemas {
+            prefetch_schemas(schemas, parts.iter().flatten());
         }
         let (scan_schema, schema, times, may_outgrow) = (&self.scan_schema, &self.own, self.times, self.may_outgrow);
         let selection = self.selection.as_ref();

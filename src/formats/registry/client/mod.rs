@@ -27,6 +27,14 @@ use settings::Settings;
 
 /// How many schemas one schema may refer to, with their own references.
 const MAX_REFERENCES: usize = 1000;
+/// How many requests justify the handshakes of another connection, and the most connections for one call.
+const REQUESTS_PER_CONNECTION: usize = 5;
+const MAX_CONNECTIONS: usize = 8;
+
+/// Returns how many of these independent requests to send concurrently.
+pub fn concurrency(requests: usize) -> usize {
+    requests.div_ceil(REQUESTS_PER_CONNECTION).clamp(1, MAX_CONNECTIONS)
+}
 
 /// Why a schema registry did not answer as it should.
 #[derive(Debug, Clone, thiserror::Error)]
