@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use strandline_client::producer::{Producer as Sender, ProducerBacklog, ProducerRecord, ProducerTrySendError};
 use strandline_config::ConfigScope;
+use strandline_network::preconnect;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
@@ -416,6 +417,12 @@ faces! {
         /// 1
         fn transaction(&self) -> PyResult<Transaction> {
             Ok(Transaction::new(self.0.inner()?))
+        }
+
+        /// Start to log in for transactions, and for committing a group's offsets in them.
+        fn _preconnect(&self, group_id: Option<String>) -> PyResult<()> {
+            preconnect::for_transactions(self.0.inner()?.sender().network(), group_id);
+            Ok(())
         }
 
         fn __enter__(slf: Py<Self>) -> Py<Self> {

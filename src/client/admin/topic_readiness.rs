@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join, try_join_all};
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponseTopic};
@@ -38,7 +38,11 @@ impl Admin {
             return Ok(());
         }
         let listed = self.with_running_brokers(|| async {
-            try_join_all(self.running_brokers().await?.into_iter().map(|id| self.until_listed(id, names))).await
+            // The brokers have just been refreshed.
+            let brokers: Vec<NodeId> = self.network.view().brokers.keys().copied().collect();
+            let listing = try_join_all(brokers.into_iter().map(|id| self.until_listed(id, names)));
+            // This caches the leaders for the offset lookup, which repeats it after a failure.
+            join(listing, self.describe_topics(names)).await.0
         });
         let mut wanted = HashMap::new();
         for topic in listed.await?.into_iter().next().into_iter().flatten() {

@@ -1,13 +1,11 @@
 //! Opens connections before they are needed, so that their logins overlap. A login with TLS and SCRAM takes six round trips.
-//!
-//! Nothing is opened for a client that already has its main connection to each of the brokers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 
-use crate::network::{BrokerConnectionPurpose, NetworkClient};
+use crate::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 
 /// In a larger cluster, a call probably needs only some of the brokers.
 const SMALL_CLUSTER_BROKERS: usize = 8;
@@ -27,15 +25,45 @@ pub fn to_small_cluster(network: &Arc<NetworkClient>, purposes: &[BrokerConnecti
     }
 }
 
+/// Starts to open what a new transactional producer needs: connections to the brokers of a small cluster, and to the
+/// coordinator of the group whose offsets it will commit. This fences no other producer.
+pub fn for_transactions(network: &Arc<NetworkClient>, group: Option<String>) {
+    let client = network.clone();
+    // The request that needs a connection reports a failure.
+    network.spawn(async move {
+        if client.refresh(MetadataRequestScope::Topics(&[]), false).await.is_err() {
+            return;
+        }
+        to_small_cluster(&client, &[BrokerConnectionPurpose::Main]);
+        if let Some(group) = group
+            && let Ok(coordinator) = client.coordinator(&group).await
+        {
+            drop(client.connection_for(coordinator, BrokerConnectionPurpose::Group).await);
+        }
+    });
+}
+
+/// Starts to open connections to a partition's leader, if that is known.
+pub fn to_leader(network: &Arc<NetworkClient>, partition: &TopicPartition, purposes: &[BrokerConnectionPurpose]) {
+    if let Some((leader, _)) = network.view().leader(&partition.topic, partition.partition) {
+        start(network, leader, purposes);
+    }
+}
+
+/// Opens nothing for a client that already has its main connection to each of the brokers.
 fn open(network: &Arc<NetworkClient>, brokers: &BTreeSet<NodeId>, purposes: &[BrokerConnectionPurpose]) {
     if brokers.iter().all(|broker| network.ready(*broker).is_some()) {
         return;
     }
     for &broker in brokers {
-        for &purpose in purposes {
-            let client = network.clone();
-            // The request that needs the connection reports a failure.
-            network.spawn(async move { drop(client.connection_for(broker, purpose).await) });
-        }
+        start(network, broker, purposes);
+    }
+}
+
+fn start(network: &Arc<NetworkClient>, broker: NodeId, purposes: &[BrokerConnectionPurpose]) {
+    for &purpose in purposes {
+        let client = network.clone();
+        // The request that needs the connection reports a failure.
+        network.spawn(async move { drop(client.connection_for(broker, purpose).await) });
     }
 }

@@ -56,6 +56,12 @@ impl Admin {
         Call::new(publishing, |py, published| json!(published).to_string().into_py_any(py)).wait(py)
     }
 
+    /// Start to log in for publishing a job's status.
+    fn _preconnect_job(&self, name: &str) -> PyResult<()> {
+        self.0.source()?.admin()?.preconnect_job_status(name);
+        Ok(())
+    }
+
     /// Return whether a job may modify the consumer group with its name.
     fn _is_job_group(&self, py: Python<'_>, name: String, kind: String, is_legacy: bool) -> PyResult<Py<PyAny>> {
         let admin = self.0.source()?.asker()?;

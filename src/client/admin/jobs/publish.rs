@@ -6,8 +6,8 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_connection::ClientError;
-use strandline_network::BrokerConnectionPurpose;
 use strandline_network::offsets::retrying;
+use strandline_network::{BrokerConnectionPurpose, preconnect};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ApiKey, Records};
 use strandline_record::{BatchBuilder, BatchOptions};
@@ -110,6 +110,12 @@ fn next_status(
 }
 
 impl Admin {
+    /// Starts to open the connections that a job's status needs. The state topic's metadata must be known.
+    pub fn preconnect_job_status(&self, name: &str) {
+        let purposes = [BrokerConnectionPurpose::Fetch, BrokerConnectionPurpose::Join];
+        preconnect::to_leader(&self.network, &TopicPartition::new(state_topic(name), 0), &purposes);
+    }
+
     /// Publishes a run's status, unless the run may not speak for the job. This never creates a topic.
     ///
     /// # Errors
@@ -132,6 +138,7 @@ impl Admin {
             let missing = JobStatusPublishResult { outcome: JobStatusPublishOutcome::Missing, owner: None };
             return if error.is_missing_topic() { Ok(missing) } else { Err(error) };
         }
+        self.preconnect_job_status(name);
         let (now, tail) = tokio::join!(self.cluster_time(), self.read_tail(name, None));
         let tail = tail?;
         let job = StreamingJobDescription::new(name, &tail, now);
