@@ -9,6 +9,8 @@
 //!                           the connection, the process has ended (a clean stop or kill -9), and the broker is fenced
 //!                           at once. If the port is open, or there is no answer at all, the network may have failed:
 //!                           the controller tries again until a heartbeat arrives or the session expires
+//! its name may be stale     a refused connection counts only after the broker has also missed a heartbeat
+//! no broker gets through    the controller resigns if the other voters report that brokers are alive
 //! ```
 //! Every `leader.imbalance.check.interval.seconds`, partitions whose preferred leader (the first replica) is in sync
 //! but does not lead go back to it (`auto.leader.rebalance.enable`). If no in-sync replica of a partition is available
@@ -18,6 +20,8 @@
 //! All of this runs only while this node is the active controller. It needs no heartbeat of itself: a leap of its own
 //! clock does not fence it.
 
+use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,6 +70,8 @@ pub(super) struct ActiveController {
     pub(super) metadata: Arc<ClusterMetadata>,
     broker_channel: Arc<InterBrokerChannel>,
     sessions: Mutex<BrokerSessions>,
+    /// The address from which each broker sent its last heartbeat.
+    heartbeat_sources: Mutex<HashMap<NodeId, IpAddr>>,
     /// Notified when the first deadline may have become earlier.
     deadline: Notify,
     /// Where the logs of partitions without a leader end. Lock this after the image, never before it.
@@ -105,6 +111,7 @@ impl ActiveController {
             metadata,
             broker_channel,
             sessions: Mutex::default(),
+            heartbeat_sources: Mutex::default(),
             deadline: Notify::new(),
             log_ends: Arc::default(),
             damage: Arc::default(),
@@ -115,13 +122,23 @@ impl ActiveController {
     /// Runs the duties of the active controller. It ends only when it is dropped.
     async fn in_office(self: &Arc<Self>) {
         *self.damage.lock() = CorruptReplicaReports::default();
+        self.heartbeat_sources.lock().clear();
+
+        let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        let max_silence = self.missed_heartbeat_time().max(session / 2);
         tokio::join!(
+            self.metadata.controller.resign_when_unreachable(max_silence),
             self.watch_over_brokers(),
             self.balance_leaders(),
             self.elect_unclean_leaders(),
             self.metadata.complete_internal_topics(),
             self.metadata.remove_expired_tokens()
         );
+    }
+
+    /// Returns after how much silence a broker has missed a heartbeat.
+    fn missed_heartbeat_time(&self) -> Duration {
+        Duration::from_millis(self.node.values().get(key::BROKER_HEARTBEAT_INTERVAL_MS).unsigned_abs()) * 3 / 2
     }
 
     /// Elects leaders that may lack records if the topic allows it, as soon as a partition has no other candidate.
@@ -266,16 +283,17 @@ impl ActiveController {
         let live: Vec<NodeId> = live.into_iter().filter(|id| *id != self.node.id).collect();
         let timeout = u64::try_from(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS)).unwrap_or(0);
         let now = self.node.socket_clock.monotonic();
+        let predecessor = self.metadata.controller.take_predecessor();
         {
             let mut sessions = self.sessions.lock();
             sessions.begin(live.iter().copied(), Duration::from_millis(timeout), now);
-            if let Some((id, silent)) = self.metadata.controller.take_predecessor() {
+            if let Some((id, silent)) = predecessor {
                 sessions.silent_for(id, silent);
             }
         }
         // Some brokers may have gone together with the previous controller.
         for id in live {
-            self.probe_soon(id);
+            self.probe_soon(id, predecessor.is_some_and(|(predecessor, _)| predecessor == id));
         }
         loop {
             let begun = self.node.socket_clock.monotonic();
@@ -321,12 +339,20 @@ impl ActiveController {
         now
     }
 
+    /// Records that a broker has reached this node, whatever the outcome of its request.
+    pub(super) fn note_contact(&self, id: NodeId) {
+        if id != self.node.id {
+            self.metadata.controller.note_broker_contact();
+        }
+    }
+
     /// Records a heartbeat of a broker, and the connection on which it arrived.
     pub(super) fn note_heartbeat(&self, id: NodeId, connection: &Connection) {
         if id == self.node.id {
             return;
         }
         connection.broker.store(id, std::sync::atomic::Ordering::Relaxed);
+        self.heartbeat_sources.lock().insert(id, connection.peer.ip());
         self.sessions.lock().renew(id, self.node.socket_clock.monotonic());
         self.deadline.notify_one();
     }
@@ -354,17 +380,18 @@ impl ActiveController {
         let id = connection.broker.load(std::sync::atomic::Ordering::Relaxed);
         if id >= 0 && id != self.node.id && self.metadata.is_active_controller() && !self.node.shutdown.has_begun() {
             self.sessions.lock().broke(id);
-            self.probe_soon(id);
+            self.probe_soon(id, false);
         }
     }
 
     /// Starts a task that probes a broker until it is certainly gone or a heartbeat arrives. A process that is about to
-    /// end may take some time.
-    fn probe_soon(self: &Arc<Self>, id: NodeId) {
+    /// end may take some time. The previous active controller has already missed its heartbeats to the voters.
+    fn probe_soon(self: &Arc<Self>, id: NodeId, is_predecessor: bool) {
         let controller = self.clone();
         let begun = self.node.socket_clock.monotonic();
+        let overdue_at = if is_predecessor { begun } else { begun + self.missed_heartbeat_time() };
         self.node.shutdown.spawn(async move {
-            while !controller.is_gone(id).await {
+            while !controller.is_gone(id, overdue_at).await {
                 let silent = controller.sessions.lock().is_silent_since(id, begun);
                 if !silent || !controller.metadata.is_active_controller() || controller.node.shutdown.has_begun() {
                     return;
@@ -383,12 +410,18 @@ impl ActiveController {
         });
     }
 
-    async fn is_gone(&self, id: NodeId) -> bool {
+    /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must be known to be its own.
+    async fn is_gone(&self, id: NodeId, overdue_at: Duration) -> bool {
         let Some((host, port)) = self.broker_channel.address_of(id) else { return false };
-        tokio::select! {
-            gone = probe::is_gone(self.broker_channel.connector(), &host, port) => gone,
-            () = self.node.shutdown.begun() => false,
-        }
+        let dialer = self.broker_channel.dialer();
+        let source = self.heartbeat_sources.lock().get(&id).copied();
+        let is_overdue = self.node.socket_clock.monotonic() >= overdue_at;
+
+        let probing = async {
+            probe::is_gone(dialer, id, &host, port).await
+                && (is_overdue || probe::is_current_host(dialer, &host, source).await)
+        };
+        self.node.shutdown.unless_begun(probing).await.unwrap_or(false)
     }
 
     /// Fences a broker whose session is over. It retries until it succeeds, because nothing else would fence the broker

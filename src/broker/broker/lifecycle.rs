@@ -136,8 +136,9 @@ impl BrokerLifecycle {
         tokio::select! {
             joined = joining => joined,
             () = self.node.socket_clock.sleep(within) => {
+                let cause = self.to_controller.last_failure().map(|error| format!(" ({error})")).unwrap_or_default();
                 let sentence = format!("no controller registered broker {} within {within:?}: check whether a majority \
-                                        of the voters is running", self.node.id);
+                                        of the voters is running and reachable{cause}", self.node.id);
                 Err(ApiError::new(ErrorCode::REQUEST_TIMED_OUT, sentence))
             }
         }
@@ -182,7 +183,7 @@ impl BrokerLifecycle {
         let mut is_logged = false;
         loop {
             let refused = |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-            match self.to_controller.ask(&request, refused).await {
+            match self.to_controller.ask_or_report(&request, refused).await {
                 Ok(response) => match response.error_code {
                     ErrorCode::NONE => {
                         self.node.epoch.store(response.broker_epoch, Ordering::Release);
@@ -267,7 +268,7 @@ impl BrokerLifecycle {
         let is_local = self.metadata.is_active_controller();
         let sent_at = self.node.socket_clock.monotonic();
         let refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask(&request, refused).await;
+        let response = self.to_controller.ask_or_report(&request, refused).await;
         match response {
             Ok(response) => match response.error_code {
                 ErrorCode::NONE => {

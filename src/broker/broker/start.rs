@@ -12,7 +12,7 @@ use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, ConfigValues, broker as key, bucket, listener, rules};
-use strandline_connection::ConnectionFactory;
+use strandline_connection::{ConnectionFactory, NodeDialer};
 use strandline_controller::{
     self as controller, Controller, ControllerError, ControllerOptions, QuorumNode, QuorumTimeouts, SnapshotThresholds,
 };
@@ -195,6 +195,8 @@ impl Broker {
                 blocking(move || opening.open_dir(&dirs, file_system))
             };
             let (dir, meta) = opening.await?;
+            let dialer = NodeDialer::new(connector, Some(meta.cluster_id.as_str()));
+            let fetches = options.controller_listener.is_none() && !listener::has_role(&properties, "controller");
             // A voter has the address that the other voters know. Its own listener may be bound to all addresses.
             let configured = options.voters.iter().find(|voter| voter.id == node_id);
             let configured = configured.map(|voter| (voter.host.clone(), voter.port));
@@ -218,7 +220,8 @@ impl Broker {
                 cluster_id: Some(meta.cluster_id.clone()),
                 bootstrap_servers: servers,
                 wants_vote: properties.get(key::CONTROLLER_QUORUM_AUTO_JOIN_ENABLE),
-                connector: connector.clone(),
+                fetches,
+                dialer: dialer.clone(),
                 network: None,
                 clock: clock.clone(),
                 durable,
@@ -309,8 +312,8 @@ impl Broker {
                 remote_segments,
                 store_checkpoint,
             });
-            let connector_to_brokers = ConnectionFactory { security: to_brokers, ..connector.clone() };
-            let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), connector_to_brokers));
+            let broker_dialer = dialer.with_security(to_brokers);
+            let other_brokers = Arc::new(InterBrokerChannel::new(node.clone(), metadata.clone(), broker_dialer));
             let slots = usize::try_from(node.values().get(key::MAX_INCREMENTAL_FETCH_SESSION_CACHE_SLOTS)).unwrap_or(0);
             let access = Arc::new(AccessControl::new(metadata.clone(), authorizer));
             let handle = BrokerHandle {
@@ -321,7 +324,7 @@ impl Broker {
             let tables = options.tables.map(|tables| (tables.create)(handle, object_store.clone()));
             let tables = tables.transpose().map_err(BrokerStartError::Unsupported)?;
             let broker = Arc::new_cyclic(|broker| {
-                let connection = ControllerConnection::new(connector, other_voters);
+                let connection = ControllerConnection::new(dialer, other_voters);
                 let to_controller =
                     Arc::new(ControllerChannel::new(broker.clone(), node.clone(), metadata.clone(), connection));
                 let telemetry = Arc::new(ClientMetricsManager::new(metadata.clone()));

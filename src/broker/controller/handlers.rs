@@ -29,13 +29,21 @@ impl Controller {
         }
         // A stale node may be fetching entries from a time when it was the only voter.
         if self.core.votes_alone() && !self.core.peers.staleness.is_stale() {
+            // Every observer polls the voters when it restarts (`staleness`), so this needs no warning.
+            if self.core.observer(way).is_some() {
+                self.core.identity.note_stranger(way);
+                return Err(ErrorCode::INCONSISTENT_VOTER_SET);
+            }
             return self.reject(way, ErrorCode::INCONSISTENT_VOTER_SET, "this controller is the only voter");
         }
         let known = self.core.voter(way.sender_id).map_or(Uuid::ZERO, |voter| voter.directory_id);
         if !(known == way.sender_directory_id || known.is_zero() || way.sender_directory_id.is_zero()) {
             return self.reject(way, ErrorCode::INVALID_VOTER_KEY, "the log directory id of the sender has changed");
         }
-        self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
+        // A fetching node keeps the address at which it has reached the leader.
+        if !self.core.peers.fetches {
+            self.core.peers.learn(way.sender_id, &way.sender_host, way.sender_port);
+        }
         Ok(())
     }
 
@@ -118,7 +126,9 @@ impl Controller {
                     if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                         self.core.note_leader(leader, committed);
                     }
-                    wire::encode_append_response(&response)
+                    let now = self.core.clock.monotonic();
+                    let has_disconnected_broker = self.core.reachability.lock().has_disconnected_broker(now);
+                    QuorumAppendResponse { has_disconnected_broker, ..wire::encode_append_response(&response) }
                 }
                 Err(_) => refuse(ErrorCode::NOT_CONTROLLER),
             }

@@ -23,13 +23,14 @@ use strandline_metadata::ApiError;
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 use strandline_protocol::{ErrorCode, Str};
 
+use super::discovery::reported_leader;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore, wire};
 
 /// How long to wait for a response before another node is asked.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 /// An observer that gets no request from its leader for this long sends hello again.
-const SILENCE: Duration = Duration::from_secs(1);
+pub(super) const SILENCE: Duration = Duration::from_secs(1);
 /// The pause before the next node is asked: the first one and the longest one.
 const REST: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
@@ -128,6 +129,12 @@ impl ControllerCore {
         all.get(turn % all.len().max(1)).cloned()
     }
 
+    /// Records the leader according to another node's response.
+    pub(super) fn set_reported_leader(&self, leader: Option<QuorumNode>) {
+        *self.joining.reported_leader.lock() = leader;
+        self.publish_leadership();
+    }
+
     /// Sends hello to a node. Returns whether it is the leader and accepted this node.
     async fn send_hello(&self, to: &QuorumNode, wants_vote: bool) -> Result<bool, QuorumJoinRejection> {
         let unheard = |problem: String| QuorumJoinRejection { problem, is_lasting: false };
@@ -138,16 +145,9 @@ impl ControllerCore {
             answer = self.peers.hello(to, true, wants_vote) => answer.map_err(unheard)?,
             () = self.clock.sleep(PATIENCE) => return Err(unheard("no answer".to_owned())),
         };
-        let leads = answer.leader_id >= 0 && answer.leader_id != self.node.id;
-        let leader = leads.then(|| QuorumNode {
-            id: answer.leader_id,
-            host: answer.leader_host.to_string(),
-            port: answer.leader_port,
-            ..QuorumNode::default()
-        });
+        let leader = reported_leader(&answer).filter(|leader| leader.id != self.node.id);
         let knows = leader.is_some();
-        *self.joining.reported_leader.lock() = leader;
-        self.publish_leadership();
+        self.set_reported_leader(leader);
         match answer.error_code {
             ErrorCode::NONE => Ok(true),
             ErrorCode::NOT_CONTROLLER if knows => Ok(false),
@@ -266,6 +266,20 @@ impl Controller {
                         way.sender_id, request.cluster_id
                     );
                     Err(ApiError::new(ErrorCode::INCONSISTENT_CLUSTER_ID, sentence))
+                }
+                _ if request.is_disconnected => {
+                    core.reachability.lock().note_disconnected_broker(core.clock.monotonic());
+                    Ok(())
+                }
+                _ if request.joins && request.wants_fetch && core.voter(way.sender_id).is_none() => {
+                    answer.accepts_fetch = true;
+                    core.peers.forget_address(way.sender_id);
+                    let sender = QuorumNode {
+                        id: way.sender_id,
+                        directory_id: way.sender_directory_id,
+                        ..QuorumNode::default()
+                    };
+                    core.take_in(sender, false).await
                 }
                 _ if request.joins => {
                     // The voters of a restored cluster have no addresses in its log yet.

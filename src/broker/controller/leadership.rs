@@ -7,7 +7,7 @@
 //! because it may have been replaced. After another such period it resigns and stops sending heartbeats and entries, which
 //! would suppress elections if only the responses were being lost. openraft cannot step down, so the node probes the voters
 //! instead. If a majority responds, it resumes and learns of any successor. A leader that is removed from the voters
-//! resigns permanently.
+//! resigns permanently. A leader that no broker can reach resigns too (`reachability`).
 //!
 //! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader sends
 //! keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the leader resigns
@@ -131,8 +131,12 @@ impl ControllerCore {
         for voter in self.other_voters() {
             let core = self.clone();
             self.spawn_request(async move {
-                if core.peers.request_vote(&voter, &election::pre_vote()).await.is_some() {
-                    core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
+                let Some((state, _)) = core.peers.request_vote(&voter, &election::pre_vote()).await else { return };
+                core.peers.probed.lock().insert(voter.id, core.clock.monotonic());
+
+                // A successor may be unable to connect to this node, which then learns of it by resuming.
+                if state.vote.committed && Some(state.vote.leader_id.term) > core.leading_term() {
+                    core.reachability.lock().end_resignation();
                 }
             });
         }
@@ -221,6 +225,8 @@ pub(super) async fn watch_quorum(core: Arc<ControllerCore>) {
         }
         metrics.mark_unchanged();
         applied.mark_unchanged();
+        let members = metrics.borrow().membership_config.clone();
+        *core.peers.observers.lock() = members.membership().learner_ids().collect();
 
         if let Err(refusal) = core.bootstrap().await {
             tracing::debug!(%refusal, "could not write the first metadata records");
@@ -259,7 +265,8 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
         let is_leader = core.leading_term().is_some() && core.has_others();
         if !is_leader {
             unanswered_ticks = 0;
-            core.peers.set_resigned(false);
+            core.peers.set_resigned(None);
+            core.reachability.lock().end_resignation();
         }
 
         tokio::select! {
@@ -274,7 +281,14 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                 unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
                 let is_isolated = core.timing.heartbeat * unanswered_ticks > quorum_timeout;
 
-                core.peers.set_resigned(is_disk_stalled || core.is_removed_from_voters() || is_isolated);
+                let is_unreachable = core.reachability.lock().has_resigned(core.clock.monotonic());
+                let reasons = [
+                    (is_disk_stalled, "this node's disk hangs"),
+                    (core.is_removed_from_voters(), "this node is not a voter"),
+                    (is_isolated, "no majority responds"),
+                    (is_unreachable, "no broker can reach its controller listener. Check firewalls and DNS"),
+                ];
+                core.peers.set_resigned(reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason)));
                 if core.peers.has_resigned() {
                     core.probe_voters();
                 } else if operation == 0 {

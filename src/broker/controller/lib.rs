@@ -12,18 +12,19 @@
 //! | how openraft reads and writes them | `storage`, `state_machine` |
 //! | how controllers communicate | [`network`], `transport`, `wire`, `handlers` |
 //! | how a leader is elected | `election` |
-//! | the leader, when it may decide, and when it resigns | `leadership` |
+//! | the leader, when it may decide, and when it resigns | `leadership`, `reachability` |
 //! | how old this node's knowledge of the quorum is | `contact` |
 //! | how Apache Kafka's metadata is taken over, and kept | `from_kafka` |
 //! | the voters and observers | `membership` |
 //! | how a cluster begins, and how a node joins it | `bootstrap`, `joining` |
+//! | how a broker-only node receives the log | `discovery`, `fetching`, `relay` |
 //! | why a node never leads a second cluster | `identity` |
 //! | what happens when the disk accepts no writes | `restart` |
 //! | how damaged files are detected and replaced | `verify`, `committed`, `repair` |
 //! | why an old copy of a node cannot outvote newer data | `generations`, `staleness` |
 //! | what is forbidden while the image is read | `read_guard` |
 //!
-//! The quorum's timeouts use the clock of its connector, and tokio's own time inside openraft. A simulation pauses tokio's
+//! The quorum's timeouts use the clock of its dialer, and tokio's own time inside openraft. A simulation pauses tokio's
 //! time and passes a clock that follows it. The timestamps in records and snapshots come from another clock.
 //!
 //! This module does not know who proposes a change, or why.
@@ -35,8 +36,10 @@ mod bootstrap;
 mod committed;
 mod contact;
 mod control;
+mod discovery;
 mod election;
 mod error;
+mod fetching;
 mod from_kafka;
 mod generations;
 mod handlers;
@@ -47,8 +50,10 @@ mod leadership;
 mod membership;
 mod network;
 mod options;
+mod reachability;
 #[cfg(debug_assertions)]
 mod read_guard;
+mod relay;
 mod repair;
 mod replay;
 mod restart;
@@ -95,6 +100,7 @@ use identity::QuorumIdentity;
 use joining::QuorumJoinState;
 use journal::MetadataLog;
 use network::QuorumPeers;
+use reachability::LeaderReachability;
 use repair::MetadataRepairPeerFinder;
 use staleness::StaleVoterDetector;
 use state_machine::AppliedMetadataState;
@@ -147,6 +153,7 @@ struct ControllerCore {
     last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
     /// How current this node's view of the quorum is.
     heard: Mutex<LeaderContactState>,
+    reachability: Mutex<LeaderReachability>,
     /// Why the last rejected request of each node was rejected.
     rejected: Mutex<HashMap<NodeId, &'static str>>,
     /// Locked while a change is decided, written and applied, so that changes run one after another.
@@ -188,9 +195,8 @@ impl Controller {
         bootstrap: Box<dyn FnOnce() -> Vec<MetadataRecord> + Send + 'a>,
     ) -> BoxFuture<'a, Result<Arc<Controller>, ControllerError>> {
         Box::pin(async move {
-            let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, connector, .. } =
-                options;
-            let ControllerOptions { network, clock, durable, limits, timing, repair_timeout, .. } = options;
+            let ControllerOptions { mut node, cluster_id, voters, bootstrap_servers, wants_vote, dialer, .. } = options;
+            let ControllerOptions { network, clock, durable, limits, timing, repair_timeout, fetches, .. } = options;
 
             let is_wildcard_listener = node.host.is_empty() && node.port != 0;
             if is_wildcard_listener {
@@ -198,9 +204,9 @@ impl Controller {
             }
 
             let servers: Vec<QuorumNode> = bootstrap_servers.iter().cloned().map(joining::server).collect();
-            let timer_clock = connector.clock.clone();
-            let network = network
-                .unwrap_or_else(|| Arc::new(QuorumConnections::new(connector, timing.request, 2 * timing.answer)));
+            let timer_clock = dialer.connector().clock.clone();
+            let network =
+                network.unwrap_or_else(|| Arc::new(QuorumConnections::new(dialer, timing.request, 2 * timing.answer)));
             let new_peers = |node: &QuorumNode, voters: &[QuorumNode], staleness| {
                 QuorumPeers::new(
                     node.clone(),
@@ -209,6 +215,7 @@ impl Controller {
                     timer_clock.clone(),
                     voters,
                     staleness,
+                    fetches,
                 )
             };
 
@@ -277,6 +284,7 @@ impl Controller {
                 last_contact: Mutex::default(),
                 last_leader_contact: Mutex::default(),
                 heard: Mutex::new(LeaderContactState::new(timer_clock.monotonic())),
+                reachability: Mutex::default(),
                 rejected: Mutex::default(),
                 bootstrap: Mutex::new(is_initial_voter.then(bootstrap)),
                 proposal_lock: Arc::default(),
@@ -297,7 +305,9 @@ impl Controller {
             core.spawn(leadership::watch_quorum(core.clone()));
             core.spawn(leadership::send_heartbeats(core.clone()));
             core.spawn(election::run_election_timer(core.clone()));
-            core.spawn(joining::join(core.clone()));
+            if !fetches {
+                core.spawn(joining::join(core.clone()));
+            }
             core.spawn(staleness::watch(core.clone(), generations));
 
             if is_new && is_initial_voter {
@@ -307,7 +317,12 @@ impl Controller {
             core.bootstrap().await.map_err(|refusal| quorum_stopped_error(&core.store, &refusal))?;
             core.publish_leadership();
             core.spawn(identity::watch(core.clone()));
-            Ok(Arc::new(Controller { core }))
+
+            let controller = Arc::new(Controller { core: core.clone() });
+            if fetches {
+                core.spawn(fetching::follow_leaders(core.clone(), Arc::downgrade(&controller)));
+            }
+            Ok(controller)
         })
     }
 

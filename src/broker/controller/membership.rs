@@ -12,6 +12,7 @@ use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, Uuid};
 use strandline_metadata::ApiError;
 use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::quorum_vote::QuorumWay;
 
 use super::types::{QuorumNode, RaftTypeConfig, epoch};
 use super::{Controller, ControllerCore};
@@ -88,6 +89,14 @@ impl ControllerCore {
         let metrics = metrics.borrow();
         let votes = metrics.membership_config.voter_ids().any(|voter| voter == id);
         metrics.membership_config.membership().get_node(&id).filter(|_| votes).cloned()
+    }
+
+    /// Returns the observer that sent a request, as it is stored in the log.
+    pub(super) fn observer(&self, way: &QuorumWay) -> Option<QuorumNode> {
+        let members = self.raft().server_metrics().borrow().membership_config.clone();
+        let node = members.membership().get_node(&way.sender_id)?;
+        let is_voter = members.voter_ids().any(|id| id == way.sender_id);
+        (!is_voter && node.directory_id == way.sender_directory_id).then(|| node.clone())
     }
 
     /// Returns whether a node has recently responded to this leader.

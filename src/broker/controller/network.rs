@@ -1,9 +1,9 @@
 //! The communication between controllers.
 //!
-//! [`QuorumNetwork`] is everything that the quorum needs from a network: four requests that may fail. `transport` sends
+//! [`QuorumNetwork`] is everything that the quorum needs from a network: five requests that may fail. `transport` sends
 //! them over connections. A test or a simulation passes them in memory, and cuts a link by returning errors. `QuorumPeers`
 //! connects it to openraft, and knows the address of each controller: from the configuration, or from its own last
-//! request, or otherwise from the log.
+//! request, or otherwise from the log. Requests to a node without an address go through the `relay`.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
@@ -25,13 +26,17 @@ use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_fetch::{QuorumFetchRequest, QuorumFetchResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse, QuorumWay};
 use strandline_protocol::{ErrorCode, Str};
+use tokio::sync::Notify;
 
 use super::election::{self, CandidateStateMachine};
+use super::fetching::FallbackListener;
 use super::joining::PATIENCE;
+use super::relay::ReplicationRelay;
 use super::staleness::{StaleVoterDetector, VoteGrantPolicy};
 use super::types::{QuorumNode, RaftTypeConfig, Vote};
 use super::wire;
@@ -68,6 +73,16 @@ pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
         to: &'a QuorumNode,
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse>;
+    /// Polls the leader for its next call. Fails if the connection stalls.
+    fn fetch<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumFetchRequest,
+    ) -> QuorumResponseFuture<'a, QuorumFetchResponse>;
+    /// Waits until the first lookup of a node's host name has succeeded or failed.
+    fn wait_for_lookup<'a>(&'a self, _to: &'a QuorumNode) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// The other controllers.
@@ -91,6 +106,14 @@ pub(super) struct QuorumPeers {
     /// When each voter last responded to a probe of the resigned leader, on the monotonic clock.
     pub(super) probed: Mutex<HashMap<NodeId, Duration>>,
     pub(super) staleness: StaleVoterDetector,
+    /// Whether this node has no controller listener (`fetching`).
+    pub(super) fetches: bool,
+    pub(super) fallback_listener: FallbackListener,
+    pub(super) relay: ReplicationRelay,
+    /// The members without a vote, whose absence does not affect the quorum.
+    pub(super) observers: Mutex<HashSet<NodeId>>,
+    /// Notified when a follower knows of a broker that cannot reach this leader (`reachability`).
+    pub(super) disconnection_reported: Notify,
 }
 
 /// When a follower last accepted entries from this node, and when it last had all of them; -1 for never.
@@ -110,6 +133,7 @@ impl QuorumPeers {
         clock: SharedClock,
         known: &[QuorumNode],
         staleness: StaleVoterDetector,
+        fetches: bool,
     ) -> QuorumPeers {
         let addresses = known.iter().map(|voter| (voter.id, (voter.host.clone(), voter.port))).collect();
         QuorumPeers {
@@ -125,6 +149,11 @@ impl QuorumPeers {
             resigned: AtomicBool::new(false),
             probed: Mutex::default(),
             staleness,
+            fetches,
+            fallback_listener: FallbackListener::default(),
+            relay: ReplicationRelay::default(),
+            observers: Mutex::default(),
+            disconnection_reported: Notify::new(),
         }
     }
 
@@ -133,13 +162,11 @@ impl QuorumPeers {
         self.resigned.load(Ordering::Relaxed)
     }
 
-    /// Records whether this node has resigned as the leader.
-    pub(super) fn set_resigned(&self, resigned: bool) {
-        if !self.resigned.swap(resigned, Ordering::Relaxed) && resigned {
-            tracing::warn!(
-                node = self.us.id,
-                "resigning as the quorum's leader: no majority responds, this node's disk hangs, or it has no vote"
-            );
+    /// Records why this node has resigned as the leader, or that it has not.
+    pub(super) fn set_resigned(&self, reason: Option<&str>) {
+        let had_resigned = self.resigned.swap(reason.is_some(), Ordering::Relaxed);
+        if let Some(reason) = reason.filter(|_| !had_resigned) {
+            tracing::warn!(node = self.us.id, "resigning as the quorum's leader: {reason}");
         }
     }
 
@@ -194,6 +221,8 @@ impl QuorumPeers {
     /// Asks nodes what they know of the quorum, and returns the answers that arrive in time.
     pub(super) async fn ask_all(&self, nodes: Vec<QuorumNode>) -> Vec<(QuorumNode, QuorumHelloResponse)> {
         let ask = |node: QuorumNode| async move {
+            // Slow DNS must not make a running cluster look absent.
+            self.network.wait_for_lookup(&node).await;
             let answer = tokio::select! {
                 answer = self.hello(&node, false, false) => answer.ok(),
                 () = self.clock.sleep(PATIENCE) => None,
@@ -209,6 +238,11 @@ impl QuorumPeers {
         if id != self.us.id && !known && !host.is_empty() {
             self.addresses.write().insert(id, (host.to_owned(), port));
         }
+    }
+
+    /// Forgets the address of a node that fetches the log.
+    pub(super) fn forget_address(&self, id: NodeId) {
+        self.addresses.write().remove(&id);
     }
 
     /// Returns when a controller last responded to this node as its leader.
@@ -272,7 +306,13 @@ impl QuorumPeers {
     /// Sends a request to a controller, and logs when it becomes unreachable and when it responds again.
     async fn ask<R>(&self, to: &QuorumNode, asking: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
-        match asking.await {
+        let result = asking.await;
+        if self.observers.lock().contains(&to.id) {
+            self.log_observer_contact(to, result.as_ref().err());
+            return result.map_err(unreachable);
+        }
+
+        match result {
             Ok(answer) => {
                 if self.lost.lock().remove(&to.id) {
                     tracing::info!(%to, "connected to a controller again");
@@ -285,6 +325,19 @@ impl QuorumPeers {
                 }
                 Err(unreachable(reason))
             }
+        }
+    }
+
+    /// Logs when an observer's listener becomes unreachable. An observer that fetches logs its own problems.
+    fn log_observer_contact(&self, observer: &QuorumNode, failure: Option<&String>) {
+        match failure {
+            Some(reason) if !observer.host.is_empty() && self.lost.lock().insert(observer.id) => {
+                tracing::info!(to = observer.id, %reason, "cannot send metadata to a non-voting node");
+            }
+            None if self.lost.lock().remove(&observer.id) => {
+                tracing::info!(to = observer.id, "resumed sending metadata to a non-voting node");
+            }
+            _ => {}
         }
     }
 
@@ -306,19 +359,44 @@ impl QuorumPeers {
         joins: bool,
         wants_vote: bool,
     ) -> Result<QuorumHelloResponse, String> {
-        let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
         let is_stale = self.staleness.is_stale();
-        let request = QuorumHelloRequest { way: self.way(to), cluster_id, joins, wants_vote, is_stale };
+        let request = QuorumHelloRequest { joins, wants_vote, is_stale, ..self.hello_request(to) };
         self.note_request(to.id);
         self.network.hello(to, request).await.inspect(|_| self.note_response(to.id))
     }
 
+    /// Tells a controller that this broker cannot reach the active controller.
+    pub(super) async fn report_disconnection(&self, to: &QuorumNode) {
+        let request = QuorumHelloRequest { is_disconnected: true, ..self.hello_request(to) };
+        if let Err(reason) = self.network.hello(to, request).await {
+            tracing::debug!(%to, reason, "could not report that the active controller is unreachable");
+        }
+    }
+
+    fn hello_request(&self, to: &QuorumNode) -> QuorumHelloRequest {
+        let cluster_id = Str::from(self.cluster_id.as_deref().unwrap_or_default());
+        QuorumHelloRequest { way: self.way(to), cluster_id, wants_fetch: self.fetches, ..Default::default() }
+    }
+
+    /// Polls the leader for its next call. `reply` is the ID of the previous call and the reply to it.
+    pub(super) async fn fetch(
+        &self,
+        to: &QuorumNode,
+        reply: Option<(i64, Bytes)>,
+    ) -> Result<QuorumFetchResponse, String> {
+        let (call_id, reply) = reply.unwrap_or((-1, Bytes::new()));
+        self.note_request(to.id);
+        self.network.fetch(to, QuorumFetchRequest { way: self.way(to), call_id, reply }).await
+    }
+
     fn way(&self, target: &QuorumNode) -> QuorumWay {
+        let fallback = self.fallback_listener.address.borrow().clone();
+        let (host, port) = fallback.unwrap_or_else(|| (self.us.host.clone(), self.us.port));
         QuorumWay {
             sender_id: self.us.id,
             sender_directory_id: self.us.directory_id,
-            sender_host: Str::from(self.us.host.as_str()),
-            sender_port: self.us.port,
+            sender_host: Str::from(host),
+            sender_port: port,
             target_id: target.id,
             target_directory_id: target.directory_id,
         }
@@ -368,8 +446,16 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         self.peers.check_leads()?;
         let message = wire::encode_append(self.peers.way(&self.target), &request);
         let to = self.peers.located(&self.target);
-        let response = self.peers.ask(&to, self.peers.network.append(&to, message)).await?;
+        let sending: QuorumResponseFuture<'_, QuorumAppendResponse> = match to.host.is_empty() {
+            true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
+            false => self.peers.network.append(&to, message),
+        };
+        let response = self.peers.ask(&to, sending).await?;
         accepted(response.error_code)?;
+        if response.has_disconnected_broker {
+            self.peers.disconnection_reported.notify_waiters();
+        }
+
         let response = wire::read_append_response(&response).map_err(unreachable)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -387,7 +473,11 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
         let (id, offset) = (request.meta.snapshot_id.clone(), request.offset);
         let message = wire::encode_snapshot(self.peers.way(&self.target), request).map_err(unreachable)?;
         let to = self.peers.located(&self.target);
-        let response = self.peers.ask(&to, self.peers.network.snapshot(&to, message)).await?;
+        let sending: QuorumResponseFuture<'_, QuorumSnapshotResponse> = match to.host.is_empty() {
+            true => Box::pin(self.peers.relay.call(to.id, message, self.peers.clock.monotonic())),
+            false => self.peers.network.snapshot(&to, message),
+        };
+        let response = self.peers.ask(&to, sending).await?;
         accepted(response.error_code)?;
         self.peers.note_response(to.id);
         if response.mismatch {

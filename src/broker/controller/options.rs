@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use strandline_common::clock::SharedClock;
 use strandline_config::{ConfigValues, broker as key};
-use strandline_connection::ConnectionFactory;
+use strandline_connection::NodeDialer;
 
 use super::error::ControllerError;
 use super::network::QuorumNetwork;
@@ -117,9 +117,11 @@ pub struct ControllerOptions {
     pub bootstrap_servers: Vec<(String, u16)>,
     /// Whether it joins the voters if it is not one of the first (`controller.quorum.auto.join.enable`).
     pub wants_vote: bool,
+    /// Whether it has no controller listener, and fetches the log from the leader.
+    pub fetches: bool,
     /// How to connect to other nodes.
-    pub connector: ConnectionFactory,
-    /// A network that replaces connections through this connector.
+    pub dialer: NodeDialer,
+    /// A network that replaces connections through this dialer.
     pub network: Option<Arc<dyn QuorumNetwork>>,
     /// The clock for the timestamps in records and snapshots.
     pub clock: SharedClock,

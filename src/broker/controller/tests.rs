@@ -24,13 +24,14 @@ use parking_lot::Mutex;
 use strandline_common::clock::{ManualClock, SystemClock};
 use strandline_common::ids::Uuid;
 use strandline_common::transport::TcpTransport;
-use strandline_connection::ConnectionFactory;
+use strandline_connection::{ConnectionFactory, NodeDialer};
 use strandline_log::FileCache;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_metadata::plan;
 use strandline_metadata::records::{TopicRecord, UserScramCredentialRecord};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_fetch::{QuorumFetchRequest, QuorumFetchResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
@@ -124,6 +125,15 @@ impl QuorumNetwork for Net {
         Box::pin(self.carry(from, to, request, async |node, request| node.handle_snapshot(request).await))
     }
 
+    fn fetch<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumFetchRequest,
+    ) -> QuorumResponseFuture<'a, QuorumFetchResponse> {
+        let from = request.way.sender_id;
+        Box::pin(self.carry(from, to, request, async |node, request| node.handle_fetch(request).await))
+    }
+
     fn hello<'a>(
         &'a self,
         to: &'a QuorumNode,
@@ -152,19 +162,21 @@ async fn start(
 /// Returns the options of a controller that knows no other node yet.
 fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
     let runtime = tokio::runtime::Handle::current();
+    let connector = ConnectionFactory {
+        transport: TcpTransport::shared(),
+        clock: SystemClock::shared(),
+        runtime,
+        tokens: None,
+        security: ClientSecurity::default(),
+    };
     ControllerOptions {
         node,
         cluster_id: None,
         voters: Vec::new(),
         bootstrap_servers: Vec::new(),
         wants_vote: false,
-        connector: ConnectionFactory {
-            transport: TcpTransport::shared(),
-            clock: SystemClock::shared(),
-            runtime,
-            tokens: None,
-            security: ClientSecurity::default(),
-        },
+        fetches: false,
+        dialer: NodeDialer::new(connector, None),
         network: Some(net.clone()),
         clock: ManualClock::new(NOW),
         durable: true,

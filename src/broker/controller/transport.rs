@@ -1,6 +1,6 @@
 //! The default [`QuorumNetwork`]: controllers communicate over connections.
 //!
-//! There is one connection to each address, opened on first use. It is replaced if it is closed, or owes a response for too
+//! There is one connection to each peer, opened on first use. It is replaced if it is closed, or owes a response for too
 //! long. Requests in flight then keep the old one, because a slow disk may still answer them.
 //!
 //! A connection attempt outlives the request that began it, and the next request continues it. Requests queue up for a silent
@@ -14,20 +14,22 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_connection::ConnectionFactory;
-use strandline_connection::{Connection, ConnectionOptions};
+use futures_util::future::BoxFuture;
+use strandline_common::ids::NodeId;
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer};
 use strandline_protocol::messages::quorum_append::{QuorumAppendRequest, QuorumAppendResponse};
+use strandline_protocol::messages::quorum_fetch::{QuorumFetchRequest, QuorumFetchResponse};
 use strandline_protocol::messages::quorum_hello::{QuorumHelloRequest, QuorumHelloResponse};
 use strandline_protocol::messages::quorum_snapshot::{QuorumSnapshotRequest, QuorumSnapshotResponse};
 use strandline_protocol::messages::quorum_vote::{QuorumVoteRequest, QuorumVoteResponse};
-use strandline_protocol::{Request, Str};
+use strandline_protocol::{ErrorCode, Request, Str};
 use tokio::sync::Mutex;
 
 use super::network::{QuorumNetwork, QuorumResponseFuture};
 use super::types::QuorumNode;
 
 /// The version of the messages.
-const VERSION: i16 = 0;
+pub(super) const VERSION: i16 = 0;
 /// How much longer than connecting each handshake step may take. A peer that has accepted the connection is reachable, so
 /// starting over would only add to its load.
 const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
@@ -37,15 +39,17 @@ type SharedConnectionSlot = Arc<Mutex<QuorumConnectionSlot>>;
 /// The connections to the other controllers.
 #[derive(Debug)]
 pub(super) struct QuorumConnections {
-    connector: ConnectionFactory,
+    dialer: NodeDialer,
     timeout: Duration,
     patience: Duration,
-    slots: parking_lot::Mutex<HashMap<(String, u16), SharedConnectionSlot>>,
+    slots: parking_lot::Mutex<HashMap<(NodeId, String, u16), SharedConnectionSlot>>,
 }
 
 #[derive(Default)]
 struct QuorumConnectionSlot {
     open: Option<Arc<Connection>>,
+    /// When the last attempt began, on the monotonic clock.
+    dialed_at: Duration,
     attempt: Option<QuorumResponseFuture<'static, Arc<Connection>>>,
 }
 
@@ -57,13 +61,26 @@ impl fmt::Debug for QuorumConnectionSlot {
 
 impl QuorumConnections {
     /// A connection is closed if a response takes longer than `timeout`, and gets no new requests after `patience`.
-    pub(super) fn new(connector: ConnectionFactory, timeout: Duration, patience: Duration) -> QuorumConnections {
-        QuorumConnections { connector, timeout, patience, slots: parking_lot::Mutex::default() }
+    pub(super) fn new(dialer: NodeDialer, timeout: Duration, patience: Duration) -> QuorumConnections {
+        QuorumConnections { dialer, timeout, patience, slots: parking_lot::Mutex::default() }
+    }
+
+    fn slot(&self, to: &QuorumNode) -> SharedConnectionSlot {
+        self.slots.lock().entry((to.id, to.host.clone(), to.port)).or_default().clone()
+    }
+
+    /// Makes the next request reconnect, unless the connection is recent.
+    fn expire_connection(&self, to: &QuorumNode) {
+        let now = self.dialer.connector().clock.monotonic();
+        if let Ok(mut slot) = self.slot(to).try_lock_owned()
+            && now >= slot.dialed_at + self.patience
+        {
+            slot.open = None;
+        }
     }
 
     async fn connection(&self, to: &QuorumNode) -> Result<Arc<Connection>, String> {
-        let address = (to.host.clone(), to.port);
-        let slot = self.slots.lock().entry(address).or_default().clone();
+        let slot = self.slot(to);
         let mut slot = slot.lock().await;
 
         if let Some(attempt) = &mut slot.attempt {
@@ -77,6 +94,7 @@ impl QuorumConnections {
         }
 
         slot.open = None;
+        slot.dialed_at = self.dialer.connector().clock.monotonic();
         let result = slot.attempt.insert(self.dial(to.clone())).await;
         slot.attempt = None;
         slot.open = result.clone().ok();
@@ -84,7 +102,7 @@ impl QuorumConnections {
     }
 
     fn dial(&self, to: QuorumNode) -> QuorumResponseFuture<'static, Arc<Connection>> {
-        let connector = self.connector.clone();
+        let dialer = self.dialer.clone();
         let options = ConnectionOptions {
             client_id: Str::from_static("strandline-controller"),
             connect_timeout: self.patience,
@@ -92,7 +110,7 @@ impl QuorumConnections {
             max_idle: None,
         };
         Box::pin(async move {
-            Connection::dial(&connector, &to.host, to.port, options).await.map_err(|error| error.to_string())
+            dialer.dial(to.known_id(), &to.host, to.port, options).await.map_err(|error| error.to_string())
         })
     }
 
@@ -141,7 +159,31 @@ impl QuorumNetwork for QuorumConnections {
         to: &'a QuorumNode,
         request: QuorumHelloRequest,
     ) -> QuorumResponseFuture<'a, QuorumHelloResponse> {
-        self.ask(to, request)
+        Box::pin(async move {
+            let response = self.ask(to, request).await?;
+            // A bootstrap server cannot be verified, so a stale name may have led to the wrong node.
+            let names_leader = response.leader_id >= 0 && response.error_code != ErrorCode::INCONSISTENT_CLUSTER_ID;
+            if to.known_id().is_none() && !names_leader {
+                self.expire_connection(to);
+            }
+            Ok(response)
+        })
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        to: &'a QuorumNode,
+        request: QuorumFetchRequest,
+    ) -> QuorumResponseFuture<'a, QuorumFetchResponse> {
+        Box::pin(async move {
+            let connection = self.connection(to).await?;
+            connection.call_at(&request, VERSION, self.patience).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn wait_for_lookup<'a>(&'a self, to: &'a QuorumNode) -> BoxFuture<'a, ()> {
+        // The resolver logs a failure, and the next request returns it.
+        Box::pin(async move { _ = self.dialer.resolve(&to.host).await })
     }
 }
 
@@ -160,7 +202,8 @@ mod tests {
     async fn connects_for_keepalives(peer: &Arc<FakeBroker>) -> bool {
         let timing = QuorumTimeouts::default();
         let (connector, clock) = connector(peer);
-        let connections = QuorumConnections::new(connector.clone(), timing.request, 2 * timing.answer);
+        let connections =
+            QuorumConnections::new(NodeDialer::new(connector.clone(), None), timing.request, 2 * timing.answer);
         let voter = QuorumNode { host: "fake".to_owned(), ..Default::default() };
 
         let keepalive = async |number: u32| {

@@ -31,10 +31,17 @@ pub struct QuorumNode {
     pub id: NodeId,
     /// The id of its metadata log dir; zero if unknown.
     pub directory_id: Uuid,
-    /// The host of its controller listener.
+    /// The host of its controller listener; empty for an observer that fetches the log.
     pub host: String,
     /// The port of its controller listener.
     pub port: u16,
+}
+
+impl QuorumNode {
+    /// Returns its ID; `None` for a bootstrap server.
+    pub fn known_id(&self) -> Option<NodeId> {
+        (self.id >= 0).then_some(self.id)
+    }
 }
 
 impl fmt::Display for QuorumNode {

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
-use strandline_connection::ConnectionFactory;
-use strandline_connection::{Connection, ConnectionOptions};
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer};
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, ReplicaState};
 use strandline_protocol::messages::list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
 use strandline_protocol::{ApiKey, Request, Str};
@@ -26,7 +25,7 @@ pub type BrokerAddressLookup = Arc<dyn Fn(NodeId) -> Option<(String, u16)> + Sen
 /// Connects to leaders by their addresses.
 pub(super) struct NetworkLeaderConnector {
     pub(super) local: NodeId,
-    pub(super) connector: ConnectionFactory,
+    pub(super) dialer: NodeDialer,
     pub(super) address_of: BrokerAddressLookup,
     /// `replica.socket.timeout.ms`
     pub(super) timeout: Duration,
@@ -74,7 +73,7 @@ impl LeaderConnection {
             request_timeout: self.all.timeout,
             max_idle: None,
         };
-        let opened = Connection::dial(&self.all.connector, &host, port, options).await;
+        let opened = self.all.dialer.dial(Some(self.leader), &host, port, options).await;
         let connection = opened.map_err(|error| LeaderRequestError(error.to_string()))?;
         *known = Some(connection.clone());
         Ok(connection)

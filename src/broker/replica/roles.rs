@@ -8,7 +8,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_common::quota::QuotaWindows;
 use strandline_common::shutdown::Shutdown;
-use strandline_connection::ConnectionFactory;
+use strandline_connection::NodeDialer;
 use strandline_log::StorageError;
 use strandline_protocol::ErrorCode;
 use tokio::sync::mpsc;
@@ -28,7 +28,7 @@ pub struct FetcherOptions {
     /// Returns the current broker epoch of its registration; -1 if there is none.
     pub local_epoch: Arc<dyn Fn() -> i64 + Send + Sync>,
     /// How to connect to leaders. Its clock is used for waiting.
-    pub connector: ConnectionFactory,
+    pub dialer: NodeDialer,
     /// Returns the address of a broker.
     pub address_of: BrokerAddressLookup,
     /// Stops all fetching.
@@ -166,7 +166,7 @@ impl ReplicaManager {
         let FetcherOptions {
             local,
             local_epoch,
-            connector,
+            dialer,
             address_of,
             shutdown,
             fetchers,
@@ -174,9 +174,8 @@ impl ReplicaManager {
             socket_timeout,
             old_records,
         } = options;
-        let waits = connector.clock.clone();
-        let leaders =
-            Arc::new(Arc::new(NetworkLeaderConnector { local, connector, address_of, timeout: socket_timeout }));
+        let waits = dialer.connector().clock.clone();
+        let leaders = Arc::new(Arc::new(NetworkLeaderConnector { local, dialer, address_of, timeout: socket_timeout }));
         let clock = self.clock.clone();
         self.start_fetchers_over(FetcherConfig {
             local,

@@ -23,6 +23,10 @@ impl Transport for SendfileTransport {
         TcpTransport::bind_with(host, port, |socket| Box::new(SendfileStream { socket }))
     }
 
+    fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
+        TcpTransport.resolve(host)
+    }
+
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         TcpTransport.connect(host, port)
     }

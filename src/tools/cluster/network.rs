@@ -183,6 +183,10 @@ impl Transport for Port {
         })
     }
 
+    fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
+        self.network.under.resolve(host)
+    }
+
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
             let network = &self.network;

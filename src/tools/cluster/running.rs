@@ -176,16 +176,9 @@ impl BoundBroker {
             || !listener::bootstrap_servers(&properties).map_err(StartError::Listeners)?.is_empty();
         let controllers = match bound(&properties, ListenerRole::Controller).map_err(StartError::Listeners)?.as_slice()
         {
-            // Apache Kafka's brokers have none, because they fetch the metadata. Strandline's controllers send it to
-            // all brokers.
-            [] if others => {
-                let host = listeners.first().map(|spec| spec.endpoint.host.clone()).unwrap_or_default();
-                let names = properties.get(key::CONTROLLER_LISTENER_NAMES);
-                let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
-                let endpoint = ListenerEndpoint { name, host, port: 0 };
-                let protocol = listener::protocol_of(&properties, &endpoint.name).map_err(StartError::Listeners)?;
-                let spec = ListenerSpec { endpoint, role: ListenerRole::Controller, protocol };
-                Some(bind(&settings, &properties, spec).await?)
+            // A broker-only node needs none, because it fetches the metadata.
+            [] if others && listener::has_role(&properties, "controller") => {
+                Some(bind_implicit_controller_listener(&settings, &properties).await?)
             }
             [] => None,
             [spec] => Some(bind(&settings, &properties, spec.clone()).await?),
@@ -285,6 +278,8 @@ impl BoundBroker {
         }
         if let Some(controllers) = controllers {
             controllers.start(broker.clone(), settings.socket_clock.clone());
+        } else if !listener::has_role(&properties, "controller") {
+            broker.node().shutdown.spawn(open_fallback_listener(broker.clone(), settings.clone(), properties.clone()));
         }
         if clients.is_empty() {
             broker.start_clock_checks();
@@ -354,6 +349,40 @@ async fn bind(settings: &BrokerSettings, properties: &ConfigValues, spec: Listen
         security.check(&spec).map_err(|error| StartError::Listeners(error.0))?;
     }
     Server::bind(&settings.transport, spec, security).await.map_err(|source| StartError::Bind { endpoint, source })
+}
+
+/// Binds a controller listener that is not in `listeners` to a free port.
+async fn bind_implicit_controller_listener(
+    settings: &BrokerSettings,
+    properties: &ConfigValues,
+) -> Result<Server, StartError> {
+    let listeners = bound(properties, ListenerRole::Client).map_err(StartError::Listeners)?;
+    let host = listeners.first().map(|spec| spec.endpoint.host.clone()).unwrap_or_default();
+    let names = properties.get(key::CONTROLLER_LISTENER_NAMES);
+    let name = names.first().map_or_else(|| "CONTROLLER".to_owned(), |name| name.to_ascii_uppercase());
+    let protocol = listener::protocol_of(properties, &name).map_err(StartError::Listeners)?;
+
+    let endpoint = ListenerEndpoint { name, host, port: 0 };
+    bind(settings, properties, ListenerSpec { endpoint, role: ListenerRole::Controller, protocol }).await
+}
+
+/// Opens a controller listener on a broker-only node, once an active controller can only push metadata to it.
+async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, properties: Arc<ConfigValues>) {
+    let opening = async {
+        broker.controller().fallback_listener_needed().await;
+        let server = bind_implicit_controller_listener(&settings, &properties).await?;
+        let (host, port) = advertised_controller(&properties, &server)?;
+        server.start(broker.clone(), settings.socket_clock.clone());
+        broker.controller().set_fallback_listener(host, port);
+        Ok::<u16, StartError>(port)
+    };
+    match broker.node().shutdown.unless_begun(opening).await {
+        Some(Ok(port)) => tracing::info!(port, "opened a controller listener, because the active controller needs one"),
+        Some(Err(error)) => {
+            tracing::error!(%error, "cannot open the listener that an older controller needs: upgrade the controllers");
+        }
+        None => {}
+    }
 }
 
 /// A running broker, until [`RunningBroker::stop`].

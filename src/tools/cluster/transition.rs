@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 const ABSENT_PEER_WARNINGS: &[&str] = &[
     "a broker with this node.id still has a session",
+    "an address leads to the wrong node",
     "cannot fetch from a leader",
     "cannot reach a controller",
     "fencing a broker: its port is closed",

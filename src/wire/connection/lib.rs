@@ -16,10 +16,12 @@
 mod connector;
 mod error;
 mod login;
+mod node_dialer;
 mod probe;
 mod progress;
 mod read;
 mod requirements;
+mod resolver;
 #[cfg(any(test, feature = "test-util"))]
 pub mod testing;
 
@@ -33,7 +35,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use strandline_common::transport::BoxStream;
+use strandline_common::ids::NodeId;
+use strandline_common::transport::{BoxStream, IoFuture};
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::{
@@ -47,6 +50,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 pub use connector::ConnectionFactory;
 pub use error::{ClientError, Result, lost};
 use login::{Reauthentication, renew};
+pub use node_dialer::NodeDialer;
 pub use progress::TransferProgress;
 use read::{is_other_server, read};
 
@@ -153,7 +157,7 @@ impl ConnectStage {
 }
 
 impl Connection {
-    /// Connects to `host:port` and requests the broker's API versions. Every connection to a broker is opened here.
+    /// Connects to `host:port` and requests the broker's API versions.
     ///
     /// # Errors
     /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
@@ -178,11 +182,25 @@ impl Connection {
         options: ConnectionOptions,
         on_progress: &'a (dyn Fn(ConnectStage) + Sync),
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
+        let connecting = Box::pin(async move { connector.transport.connect(host, port).await });
+        Connection::establish(connector, (host, port), connecting, None, options, on_progress)
+    }
+
+    /// Awaits the stream and performs the handshakes. Every connection to a broker is opened here. A peer other than the
+    /// `expected` cluster and node responds with REBOOTSTRAP_REQUIRED, before it receives any credentials.
+    fn establish<'a>(
+        connector: &'a ConnectionFactory,
+        (host, port): (&'a str, u16),
+        connecting: IoFuture<'a, BoxStream>,
+        expected: Option<(Str, NodeId)>,
+        options: ConnectionOptions,
+        on_progress: &'a (dyn Fn(ConnectStage) + Sync),
+    ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
             let address: Arc<str> = format!("{host}:{port}").into();
             let within = options.connect_timeout;
             let mut stream = tokio::select! {
-                stream = connector.transport.connect(host, port) => {
+                stream = connecting => {
                     stream.map_err(|cause| ClientError::connect_failed(&address, &cause))?
                 }
                 () = connector.clock.sleep(within) => {
@@ -200,7 +218,7 @@ impl Connection {
                 };
             }
             on_progress(ConnectStage::Asking);
-            let connection = Connection::open(connector, stream, address, options).await?;
+            let connection = Connection::open(connector, stream, address, expected, options).await?;
             on_progress(ConnectStage::LoggingIn);
             connection.log_in(&|| on_progress(ConnectStage::LoggingIn)).await?;
             Ok(connection)
@@ -216,6 +234,7 @@ impl Connection {
         connector: &ConnectionFactory,
         stream: BoxStream,
         address: Arc<str>,
+        expected: Option<(Str, NodeId)>,
         options: ConnectionOptions,
     ) -> Result<Arc<Connection>> {
         let (outgoing, queue) = mpsc::unbounded_channel();
@@ -246,16 +265,18 @@ impl Connection {
             options,
             connector: connector.clone(),
         };
-        let versions = connection.negotiate().await?;
+        let versions = connection.negotiate(expected).await?;
         let _ = connection.versions.set(versions);
         Ok(Arc::new(connection))
     }
 
-    async fn negotiate(&self) -> Result<Vec<(ApiKey, ApiVersionRange)>> {
+    async fn negotiate(&self, expected: Option<(Str, NodeId)>) -> Result<Vec<(ApiKey, ApiVersionRange)>> {
+        let (cluster_id, node_id) = expected.unzip();
         let request = ApiVersionsRequest {
             client_software_name: Str::from_static("strandline"),
             client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
-            ..Default::default()
+            cluster_id,
+            node_id: node_id.unwrap_or(-1),
         };
         let newest = ApiKey::ApiVersions.spec().served.max;
         let (mut version, mut response) = (newest, self.api_versions(&request, newest).await?);

@@ -178,6 +178,8 @@ macro_rules! each_api {
             10_003 QuorumHello                 quorum_hello                 [0-0, flexible 0, between nodes];
             // A request between this implementation's brokers.
             10_004 SchemaRegistry              schema_registry              [0-0, flexible 0, needs (ClusterAction Cluster)];
+            // A request from this implementation's broker-only nodes to the active controller.
+            10_005 QuorumFetch                 quorum_fetch                 [0-0, flexible 0, between nodes];
         }
     };
 }

@@ -111,6 +111,7 @@ fn access(api: ApiKey, version: i16) -> Access {
         | QuorumAppend
         | QuorumSnapshot
         | QuorumHello
+        | QuorumFetch
         | SchemaRegistry => Access::Cluster,
     }
 }

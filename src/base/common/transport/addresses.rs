@@ -31,11 +31,22 @@ pub(super) fn rotated(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Returns the first connection that succeeds, or the last error.
-pub(super) async fn connect_to_any<T, F: Future<Output = io::Result<T>>>(
-    addresses: Vec<SocketAddr>,
+/// Returns the IP address as text, with the zone of a link-local IPv6 address.
+pub(super) fn numeric_host(address: SocketAddr) -> String {
+    match address {
+        SocketAddr::V6(address) if address.scope_id() != 0 => format!("{}%{}", address.ip(), address.scope_id()),
+        _ => address.ip().to_string(),
+    }
+}
+
+/// Returns the first connection that succeeds.
+///
+/// # Errors
+/// The last error, if every address fails.
+pub async fn connect_to_any<A, T, F: Future<Output = io::Result<T>>>(
+    addresses: Vec<A>,
     clock: SharedClock,
-    connect: impl Fn(SocketAddr) -> F,
+    connect: impl Fn(A) -> F,
 ) -> io::Result<T> {
     let mut untried = addresses.into_iter();
     let mut attempts = FuturesUnordered::new();

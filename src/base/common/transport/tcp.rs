@@ -13,7 +13,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
-use super::addresses::{connect_to_any, no_address, rotated};
+use super::addresses::{connect_to_any, no_address, numeric_host, rotated};
 use super::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use crate::clock::SystemClock;
 
@@ -52,6 +52,13 @@ impl TcpTransport {
 impl Transport for TcpTransport {
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         TcpTransport::bind_with(host, port, |connection| Box::new(connection))
+    }
+
+    fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let addresses = rotated(lookup_host((host, 0)).await?.collect());
+            Ok(addresses.into_iter().map(numeric_host).collect())
+        })
     }
 
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {

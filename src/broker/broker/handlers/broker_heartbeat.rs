@@ -38,6 +38,7 @@ pub(super) async fn handle(
         let cluster_time_ms = active_controller.cluster_time().unwrap_or(0);
         return ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
     }
+    active_controller.note_contact(id);
     let beat = BrokerHeartbeatState {
         id,
         epoch: request.broker_epoch,

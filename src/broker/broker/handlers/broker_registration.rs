@@ -38,6 +38,7 @@ pub(super) async fn handle(
         return refuse(ErrorCode::INCONSISTENT_CLUSTER_ID);
     }
     let id = request.broker_id;
+    active_controller.note_contact(id);
     if let Some(url) = bucket::url(&active_controller.node.properties).filter(|_| id != active_controller.node.id) {
         tracing::warn!(broker = id, "rejected a broker: {}", bucket::only_one_broker(&url));
         return refuse(ErrorCode::INVALID_REGISTRATION);

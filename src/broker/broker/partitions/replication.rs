@@ -49,7 +49,7 @@ pub(crate) fn start(
     replicas.start_fetchers(FetcherOptions {
         local: node.id,
         local_epoch: Arc::new(move || local.epoch()),
-        connector: broker_channel.connector().clone(),
+        dialer: broker_channel.dialer().clone(),
         address_of: Arc::new(move |id| broker_channel.address_of(id)),
         shutdown: node.shutdown.clone(),
         fetchers: values.get(key::NUM_REPLICA_FETCHERS),

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::ConfigValues;
 use strandline_connection::{ClientError, ConnectionFactory};
-use strandline_connection::{Connection, ConnectionOptions};
+use strandline_connection::{Connection, ConnectionOptions, NodeDialer};
 use strandline_protocol::{ApiKey, Request, Str};
 use strandline_security::nodes;
 
@@ -30,7 +30,7 @@ type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>
 pub(crate) struct InterBrokerChannel {
     node: Arc<LocalNode>,
     metadata: Arc<ClusterMetadata>,
-    connector: ConnectionFactory,
+    dialer: NodeDialer,
     connections: Mutex<HashMap<(NodeId, ApiKey), InterBrokerConnectionSlot>>,
 }
 
@@ -46,22 +46,22 @@ pub(crate) enum InterBrokerError {
 }
 
 impl InterBrokerChannel {
-    pub(crate) fn new(
-        node: Arc<LocalNode>,
-        metadata: Arc<ClusterMetadata>,
-        connector: ConnectionFactory,
-    ) -> InterBrokerChannel {
-        InterBrokerChannel { node, metadata, connector, connections: Mutex::default() }
+    pub(crate) fn new(node: Arc<LocalNode>, metadata: Arc<ClusterMetadata>, dialer: NodeDialer) -> InterBrokerChannel {
+        InterBrokerChannel { node, metadata, dialer, connections: Mutex::default() }
     }
 
     /// Returns the way to other brokers.
     pub(crate) fn connector(&self) -> &ConnectionFactory {
-        &self.connector
+        self.dialer.connector()
+    }
+
+    pub(crate) fn dialer(&self) -> &NodeDialer {
+        &self.dialer
     }
 
     /// Connects with the certificates and keys of changed configs from now on.
     pub(crate) fn follow(&self, values: &ConfigValues) {
-        if let Err(error) = nodes::follow(&self.connector.security, values) {
+        if let Err(error) = nodes::follow(&self.connector().security, values) {
             tracing::warn!(%error, "could not reload the certificates: the old ones stay in use");
         }
     }
@@ -103,7 +103,7 @@ impl InterBrokerChannel {
             request_timeout: self.node.request_timeout(),
             max_idle: None,
         };
-        let connection = Connection::dial(&self.connector, &host, port, options).await?;
+        let connection = self.dialer.dial(Some(id), &host, port, options).await?;
         *known = Some(connection.clone());
         Ok(connection)
     }

@@ -17,10 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
-use strandline_connection::{ClientError, ConnectionFactory};
-use strandline_connection::{Connection, ConnectionOptions};
+use strandline_config::broker as key;
+use strandline_connection::{ClientError, Connection, ConnectionOptions, NodeDialer};
 use strandline_controller::{QuorumLeadership, QuorumNode};
-use strandline_protocol::{ErrorCode, Request, Str, decode_response, encode_request};
+use strandline_protocol::{ApiKey, ErrorCode, Request, Str, decode_response, encode_request};
 
 use crate::metadata::ClusterMetadata;
 use crate::node::LocalNode;
@@ -54,8 +54,10 @@ pub(crate) struct ControllerChannel {
 /// The connection to the active controller.
 #[derive(Debug)]
 pub(crate) struct ControllerConnection {
-    connector: ConnectionFactory,
-    connection: Mutex<Option<(NodeId, Arc<Connection>)>>,
+    dialer: NodeDialer,
+    connection: Mutex<Option<OpenControllerConnection>>,
+    /// Why the last attempt to connect failed, if it did.
+    last_failure: Mutex<Option<ClientError>>,
     /// Held while a connection is opened, so that requests share one connection. The controller takes the end of the
     /// connection that carried a heartbeat as a hint that the broker is gone.
     opening: tokio::sync::Mutex<()>,
@@ -64,10 +66,19 @@ pub(crate) struct ControllerConnection {
     turn: AtomicUsize,
 }
 
+#[derive(Debug, Clone)]
+struct OpenControllerConnection {
+    controller_id: NodeId,
+    /// Whether the peer has confirmed that it is that controller.
+    is_verified: bool,
+    connection: Arc<Connection>,
+}
+
 impl ControllerConnection {
-    pub(crate) fn new(connector: ConnectionFactory, others: Vec<QuorumNode>) -> ControllerConnection {
+    pub(crate) fn new(dialer: NodeDialer, others: Vec<QuorumNode>) -> ControllerConnection {
         ControllerConnection {
-            connector,
+            dialer,
+            last_failure: Mutex::default(),
             connection: Mutex::default(),
             opening: tokio::sync::Mutex::default(),
             others,
@@ -79,13 +90,14 @@ impl ControllerConnection {
     async fn connection_to(
         &self,
         leader: &QuorumNode,
+        expected_id: Option<NodeId>,
         options: ConnectionOptions,
     ) -> Result<Arc<Connection>, ControllerRequestError> {
         let known = || {
             let known = self.connection.lock().clone();
             known
-                .filter(|(id, connection)| *id == leader.id && connection.is_responsive(PATIENCE))
-                .map(|(_, connection)| connection)
+                .filter(|open| open.controller_id == leader.id && open.connection.is_responsive(PATIENCE))
+                .map(|open| open.connection)
         };
         if let Some(connection) = known() {
             return Ok(connection);
@@ -94,9 +106,21 @@ impl ControllerConnection {
         if let Some(connection) = known() {
             return Ok(connection);
         }
-        let connection = Connection::dial(&self.connector, &leader.host, leader.port, options).await?;
-        *self.connection.lock() = Some((leader.id, connection.clone()));
+
+        let result = self.dialer.dial(expected_id, &leader.host, leader.port, options).await;
+        *self.last_failure.lock() = result.as_ref().err().cloned();
+        let connection = result?;
+        *self.connection.lock() = Some(OpenControllerConnection {
+            controller_id: leader.id,
+            is_verified: expected_id.is_some(),
+            connection: connection.clone(),
+        });
         Ok(connection)
+    }
+
+    /// Drops a connection that a stale name may have led to the wrong node.
+    fn drop_unverified(&self) {
+        self.connection.lock().take_if(|open| !open.is_verified);
     }
 
     fn next(&self) -> Option<QuorumNode> {
@@ -141,8 +165,11 @@ impl ControllerChannel {
         }
         let leader =
             leadership.leader.or_else(|| self.connection.next()).ok_or(ControllerRequestError::NoController)?;
+        // The first registration carries the cluster ID itself, so that a wrong ID fails startup with a precise error.
+        let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
+        let expected_id = leader.known_id().filter(|_| !is_first_registration);
         let asking = async {
-            let connection = self.connection.connection_to(&leader, self.options()).await?;
+            let connection = self.connection.connection_to(&leader, expected_id, self.options()).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, within).await?)
         };
         tokio::select! {
@@ -188,7 +215,7 @@ impl ControllerChannel {
                 };
                 match answer {
                     Ok(response) if !is_refused(&response) => return response,
-                    Ok(_) => {}
+                    Ok(_) => self.connection.drop_unverified(),
                     Err(reason) => tracing::debug!(api = %R::KEY, %reason, "the controller did not respond"),
                 }
                 self.rest().await;
@@ -199,6 +226,26 @@ impl ControllerChannel {
             () = self.node.socket_clock.sleep(within) => Err(ErrorCode::REQUEST_TIMED_OUT),
             () = self.node.shutdown.begun() => Err(ErrorCode::NOT_CONTROLLER),
         }
+    }
+
+    /// Like [`ControllerChannel::ask`], for a heartbeat or a registration. While the response is overdue, the other
+    /// controllers are told, so that an unreachable active controller resigns.
+    pub(crate) async fn ask_or_report<R: Request>(
+        &self,
+        request: &R,
+        is_refused: impl Fn(&R::Response) -> bool,
+    ) -> Result<R::Response, ErrorCode> {
+        let session = Duration::from_millis(self.node.values().get(key::BROKER_SESSION_TIMEOUT_MS).unsigned_abs());
+        tokio::select! {
+            biased;
+            result = self.ask(request, is_refused) => result,
+            never = self.metadata.controller.report_disconnection((session / 8).min(PATIENCE)) => match never {},
+        }
+    }
+
+    /// Returns why the last attempt to connect to a controller failed, if it did.
+    pub(crate) fn last_failure(&self) -> Option<ClientError> {
+        self.connection.last_failure.lock().clone()
     }
 
     /// Sends a request to this node.
@@ -228,7 +275,7 @@ impl ControllerChannel {
         voter: &QuorumNode,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        let connection = Connection::dial(&self.connection.connector, &voter.host, voter.port, self.options()).await?;
+        let connection = self.connection.dialer.dial(voter.known_id(), &voter.host, voter.port, self.options()).await?;
         connection.call(request).await
     }
 
@@ -266,7 +313,7 @@ mod tests {
     #[tokio::test]
     async fn requests_at_once_share_one_connection() {
         let controller = FakeBroker::new(1);
-        let connection = ControllerConnection::new(connector(&controller).0, Vec::new());
+        let connection = ControllerConnection::new(NodeDialer::new(connector(&controller).0, None), Vec::new());
         let leader = QuorumNode { id: 1, directory_id: Uuid::ZERO, host: "fake".to_owned(), port: 9093 };
         let open = || {
             let options = ConnectionOptions {
@@ -275,7 +322,7 @@ mod tests {
                 request_timeout: Duration::from_secs(30),
                 max_idle: None,
             };
-            connection.connection_to(&leader, options)
+            connection.connection_to(&leader, Some(1), options)
         };
         let (one, other) = tokio::join!(open(), open());
         assert!(Arc::ptr_eq(&one.unwrap(), &other.unwrap()));

@@ -6,10 +6,11 @@
 //! probed again. A suspended process accepts the connection and sends nothing: it is alive.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use strandline_connection::{ClientError, ConnectionFactory};
-use strandline_connection::{Connection, ConnectionOptions};
+use strandline_common::ids::NodeId;
+use strandline_connection::{ClientError, ConnectionOptions, NodeDialer};
 use strandline_protocol::Str;
 
 /// How long a listening process may take to respond.
@@ -20,7 +21,8 @@ const REST: Duration = Duration::from_millis(20);
 const NAME: Str = Str::from_static("controller-probe");
 
 /// Returns whether no process listens at `host:port` any more; `false` if that is not certain.
-pub(crate) async fn is_gone(connector: &ConnectionFactory, host: &str, port: u16) -> bool {
+pub(crate) async fn is_gone(dialer: &NodeDialer, id: NodeId, host: &str, port: u16) -> bool {
+    let connector = dialer.connector();
     let asking = async {
         loop {
             let options = ConnectionOptions {
@@ -29,8 +31,7 @@ pub(crate) async fn is_gone(connector: &ConnectionFactory, host: &str, port: u16
                 request_timeout: PATIENCE,
                 max_idle: None,
             };
-            let Err(ClientError::Disconnected { kind, .. }) = Connection::dial(connector, host, port, options).await
-            else {
+            let Err(ClientError::Disconnected { kind, .. }) = dialer.dial(Some(id), host, port, options).await else {
                 return false;
             };
             match kind {
@@ -49,6 +50,13 @@ pub(crate) async fn is_gone(connector: &ConnectionFactory, host: &str, port: u16
     }
 }
 
+/// Returns whether `host` cannot be a stale name of a broker whose last heartbeat came from `source`.
+pub(crate) async fn is_current_host(dialer: &NodeDialer, host: &str, source: Option<IpAddr>) -> bool {
+    let addresses = dialer.resolve(host).await.unwrap_or_default();
+    let is_literal = addresses == [host];
+    is_literal || host == "localhost" || source.is_some_and(|source| addresses.contains(&source.to_string()))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -56,6 +64,7 @@ mod tests {
     use parking_lot::Mutex;
     use strandline_common::clock::ManualClock;
     use strandline_common::transport::{BoxStream, IoFuture, Transport, TransportListener};
+    use strandline_connection::ConnectionFactory;
     use strandline_security::ClientSecurity;
 
     use super::*;
@@ -110,7 +119,8 @@ mod tests {
             tokens: None,
             security: ClientSecurity::default(),
         };
-        let mut looking = std::pin::pin!(is_gone(&connector, "fake", 9092));
+        let dialer = NodeDialer::new(connector, None);
+        let mut looking = std::pin::pin!(is_gone(&dialer, 1, "fake", 9092));
         loop {
             tokio::select! {
                 biased;

@@ -97,6 +97,9 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
         // The full timeout only protects a leader that may still be alive.
         let may_have_leader = core.has_contact() || had_leader && !has_tried;
         let wait = if may_have_leader { election_timeout + jitter } else { max_jitter / 2 + jitter };
+        // A node that brokers could not reach lets the other voters go first.
+        let was_unreachable = core.reachability.lock().is_cooling_down(core.clock.monotonic());
+        let wait = if was_unreachable { wait + 2 * (election_timeout + max_jitter) } else { wait };
 
         tokio::select! {
             biased;

@@ -25,5 +25,7 @@ message! {
         outcome: i8,
         matching: Option<QuorumEntryId>,
         vote: QuorumTerm,
+        /// Whether a broker has just reported to this node that it cannot reach the active controller.
+        has_disconnected_broker: bool [0+] tag 0,
     }
 }

@@ -20,6 +20,10 @@ message! {
         wants_vote: bool,
         /// Whether the sender may have lost entries that it has acknowledged.
         is_stale: bool [0+] tag 0,
+        /// Whether the sender prefers to receive the log through QuorumFetch.
+        wants_fetch: bool [0+] tag 1,
+        /// Whether the sender is a broker that cannot reach the active controller.
+        is_disconnected: bool [0+] tag 2,
     }
 
     /// What the receiver knows of the quorum.
@@ -39,5 +43,7 @@ message! {
         log_end_offset: i64 [0+] tag 2,
         /// The last entry of its log, whether or not it is applied.
         last_entry: Option<QuorumEntryId> [0+] tag 3,
+        /// Whether the sender receives the log through QuorumFetch. Otherwise the leader connects to the sender.
+        accepts_fetch: bool [0+] tag 4,
     }
 }

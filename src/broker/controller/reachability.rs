@@ -1,0 +1,176 @@
+//! Makes a leader that no broker can reach resign, before it fences healthy brokers.
+//!
+//! A leader opens its own connections to the voters, so it keeps its quorum even if nothing can connect to it. Missing
+//! heartbeats do not reveal this, because the brokers may be dead. The evidence therefore comes from the brokers:
+//!
+//! ```text
+//! a broker     whose heartbeat or registration gets no response reports that to all controllers
+//! a follower   passes the report on in its responses to the leader
+//! the leader   resigns if reports persist, no broker contacts it, and the other voters can elect a successor
+//! ```
+//! Dead brokers report nothing, so they are fenced on time and cause no election. A node that has resigned does not do so
+//! again until a broker has reached it or a cooldown has passed, which doubles each time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+
+use super::{Controller, ControllerCore};
+
+/// How often a disconnected broker repeats its report.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_LIFETIME: Duration = Duration::from_secs(1);
+const MIN_COOLDOWN: Duration = Duration::from_secs(60);
+/// For how many election timeouts a leader waits for a successor before it resumes.
+const RESIGNATION_TIMEOUTS: u32 = 16;
+
+/// Whether brokers can reach the leader: a state machine without I/O. Times are on the monotonic clock.
+#[derive(Debug, Default)]
+pub(super) struct LeaderReachability {
+    /// Until when this node passes a broker's report on to the leader.
+    forwards_until: Duration,
+    /// When a broker last contacted this node, or when this node became the active controller.
+    silent_since: Duration,
+    /// The first and the last time of the current series of reports from followers.
+    reports: Option<(Duration, Duration)>,
+    resigned_until: Duration,
+    cooldown: Duration,
+    cooldown_until: Duration,
+}
+
+impl LeaderReachability {
+    pub(super) fn note_disconnected_broker(&mut self, now: Duration) {
+        self.forwards_until = now + REPORT_LIFETIME;
+    }
+
+    pub(super) fn has_disconnected_broker(&self, now: Duration) -> bool {
+        now < self.forwards_until
+    }
+
+    pub(super) fn has_resigned(&self, now: Duration) -> bool {
+        now < self.resigned_until
+    }
+
+    pub(super) fn end_resignation(&mut self) {
+        self.resigned_until = Duration::ZERO;
+    }
+
+    pub(super) fn is_cooling_down(&self, now: Duration) -> bool {
+        now < self.cooldown_until
+    }
+
+    fn note_broker_contact(&mut self, now: Duration) {
+        self.silent_since = now;
+        self.cooldown = Duration::ZERO;
+        self.cooldown_until = Duration::ZERO;
+    }
+
+    /// Records a follower's report, and returns whether the leader should resign.
+    fn note_report(&mut self, max_silence: Duration, now: Duration) -> bool {
+        let series = self.reports.filter(|(_, last)| now < *last + REPORT_LIFETIME);
+        let first = series.map_or(now, |(first, _)| first);
+        self.reports = Some((first, now));
+
+        // When an outage ends, a report may arrive just before the broker's heartbeat.
+        let is_persistent = now >= first + max_silence / 2;
+        is_persistent && now >= self.silent_since + max_silence && !self.is_cooling_down(now)
+    }
+
+    fn resign(&mut self, duration: Duration, now: Duration) {
+        self.resigned_until = now + duration;
+        self.cooldown = (self.cooldown * 2).max(MIN_COOLDOWN);
+        self.cooldown_until = now + self.cooldown;
+    }
+}
+
+impl ControllerCore {
+    /// Returns whether the responsive voters are a majority without this node.
+    fn can_be_replaced(&self) -> bool {
+        let others = self.other_voters();
+        others.iter().filter(|voter| self.answers(voter.id)).count() * 2 > others.len() + 1
+    }
+
+    fn send_disconnection_reports(self: &Arc<Self>) {
+        self.reachability.lock().note_disconnected_broker(self.clock.monotonic());
+        for controller in self.known_controllers() {
+            let core = self.clone();
+            self.spawn_request(async move { core.peers.report_disconnection(&controller).await });
+        }
+    }
+}
+
+impl Controller {
+    /// Records that a broker on another node has sent a heartbeat or a registration to this node.
+    pub fn note_broker_contact(&self) {
+        self.core.reachability.lock().note_broker_contact(self.core.clock.monotonic());
+    }
+
+    /// After `delay`, keeps reporting that this broker cannot reach the active controller, until the future is dropped.
+    pub fn report_disconnection(&self, delay: Duration) -> BoxFuture<'_, std::convert::Infallible> {
+        Box::pin(async move {
+            self.core.clock.sleep(delay).await;
+            loop {
+                if !self.core.leadership.borrow().is_us {
+                    self.core.send_disconnection_reports();
+                }
+                self.core.clock.sleep(REPORT_INTERVAL).await;
+            }
+        })
+    }
+
+    /// Resigns if brokers are alive, but none has reached this node for `max_silence`. Run this future while the node is
+    /// the active controller. It never completes.
+    pub fn resign_when_unreachable(&self, max_silence: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let core = &self.core;
+            core.reachability.lock().silent_since = core.clock.monotonic();
+            loop {
+                core.peers.disconnection_reported.notified().await;
+                let now = core.clock.monotonic();
+                let is_unreachable = core.reachability.lock().note_report(max_silence, now);
+                if is_unreachable && core.can_be_replaced() {
+                    core.reachability.lock().resign(core.timing.election.1 * RESIGNATION_TIMEOUTS, now);
+                }
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the seconds of a ten-minute run at which a leader resigns. The predicates receive tenths of a second.
+    fn resignations(has_report: fn(u64) -> bool, has_contact: fn(u64) -> bool) -> Vec<u64> {
+        let mut state = LeaderReachability::default();
+        let mut seconds = Vec::new();
+        for tick in 0..6_000 {
+            let now = Duration::from_millis(tick * 100);
+            if has_contact(tick) {
+                state.note_broker_contact(now);
+            }
+            if has_report(tick) && state.note_report(Duration::from_secs(4), now) {
+                state.resign(Duration::ZERO, now);
+                seconds.push(now.as_secs());
+            }
+        }
+        seconds
+    }
+
+    #[test]
+    fn resignations_back_off_until_a_broker_makes_contact() {
+        assert_eq!(resignations(|_| true, |_| false), [4, 64, 184, 424]);
+        assert_eq!(resignations(|_| true, |tick| tick == 5_000), [4, 64, 184, 424, 504, 564]);
+    }
+
+    #[test]
+    fn a_leader_that_one_broker_reaches_stays() {
+        assert!(resignations(|_| true, |tick| tick % 20 == 0).is_empty());
+    }
+
+    #[test]
+    fn brief_reports_are_ignored() {
+        assert!(resignations(|tick| tick % 100 < 10, |_| false).is_empty());
+    }
+}
