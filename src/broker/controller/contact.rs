@@ -105,11 +105,6 @@ impl ControllerCore {
 }
 
 impl Controller {
-    /// Returns whether this node is the active controller, or has applied everything that its leader has committed.
-    pub fn is_caught_up(&self) -> bool {
-        self.core.is_caught_up()
-    }
-
     /// Returns the voters besides this node, with their current addresses. It does not wait for the disk.
     pub fn other_voters(&self) -> Vec<QuorumNode> {
         self.core.other_voters().iter().map(|voter| self.core.peers.located(voter)).collect()
