@@ -15,7 +15,7 @@ import pytest
 import strandline as sl
 from support import chaos
 from support.brokers import released_binary
-from support.nodes import Nodes, Ours
+from support.nodes import Nodes, Ours, on_loopback
 from support.soak import IS_SOAK
 from support.traffic import LOAD, traffic
 from support.waiting import until
@@ -35,6 +35,10 @@ class Released(Ours):
     def program(self) -> str:
         """Return the program that it runs next."""
         return super().program() if self.is_upgraded else str(released_binary())
+
+    def listeners(self, votes: bool) -> list[str]:
+        """Return Kafka's usual listeners: a broker-only node has no controller listener."""
+        return super().listeners(votes)[: 2 if votes else 1]
 
 
 @contextmanager
@@ -88,3 +92,32 @@ def test_an_upgrade_node_by_node_loses_nothing_and_causes_no_client_errors(tmp_p
             }
             until("all records were jobs and messages", lambda: jobs == expected == messages)
         chaos.check(nodes, going)
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        pytest.param([3, 0, 1, 2], id="broker first"),
+        pytest.param([0, 1, 2, 3], id="controllers first"),
+        # A repeated step is a downgrade.
+        pytest.param([0, 1, 2, 3, 0, 1, 2, 3], id="and back", marks=pytest.mark.long),
+        pytest.param([0, 1, 2, 3, 3], id="broker back", marks=pytest.mark.long),
+    ],
+)
+def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Path, order: list[int]) -> None:
+    with (
+        chaos.running(tmp_path, Released, places=on_loopback(4), voters=[0, 1, 2]) as nodes,
+        sl.connect(nodes.bootstrap) as client,
+    ):
+        for step, number in enumerate(order):
+            node = nodes.all[number]
+            node.stop()
+            node.is_upgraded = not node.is_upgraded
+            nodes.start(node)
+            chaos.until_in_sync(nodes)
+
+            # The write is acknowledged only if every node has learned of the topic.
+            topic = f"step-{step}"
+            client.create_topic(topic, 1, 4, config={"min.insync.replicas": 4})
+            with client.producer() as producer:
+                assert producer.send(topic, "record").result().offset == 0

@@ -37,7 +37,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) async fn connect(wires: &Arc<Wires>, node: NodeId) -> Client {
-        Client { wires: wires.clone(), stream: wires.of(CLIENTS).connect("", client_port(node)).await.unwrap() }
+        let host = wires.addressing().address_of(node).to_string();
+        Client { wires: wires.clone(), stream: wires.of(CLIENTS).connect(&host, client_port(node)).await.unwrap() }
     }
 
     async fn send<R: Request>(&mut self, request: &R) {

@@ -10,11 +10,14 @@
 //! | it heals | within a minute after an outage each ISR is full, without any new traffic. Then each partition takes a write |
 //! | no older state | no response shows an older end offset than the one before it on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and refers its clients, but the loss of the controllers stops nobody ([`replaced_leaders`]) |
+//! | Kafka's network is enough | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed repeats the faults but not each
 //! event. `STRANDLINE_OUTAGES` is the number of seeds.
 
+mod addressing;
 mod clients;
+mod pod_networks;
 mod replaced_leaders;
 mod wires;
 
@@ -43,6 +46,37 @@ const CATCHING_UP: usize = 5_000;
 /// How long a leader may take to repeat an ISR request that failed, in milliseconds.
 const NEXT_CHECK: usize = 16_000;
 
+fn simulate(scenario: impl Future<Output = Cluster>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    runtime.block_on(async { join_all(scenario.await.brokers.into_iter().map(RunningBroker::kill)).await });
+}
+
+/// Returns the settings that a Kafka node would have. The nodes in `REPLICAS` are brokers.
+fn node_settings(wires: &Arc<Wires>, id: NodeId, voter_ids: &[NodeId]) -> BrokerSettings {
+    let mut roles = Vec::new();
+    let mut listeners = Vec::new();
+    if REPLICAS.contains(&id) {
+        roles.push("broker");
+        listeners.push(format!("PLAINTEXT://node-{id}:{}", client_port(id)));
+    }
+    if voter_ids.contains(&id) {
+        roles.push("controller");
+        listeners.push(format!("CONTROLLER://node-{id}:{}", controller_port(id)));
+    }
+    let voters: Vec<_> = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id))).collect();
+
+    let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.of(id));
+    let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
+    settings.set("process.roles", &roles.join(","));
+    settings.set("listeners", &listeners.join(","));
+    settings.set("controller.listener.names", "CONTROLLER");
+    settings.set("controller.quorum.voters", &voters.join(","));
+    settings.set("node.id", &id.to_string());
+    settings.set("log.dirs", "/data");
+    settings.set("min.insync.replicas", &MIN_IN_SYNC.to_string());
+    settings
+}
+
 struct Cluster {
     wires: Arc<Wires>,
     brokers: Vec<RunningBroker>,
@@ -50,25 +84,14 @@ struct Cluster {
 
 impl Cluster {
     async fn start(seed: u64, voter_ids: &[NodeId]) -> Cluster {
-        let wires = Wires::new(seed);
-        let voters = voter_ids.iter().map(|id| format!("{id}@node-{id}:{}", controller_port(*id)));
-        let voters = voters.collect::<Vec<_>>().join(",");
-        let start = |id: NodeId| {
-            let settings = BrokerSettings::new().in_cluster("outages").with_transport(wires.of(id));
-            let mut settings = settings.with_file_system(Arc::new(MemoryFs::new()));
-            let (clients, controllers) = (client_port(id), controller_port(id));
-            settings.set("listeners", &format!("PLAINTEXT://node-{id}:{clients},CONTROLLER://node-{id}:{controllers}"));
-            settings.set("controller.listener.names", "CONTROLLER");
-            settings.set("controller.quorum.voters", &voters);
-            if !voter_ids.contains(&id) {
-                settings.set("process.roles", "broker");
-            }
-            settings.set("node.id", &id.to_string());
-            settings.set("log.dirs", "/data");
-            settings.set("min.insync.replicas", &MIN_IN_SYNC.to_string());
-            Box::pin(RunningBroker::start(settings))
-        };
-        let brokers = join_all(REPLICAS.map(start)).await.into_iter().map(Result::unwrap).collect();
+        Cluster::start_on(Wires::new(seed), voter_ids).await
+    }
+
+    /// Starts the brokers, and a dedicated controller for each other voter.
+    async fn start_on(wires: Arc<Wires>, voter_ids: &[NodeId]) -> Cluster {
+        let ids: BTreeSet<NodeId> = REPLICAS.iter().chain(voter_ids).copied().collect();
+        let start = |id| Box::pin(RunningBroker::start(node_settings(&wires, id, voter_ids)));
+        let brokers = join_all(ids.into_iter().map(start)).await.into_iter().map(Result::unwrap).collect();
         Client::connect(&wires, 0).await.create_topic(PARTITIONS).await;
         Cluster { wires, brokers }
     }

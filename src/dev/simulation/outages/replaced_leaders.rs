@@ -2,22 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
-use strandline_cluster::RunningBroker;
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
-use super::Cluster;
 use super::clients::Client;
 use super::wires::{Link, pass};
+use super::{Cluster, simulate};
 use crate::REPLICAS;
 
 const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-
-fn simulate(scenario: impl Future<Output = Cluster>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-    runtime.block_on(async { join_all(scenario.await.brokers.into_iter().map(RunningBroker::kill)).await });
-}
 
 fn links_of(node: NodeId) -> BTreeSet<Link> {
     REPLICAS.into_iter().filter(|other| *other != node).flat_map(|other| [(node, other), (other, node)]).collect()

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use strandline_common::clock::SystemClock;
@@ -15,6 +15,8 @@ use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transpo
 use strandline_log::fs::memory::choices;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
+
+use super::addressing::{Addressing, node_at};
 
 /// How many bytes a connection buffers in each direction.
 const BUFFER: usize = 1 << 16;
@@ -26,6 +28,10 @@ const LONGEST_PAUSE: usize = 120_000;
 
 /// The sender and the receiver of a link.
 pub(super) type Link = (NodeId, NodeId);
+/// The client and the server of a connection.
+type Endpoints = (Ipv4Addr, SocketAddrV4);
+/// An incoming connection and its client.
+type Incoming = (BoxStream, SocketAddr);
 
 /// Returns the port of a node for clients. The last two digits of each port are the id of its node.
 pub(super) fn client_port(node: NodeId) -> u16 {
@@ -44,7 +50,8 @@ pub(super) async fn pass(millis: usize) {
 
 /// All links.
 pub(super) struct Wires {
-    listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<BoxStream>>>,
+    listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
+    addressing: Mutex<Addressing>,
     cut: Mutex<BTreeSet<Link>>,
     choose: Mutex<Box<dyn FnMut(usize) -> usize + Send>>,
 }
@@ -52,7 +59,7 @@ pub(super) struct Wires {
 impl Wires {
     pub(super) fn new(seed: u64) -> Arc<Wires> {
         let choose = Mutex::new(Box::new(choices(seed)) as Box<_>);
-        Arc::new(Wires { listeners: Mutex::default(), cut: Mutex::default(), choose })
+        Arc::new(Wires { listeners: Mutex::default(), addressing: Mutex::default(), cut: Mutex::default(), choose })
     }
 
     /// Returns a random number below `count`.
@@ -65,26 +72,50 @@ impl Wires {
         *self.cut.lock().unwrap() = links;
     }
 
+    pub(super) fn addressing(&self) -> MutexGuard<'_, Addressing> {
+        self.addressing.lock().unwrap()
+    }
+
+    /// Returns every port that a node has ever bound.
+    pub(super) fn bound_ports(&self) -> BTreeSet<u16> {
+        self.listeners.lock().unwrap().keys().copied().collect()
+    }
+
+    async fn look_up(&self, host: &str) -> io::Result<Ipv4Addr> {
+        if let Ok(address) = host.parse() {
+            return Ok(address);
+        }
+        let (delay, result) = self.addressing().look_up(host);
+        pass(delay).await;
+        result
+    }
+
     /// Returns the transport of a node.
     pub(super) fn of(self: &Arc<Self>, node: NodeId) -> SharedTransport {
         Arc::new(Interface { wires: self.clone(), node })
     }
 
     /// Waits until a packet has passed a link. `pause` is the time until it is sent again for the first time.
-    async fn cross(&self, link: Link, mut pause: usize) {
+    async fn cross(&self, link: Link, (client, server): Endpoints, mut pause: usize) {
         pass(self.one_of(4)).await;
-        while self.cut.lock().unwrap().contains(&link) {
+        while self.cut.lock().unwrap().contains(&link) || self.addressing().drops(client, server) {
             pass(pause).await;
             pause = LONGEST_PAUSE.min(2 * pause);
         }
     }
 
     /// Carries one direction of a connection, and its end.
-    async fn carry(self: Arc<Self>, link: Link, mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+    async fn carry(
+        self: Arc<Self>,
+        link: Link,
+        endpoints: Endpoints,
+        mut from: ReadHalf<DuplexStream>,
+        mut to: WriteHalf<DuplexStream>,
+    ) {
         let mut buffer = vec![0; BUFFER];
         loop {
             let count = from.read(&mut buffer).await.unwrap_or(0);
-            self.cross(link, RETRANSMIT + self.one_of(20)).await;
+            self.cross(link, endpoints, RETRANSMIT + self.one_of(20)).await;
             if count == 0 || to.write_all(&buffer[..count]).await.is_err() {
                 let _ = to.shutdown().await;
                 return;
@@ -112,17 +143,29 @@ impl Transport for Interface {
         Box::pin(async { Ok(listener) })
     }
 
-    fn connect<'a>(&'a self, _: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
+    fn resolve<'a>(&'a self, host: &'a str) -> IoFuture<'a, Vec<String>> {
+        Box::pin(async move { Ok(vec![self.wires.look_up(host).await?.to_string()]) })
+    }
+
+    fn connect<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, BoxStream> {
         Box::pin(async move {
-            let (wires, other) = (&self.wires, NodeId::from(port % 100));
-            wires.cross((self.node, other), RECONNECT).await;
-            wires.cross((other, self.node), RECONNECT).await;
+            let wires = &self.wires;
+            let server = wires.look_up(host).await?;
+            let other = node_at(server);
+            // A stale name reaches the same kind of listener on another node.
+            let port = port - port % 100 + u16::try_from(other).unwrap();
+            let client = wires.addressing().address_of(self.node);
+            let endpoints = (client, SocketAddrV4::new(server, port));
+
+            wires.cross((self.node, other), endpoints, RECONNECT).await;
+            wires.cross((other, self.node), endpoints, RECONNECT).await;
             let ((ours, near), (theirs, far)) = (tokio::io::duplex(BUFFER), tokio::io::duplex(BUFFER));
             let listener = wires.listeners.lock().unwrap().get(&port).cloned();
-            listener.and_then(|it| it.send(Box::new(theirs)).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let incoming: Incoming = (Box::new(theirs), SocketAddr::from((client, 1)));
+            listener.and_then(|listener| listener.send(incoming).ok()).ok_or(io::ErrorKind::ConnectionRefused)?;
             let ((from_near, to_near), (from_far, to_far)) = (tokio::io::split(near), tokio::io::split(far));
-            tokio::spawn(wires.clone().carry((self.node, other), from_near, to_far));
-            tokio::spawn(wires.clone().carry((other, self.node), from_far, to_near));
+            tokio::spawn(wires.clone().carry((self.node, other), endpoints, from_near, to_far));
+            tokio::spawn(wires.clone().carry((other, self.node), endpoints, from_far, to_near));
             Ok(Box::new(ours) as BoxStream)
         })
     }
@@ -131,7 +174,7 @@ impl Transport for Interface {
 #[derive(Debug)]
 struct Port {
     port: u16,
-    streams: tokio::sync::Mutex<mpsc::UnboundedReceiver<BoxStream>>,
+    streams: tokio::sync::Mutex<mpsc::UnboundedReceiver<Incoming>>,
 }
 
 impl TransportListener for Port {
@@ -145,8 +188,8 @@ impl TransportListener for Port {
 
     fn accept(&self) -> IoFuture<'_, (BoxStream, SocketAddr)> {
         Box::pin(async move {
-            let stream = self.streams.lock().await.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?;
-            Ok((stream, SocketAddr::from(([127, 0, 0, 1], 1))))
+            let incoming = self.streams.lock().await.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?;
+            Ok(incoming)
         })
     }
 }
