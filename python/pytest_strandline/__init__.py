@@ -176,7 +176,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     _TESTS[item.config] = item
     if (run := _RUNS.get(item.config)) is None:
         return
-    from strandline.testing import _is_down
+    from strandline.testing._health import is_down
 
     run.has_failed = False
     spec = _options.spec(item)
@@ -186,7 +186,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
     if not (cluster and _uses_kafka(item)):
         run.before = set()
-    elif not _is_down(cluster):
+    elif not is_down(cluster):
         run.before = set(cluster.admin().list_topics())
 
 
@@ -362,7 +362,8 @@ def _topics_of(item: pytest.Item, run: _Run) -> str:
     """Report the records in the topics that a test, or the code it called, created."""
     from strandline import Cluster
     from strandline.errors import KafkaError
-    from strandline.testing import _is_down, report
+    from strandline.testing import report
+    from strandline.testing._health import is_down
 
     factory = next(iter(run.factories.get(item.nodeid, [])), None)
     fixtures = getattr(item, "funcargs", {})
@@ -375,7 +376,7 @@ def _topics_of(item: pytest.Item, run: _Run) -> str:
     topics = [topic.name for topic in factory.made] if factory else []
     try:
         admin = cluster.admin()
-        if _is_down(cluster):
+        if is_down(cluster):
             return "could not be read: no broker is running"
         topics += sorted(set(admin.list_topics()) - run.before)
     except KafkaError as error:

@@ -14,7 +14,8 @@ import pytest
 
 import strandline as sl
 from pytest_strandline import _options
-from strandline.testing import ClusterSpec, _is_open
+from strandline.testing import ClusterSpec
+from strandline.testing._health import is_open
 
 if TYPE_CHECKING:
     from strandline import Cluster
@@ -75,7 +76,7 @@ class Listening:
 
     def running(self) -> Cluster | None:
         """Return the result of `cluster`, unless a test has closed it."""
-        return cast("Cluster", self._cluster) if self._cluster is not None and _is_open(self._cluster) else None
+        return cast("Cluster", self._cluster) if self._cluster is not None and is_open(self._cluster) else None
 
     def cluster(self) -> Cluster:
         """Return the cluster. That of another process is a `Client`, which has the methods that the fixtures need."""
