@@ -290,7 +290,7 @@ class ScanConversions:
 
     @older_names(where="path")
     def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Any) -> int:
-        """Write the scan to a Parquet file, one batch at a time.
+        """Write the scan to a Parquet file, one row group (about 65,000 rows or 64 MB) at a time.
 
         The write is atomic: if it fails, any existing file is left unchanged.
 

@@ -16,10 +16,16 @@ from typing import TYPE_CHECKING, Any
 from strandline._base.arguments import convert
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
+
+    import pyarrow
 
     from strandline._base.progress import Progress
-    from strandline._strandline import NativeScan
+    from strandline._strandline import NativeBatch, NativeScan
+
+# A row group ends at either limit. Each one adds metadata for every column, so small ones make a file large and slow.
+_GROUP_ROWS = 1 << 16
+_GROUP_BYTES = 64 << 20
 
 
 def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, Any]) -> int:
@@ -50,11 +56,32 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
     batches = scan.batches(False, whole=whole)
     schema = for_parquet(pa.Table.from_batches([], reading.schema(scan))).schema
     with parquet.ParquetWriter(file, schema, **options) as writer:
-        for batch in reported(batches, progress, scan.topic):
-            made = for_parquet(pa.Table.from_batches([pa.record_batch(batch)]))
-            writer.write_table(made)
-            rows += made.num_rows
+        for group in _row_groups(reported(batches, progress, scan.topic)):
+            writer.write_table(group)
+            rows += group.num_rows
+            # Free it before the next group is read.
+            del group
     return None if batches.outgrown else rows
+
+
+def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pyarrow.Table]:
+    """Combine batches into one table per row group."""
+    import pyarrow as pa
+
+    from strandline.scan._arrays import for_parquet
+
+    tables = []
+    rows = size = 0
+    for batch in map(pa.record_batch, batches):
+        tables.append(for_parquet(pa.Table.from_batches([batch])))
+        rows += batch.num_rows
+        size += batch.get_total_buffer_size()
+        if rows >= _GROUP_ROWS or size >= _GROUP_BYTES:
+            yield pa.concat_tables(tables)
+            tables = []
+            rows = size = 0
+    if tables:
+        yield pa.concat_tables(tables)
 
 
 @contextmanager

@@ -29,6 +29,9 @@ use super::Failure;
 
 /// The number of rows in a batch that is read.
 const ROWS: usize = 8192;
+/// A written row group ends at either limit.
+const GROUP_ROWS: usize = 1 << 16;
+const GROUP_BYTES: usize = 64 << 20;
 /// The Julian number of the first day of 1970.
 const JULIAN_1970: i64 = 2_440_588;
 
@@ -104,7 +107,7 @@ fn with_children(kind: &DataType, mut change: impl FnMut(&FieldRef) -> FieldRef)
     }
 }
 
-/// Turns batches into the bytes of a file, with a row group for each batch.
+/// Turns batches into the bytes of a file.
 ///
 /// A file is valid as soon as it has a footer, so only [`Writer::finish`] returns that.
 pub(super) struct Writer {
@@ -125,7 +128,9 @@ impl Writer {
     /// Adds a batch, and returns the next bytes of the file.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<Vec<u8>, Failure> {
         self.file.write(&converted_batch(batch, &self.schema)?)?;
-        self.file.flush()?;
+        if self.file.in_progress_rows() >= GROUP_ROWS || self.file.in_progress_size() >= GROUP_BYTES {
+            self.file.flush()?;
+        }
         Ok(std::mem::take(self.file.inner_mut()))
     }
 

@@ -157,3 +157,24 @@ def test_a_scan_is_written_as_pyarrow_writes_it(cluster: sl.Cluster, topic: sl.T
     written, expected = pq.read_table(pa.BufferReader(done.stdout)), pq.read_table(tmp_path / "t.parquet")
     assert written.to_pylist() == expected.to_pylist()
     assert end == "earliest" or written.schema.types == expected.schema.types
+
+
+def test_wide_rows_are_combined_into_large_row_groups(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    table = pa.table({"n": range(700), "text": ["x" * 10_000] * 700})
+    with cluster.producer() as producer:
+        producer.send_table(topic, table)
+    scan = topic.scan(value_format="json", columns=table.column_names)
+    assert len(list(scan.to_batches())) > 2
+
+    path = tmp_path / "t.parquet"
+    scan.write_parquet(path)
+    assert pq.read_metadata(path).num_row_groups == 1
+    done = run(cluster, "scan", topic.name, "--value-format", "json", "--format", "parquet")
+    assert pq.read_metadata(pa.BufferReader(done.stdout)).num_row_groups == 1
+
+    monkeypatch.setattr("strandline.scan._parquet._GROUP_BYTES", 4 << 20)
+    assert scan.write_parquet(path) == 700
+    assert pq.read_metadata(path).num_row_groups == 2
+    assert pq.read_table(path).to_pylist() == table.to_pylist()
