@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     import pyarrow
 
-    from strandline._strandline import NativeBatch, NativeScan
+    from strandline._strandline import NativeBatch, NativeBatches, NativeScan
 
 # The largest scan that is read once more to fix its types for queries.
 _CHECKED_BYTES = 256 << 20
@@ -63,15 +63,28 @@ def held_for_queries(scan: NativeScan) -> tuple[NativeScan, pyarrow.Table | None
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return scan, None
     module = needs("pyarrow", "sql")
-    reader, held, size = scan.batches(False, whole=True), [], 0
-    for batch in map(module.record_batch, reader):
-        size += batch.get_total_buffer_size()
-        held.append(batch)
-        if size > _CHECKED_BYTES:
-            held.clear()
+    reader = scan.batches(False, whole=True)
+    held = _hold_if_small(reader)
     if reader.outgrown:
         return scan.widened(), None
-    return scan, module.Table.from_batches(held, schema(scan)) if size <= _CHECKED_BYTES else None
+    return scan, None if held is None else module.Table.from_batches(held, schema(scan))
+
+
+def _hold_if_small(reader: NativeBatches) -> list[pyarrow.RecordBatch] | None:
+    """Read all batches, and return them unless they need too much memory."""
+    held = []
+    size = 0
+    for batch in map(needs("pyarrow", "sql").record_batch, reader):
+        held.append(batch)
+        size += batch.get_total_buffer_size()
+        # A compressed topic can be many times its stored size, so extrapolate instead of filling the limit first.
+        done, total = reader.progress
+        expected_size = max(size, size * total // max(done, 1))
+        if size > _CHECKED_BYTES // 8 and expected_size > _CHECKED_BYTES:
+            held.clear()
+            deque(reader, maxlen=0)
+            return None
+    return held
 
 
 def _placeholder_rows(count: int) -> pyarrow.Table:

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_record::batches;
+use strandline_log::DECOMPRESSED_LIMIT;
+use strandline_record::{Batch, batches};
 
 use super::ScanError;
 use super::rows::ArrowRowsBuilder;
@@ -38,6 +39,24 @@ impl ParallelDecodeCapacity {
     }
 }
 
+/// Estimates decompressed sizes, from the compression ratio of the first compressed batch.
+#[derive(Default)]
+pub(super) struct BatchSizeEstimator {
+    ratio: Option<usize>,
+}
+
+impl BatchSizeEstimator {
+    fn decompressed_size(&mut self, batch: &Batch<'_>) -> usize {
+        let stored = batch.size_in_bytes();
+        if !batch.is_compressed() {
+            return stored;
+        }
+        // A damaged batch is reported when it is decoded.
+        let measure = || batch.body(DECOMPRESSED_LIMIT).map_or(1, |body| (body.as_bytes().len() / stored).max(1));
+        stored.saturating_mul(*self.ratio.get_or_insert_with(measure))
+    }
+}
+
 impl PartitionBatchRange {
     pub(super) fn add_to(mut self, rows: &mut ArrowRowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
@@ -45,14 +64,18 @@ impl PartitionBatchRange {
 
     /// Keeps the record batches that use up the room, and returns the others. A slice with aborted transactions stays
     /// whole, because their markers decide about the batches after them. So does a damaged one, whose reader reports it.
-    pub(super) fn split_off(&mut self, room: &mut ParallelDecodeCapacity) -> Option<PartitionBatchRange> {
+    pub(super) fn split_off(
+        &mut self,
+        room: &mut ParallelDecodeCapacity,
+        sizes: &mut BatchSizeEstimator,
+    ) -> Option<PartitionBatchRange> {
         let mut kept = 0;
         for batch in batches(&self.bytes).map_while(Result::ok) {
             if room.is_used() && self.aborted.is_none() {
                 break;
             }
             kept += batch.size_in_bytes();
-            room.bytes = room.bytes.saturating_sub(batch.size_in_bytes());
+            room.bytes = room.bytes.saturating_sub(sizes.decompressed_size(&batch));
             room.rows = room.rows.saturating_sub(usize::try_from(batch.record_count()).unwrap_or(0));
         }
         if !room.is_used() || self.aborted.is_some() || kept == self.bytes.len() {

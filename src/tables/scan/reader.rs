@@ -17,7 +17,7 @@ use strandline_record::batches;
 
 use super::column::compacted;
 use super::decode_failures::DecodeWarnings;
-use super::parallel::{self, ParallelDecodeCapacity, PartitionBatchRange};
+use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::ranges::open_ranges;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::scan::{BATCH_ROWS, TopicScan};
@@ -30,7 +30,7 @@ use super::{ScanError, monitor};
 
 /// About how many bytes are collected for one record batch.
 const BATCH_BYTES: usize = 32 << 20;
-/// About how many bytes of the log a thread decodes to one record batch.
+/// About how many decompressed bytes a thread decodes to one record batch.
 const PART_BYTES: usize = 2 << 20;
 /// How many such parts are collected for each thread. With more, a thread waits less for the others.
 const PARTS_PER_THREAD: usize = 4;
@@ -405,11 +405,12 @@ impl ScanReader {
     /// Collects parts for all threads, and decodes them. An error of the source follows the parts before it.
     fn decode_parts(&mut self) {
         let (mut parts, mut error) = (Vec::new(), None);
+        let mut sizes = BatchSizeEstimator::default();
         let mut bytes = 0;
         let max_bytes = if self.source.is_local() { usize::MAX } else { REMOTE_BYTES - PART_BYTES };
         while error.is_none() && parts.len() < PARTS_PER_THREAD * parallel::threads() && bytes < max_bytes {
             let mut part = Vec::new();
-            error = self.fill(&mut part).err();
+            error = self.fill(&mut part, &mut sizes).err();
             if part.is_empty() {
                 break;
             }
@@ -431,12 +432,12 @@ impl ScanReader {
     }
 
     /// Adds the next record batches to a part, until it is full.
-    fn fill(&mut self, part: &mut Vec<PartitionBatchRange>) -> Result<(), ScanError> {
+    fn fill(&mut self, part: &mut Vec<PartitionBatchRange>, sizes: &mut BatchSizeEstimator) -> Result<(), ScanError> {
         let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: self.batch_rows.max(BATCH_ROWS) };
         while !room.is_used()
             && let Some(mut slice) = self.next_chunk()?
         {
-            self.rest = slice.split_off(&mut room);
+            self.rest = slice.split_off(&mut room, sizes);
             part.push(slice);
         }
         Ok(())

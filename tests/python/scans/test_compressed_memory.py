@@ -1,0 +1,60 @@
+"""The memory limits of scans and queries apply to decompressed data."""
+
+import pyarrow as pa
+import pytest
+
+import strandline as sl
+from strandline.scan import _reading as reading
+
+ROWS = 2000
+
+
+@pytest.fixture(scope="module")
+def compressed(cluster: sl.Cluster) -> sl.Topic:
+    """A topic that stores 20 MB of JSON in less than 1 MB. One record has a field that the sample misses."""
+    topic = cluster.create_topic("highly_compressed")
+    with cluster.producer(compression_type="zstd", batch_size=500_000, linger_ms=60_000) as producer:
+        for number in range(ROWS):
+            rare = {"rare": True} if number == 700 else {}
+            producer.send(topic, {"text": "x" * 10_000, **rare})
+            if number % 20 == 19:
+                producer.flush()
+    return topic
+
+
+def test_batches_are_limited_by_their_decompressed_size(compressed: sl.Topic) -> None:
+    batches = list(compressed.scan(value_format="json", columns=["text"]).to_batches())
+    assert sum(batch.num_rows for batch in batches) == ROWS
+    assert max(batch.nbytes for batch in batches) < 3 << 20
+
+
+def test_a_query_checks_a_large_compressed_topic_without_holding_it(
+    cluster: sl.Cluster, compressed: sl.Topic, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reading, "_CHECKED_BYTES", 8 << 20)
+    _, held = reading.held_for_queries(compressed.scan(value_format="json", columns=["text"])._native)
+    assert held is None
+    assert cluster.sql(f"SELECT length(text) FROM {compressed.name} WHERE rare").fetchall() == [(10_000,)]
+
+
+def test_batches_are_released_long_before_they_fill_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Reader:
+        progress = (0, 1000)
+
+        def __iter__(self) -> "Reader":
+            return self
+
+        def __next__(self) -> pa.RecordBatch:
+            done, total = self.progress
+            if done == total:
+                raise StopIteration
+            self.progress = (done + 1, total)
+            growth.append(pa.total_allocated_bytes() - baseline)
+            return pa.record_batch({"n": range(1024)})
+
+    growth: list[int] = []
+    baseline = pa.total_allocated_bytes()
+    monkeypatch.setattr(reading, "_CHECKED_BYTES", 4 << 20)
+    assert reading._hold_if_small(Reader()) is None  # type: ignore[arg-type]
+    assert len(growth) == 1000
+    assert max(growth) < 1 << 20
