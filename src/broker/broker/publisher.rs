@@ -260,7 +260,11 @@ impl MetadataPublisher {
                     reports |= partition.needs_recovery();
                     let id = || TopicPartition::new(topic.name.as_str(), index);
                     let is_compared = partition.needs_recovery() && self.partitions.replicas.has(&id());
-                    follows || is_compared || self.partitions.replicas.get(&topic.name, index).is_some()
+                    let is_open = self.partitions.replicas.get(&topic.name, index).is_some();
+                    if partition.leader == self.node.id && !is_open {
+                        self.partitions.replicas.record_election(id(), partition.leader_epoch);
+                    }
+                    follows || is_compared || is_open
                 };
                 if concerns { self.partitions.spec(image, &topic.name, index) } else { None }
             });

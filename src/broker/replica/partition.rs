@@ -173,6 +173,7 @@ impl Partition {
         let effects = if spec.leader == spec.local {
             if has_new_leader_epoch {
                 inner.log.assign_leader_epoch(spec.leader_epoch);
+                self.record_election(&mut inner, spec);
             }
 
             let metadata = LeaderAndIsr {
@@ -191,7 +192,6 @@ impl Partition {
                     effects
                 }
                 ReplicaRole::Following => {
-                    self.record_election(&mut inner, spec);
                     let offsets = (self.high_watermark(), self.committable(inner.log.log_end_offset()));
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) =

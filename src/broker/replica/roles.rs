@@ -80,13 +80,9 @@ impl ReplicaManager {
         let leads = spec.leader == spec.local;
         let partition = match self.get(&spec.id.topic, spec.id.partition) {
             Some(partition) => partition,
-            // The partition was not used yet. It is opened as the leader's replica on first use.
-            None if leads => {
-                self.shared_state.election_times.record(&spec, self.clock.now());
-                return Ok(());
-            }
-            // If no replica is in sync, the next leader may be elected by the ends of the logs.
-            None if spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
+            // The partition was not used yet. It is opened as the leader's replica on first use. If no replica is
+            // in sync, the next leader may be elected by the ends of the logs.
+            None if leads || spec.leader < 0 && !(spec.isr.is_empty() && self.has(&spec.id)) => return Ok(()),
             None if self.defers(&spec) => return Ok(()),
             None => self.open_blocking(spec.clone())?,
         };

@@ -287,6 +287,20 @@ def test_a_batch_that_overtakes_retries_after_a_failover_gets_a_retriable_error(
         assert numbers(cluster) == [0, 1, 2, 3]
 
 
+@pytest.mark.parametrize(("elapsed", "errors"), [("59s", [NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS, 0]), ("60s", [0])])
+def test_an_unknown_producer_retries_only_shortly_after_a_leader_change(
+    tmp_path: Path, elapsed: str, errors: list[int]
+) -> None:
+    with sl.Cluster(tmp_path, clock="manual") as cluster:
+        cluster.create_topic("orders")
+        [broker] = cluster.brokers
+        broker.kill()
+        broker.start()
+        # The log is opened only by the first batch.
+        cluster.clock.advance(elapsed)
+        assert [send_batch(cluster, broker.id, 5)[0] for _ in errors] == errors
+
+
 def logged(broker: sl.Broker, text: str) -> int:
     return sum(text in line for line in broker.log)
 
