@@ -130,7 +130,8 @@ soak: export STRANDLINE_TIMES = $(TIMES)
 soak: TIMEOUT := 7200
 soak: $(INSTALLED) $(DUCKDB) $(VENV)/.big-data $(RELEASED) $(MIRROR_MAKER) $(OLD_KAFKA) peers ## run the tests that are too long for CI: more seeds, longer faults, other platforms
 	@echo "soak: to repeat these seeds, run make soak TIMES=$(TIMES) STRANDLINE_FIRST_SEED=$$STRANDLINE_FIRST_SEED"
-	status=0; $(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
+	status=0; packaging/install.sh kubernetes || status=1; \
+	$(call pytest,long or soak) || status=1; $(PYTEST) -m alone || status=1; \
 	PROPTEST_CASES=$$((128 * $(TIMES))) $(MAKE) --no-print-directory test-rust PROPTEST_RNG_SEED=$$STRANDLINE_FIRST_SEED || status=1; \
 	$(MAKE) --no-print-directory --keep-going doc macos windows test-portable test-postgres licenses workflows || status=1; exit $$status
 

@@ -74,6 +74,7 @@ nav:
       - deployment/standalone-broker.md
       - deployment/docker.md
       - deployment/replicated-clusters.md
+      - deployment/kubernetes.md
       - deployment/object-storage.md
       - deployment/tiered-storage.md
       - deployment/migrating-from-kafka.md

@@ -6,6 +6,7 @@
 #   install.sh released COMMIT FILE  the binary of an earlier commit
 #   install.sh peers                 Apache Kafka, franz-go, Kerberos and SeaweedFS, as far as this machine can install them
 #   install.sh postgres VERSION      that version of PostgreSQL
+#   install.sh kubernetes            kube-apiserver and etcd
 #   install.sh system [wine]         Debian's packages
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -111,8 +112,18 @@ postgres() {
   micromamba create -q -y -p "$PWD/$folder" -c conda-forge "postgresql=$1" >/dev/null
 }
 
+kubernetes() {
+  local folder=.peers/kubernetes
+  if [ -x $folder/bin/kube-apiserver ]; then return; fi
+  if has micromamba; then
+    micromamba create -q -y -p "$PWD/$folder" --override-channels -c conda-forge kubernetes-server=1.34 etcd >/dev/null
+  else
+    echo "kubernetes: micromamba is not installed, so the validation of the manifest is skipped"
+  fi
+}
+
 system() {
-  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql) missing=()
+  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql iproute2 procps) missing=()
   has java || packages+=(default-jdk-headless)
   has mvn || packages+=(maven)
   [ "${1:-}" != wine ] || packages+=(wine wine64 gcc-mingw-w64-x86-64-win32)
@@ -135,6 +146,6 @@ system() {
 }
 
 case ${1:-} in
-  venv | package | released | peers | postgres | system) "$@" ;;
-  *) sed -n '2,9s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
+  venv | package | released | peers | postgres | kubernetes | system) "$@" ;;
+  *) sed -n '2,10s/^# \?//p' packaging/install.sh >&2 && exit 2 ;;
 esac

@@ -55,6 +55,7 @@ FIRST = (
     ("peers/cluster/test_network_and_disk_faults.py",),
     ("peers/cluster/test_operating_procedures.py",),
     ("soak/test_upgrade.py",),
+    ("peers/cluster/test_kubernetes.py",),
     ("peers/cluster/test_chaos.py",),
     ("peers/clients/test_kafka_streams.py",),
     (

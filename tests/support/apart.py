@@ -103,10 +103,11 @@ class Network:
         run("ip", "link", "add", "strand", "type", "bridge")
         run("ip", "address", "add", "10.77.0.254/24", "dev", "strand")
         run("ip", "link", "set", "strand", "up")
-        self.places = [self._place(number) for number in range(count)]
+        self.places = [self.add(number) for number in range(count)]
 
     @staticmethod
-    def _place(number: int) -> Place:
+    def add(number: int) -> Place:
+        """Create the network with this number, which the link `v{number}` connects to the others."""
         name, host = f"b{number}", f"10.77.0.{number + 1}"
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"v{number}", "type", "veth", "peer", "name", "eth0", "netns", name)
