@@ -143,7 +143,7 @@ struct ControllerCore {
     cluster_id: Option<String>,
     joining: QuorumJoinState,
     identity: QuorumIdentity,
-    /// Whether the metadata log was empty at startup.
+    /// Whether the metadata log was empty at startup, and no backup was restored.
     started_empty: bool,
     /// Notified when this node has accepted a request from a leader or candidate.
     contact: Notify,
@@ -247,6 +247,7 @@ impl Controller {
             let is_new = journal.is_pristine() && !generations.is_stale();
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
             let restored_records = std::mem::take(&mut restored.given);
+            let has_restored_topics = restored_records.iter().any(|record| matches!(record, MetadataRecord::Topic(_)));
             let bootstrap = || bootstrap().into_iter().chain(restored_records).collect();
 
             let tasks = Shutdown::new();
@@ -278,7 +279,7 @@ impl Controller {
                 leadership: watch::Sender::new(QuorumLeadership::default()),
                 cluster_id,
                 identity: QuorumIdentity::new(&node, voters.iter().chain(&servers).cloned(), !is_new),
-                started_empty: is_new,
+                started_empty: is_new && !has_restored_topics,
                 joining: QuorumJoinState::new(servers, wants_vote, is_new && is_initial_voter),
                 contact: Notify::new(),
                 last_contact: Mutex::default(),
