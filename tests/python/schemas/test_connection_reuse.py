@@ -1,7 +1,9 @@
-"""The registry client reuses its HTTP connection, and replaces one that the server has closed."""
+"""The registry client reuses its HTTP connections, replaces closed ones, and overlaps lookups."""
 
 import json
 import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -11,16 +13,15 @@ import strandline as sl
 SCHEMA = {"type": "record", "name": "Row", "fields": [{"name": "n", "type": "long"}]}
 
 
-@pytest.mark.parametrize("closes_silently", [False, True])
-def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, closes_silently: bool) -> None:
-    topic = cluster.create_topic(f"connection-reuse-{closes_silently}")
-    ports = []
+@contextmanager
+def registry(on_request: Callable[[BaseHTTPRequestHandler], object], *, closes_silently: bool = False) -> Iterator[str]:
+    """Serve one schema under every ID, and yield the URL."""
 
     class Registry(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self) -> None:
-            ports.append(self.client_address[1])
+            on_request(self)
             is_known = self.path.startswith("/schemas/ids/")
             body = json.dumps({"schema": json.dumps(SCHEMA)} if is_known else {"error_code": 40401}).encode()
             self.send_response_only(200 if is_known else 404)
@@ -29,16 +30,42 @@ def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, closes_sil
             self.wfile.write(body)
             self.close_connection = closes_silently
 
-    with cluster.producer() as producer:
-        for schema_id in range(1, 6):
-            producer.send(topic, bytes([0, 0, 0, 0, schema_id, 2 * schema_id]))
     with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as server:
         threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         try:
-            url = f"http://127.0.0.1:{server.server_port}"
-            with sl.connect(cluster.bootstrap_servers, schema_registry=url) as client:
-                assert client.topic(topic.name).to_pyarrow(value_format="schema")["n"].to_pylist() == [1, 2, 3, 4, 5]
+            yield f"http://127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
+
+
+def round_trip(cluster: sl.Cluster, name: str, url: str, schema_ids: list[int]) -> None:
+    """Write and scan a record for each of these IDs."""
+    topic = cluster.create_topic(name)
+    with cluster.producer() as producer:
+        for schema_id in schema_ids:
+            producer.send(topic, bytes([0, 0, 0, 0, schema_id, 2 * schema_id]))
+    with sl.connect(cluster.bootstrap_servers, schema_registry=url) as client:
+        assert client.topic(name).to_pyarrow(value_format="schema")["n"].to_pylist() == schema_ids
+
+
+@pytest.mark.parametrize("is_sampled", [True, False])
+def test_many_schemas_are_fetched_concurrently(cluster: sl.Cluster, is_sampled: bool) -> None:
+    pair = threading.Barrier(2, timeout=20)
+
+    def wait_for_another(request: BaseHTTPRequestHandler) -> None:
+        if request.path.startswith(("/schemas/ids/1?", "/schemas/ids/2?")):
+            pair.wait()
+
+    padding = [] if is_sampled else [30, 31] * 250
+    with registry(wait_for_another) as url:
+        round_trip(cluster, f"many-schemas-{is_sampled}", url, [*padding, *range(1, 16), *padding * 4])
+    assert not pair.broken
+
+
+@pytest.mark.parametrize("closes_silently", [False, True])
+def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, closes_silently: bool) -> None:
+    ports = []
+    with registry(lambda request: ports.append(request.client_address[1]), closes_silently=closes_silently) as url:
+        round_trip(cluster, f"connection-reuse-{closes_silently}", url, [1, 2, 3, 4, 5])
     assert len(ports) >= 5
     assert (len(set(ports)) > 1) == closes_silently

@@ -33,6 +33,8 @@ class StrictCatalog(ThreadingHTTPServer):
         self.tables: dict[str, TableMetadata] = {}
         self.staged: dict[str, TableMetadata] = {}
         self.refused: list[tuple[str, str]] = []
+        #: The client port of each request.
+        self.ports: list[int] = []
 
     def answer(self, method: str, path: str, body: Any) -> tuple[int, Any]:
         name = path.removeprefix(f"{NAMESPACE}/tables/")
@@ -72,6 +74,7 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
+        self.server.ports.append(self.client_address[1])
         content = self.rfile.read(int(self.headers.get("content-length", 0)))
         status, body = self.server.answer(self.command, self.path.partition("?")[0], json.loads(content or "null"))
         text = json.dumps(body or {"error": {"message": "", "type": "Error", "code": status}}).encode()
@@ -99,6 +102,17 @@ def test_the_reference_client_can_use_the_catalog(other: StrictCatalog, tmp_path
     with other.client().create_table_transaction("topics.own", rows.schema, tmp_path.as_uri()) as transaction:
         transaction.append(rows)
     assert other.client().load_table("topics.own").scan().to_arrow()["n"] == rows["n"]
+
+
+def test_requests_share_a_connection(other: StrictCatalog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_Handler, "protocol_version", "HTTP/1.1")
+    with sl.Cluster(**settings(tmp_path / "store"), iceberg_rest_catalog_url=other.url) as cluster:
+        cluster.create_topic("orders", config={"iceberg.mode": "json"})
+        with cluster.producer() as producer:
+            producer.send("orders", {"n": 1})
+        cluster.clock.advance("2m")
+    assert "orders" in other.tables
+    assert len(set(other.ports)) <= len(other.ports) / 2
 
 
 def test_a_restored_cluster_replaces_the_tables_of_its_origin_on_request(other: StrictCatalog, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strandline_common::clock::SharedClock;
@@ -194,17 +195,24 @@ impl RegistryClient {
         let numbers = self.send("GET", &format!("{path}?deleted=true"), None).await?;
         let numbers: Vec<i64> = numbers.as_array().into_iter().flatten().filter_map(Value::as_i64).collect();
         let mut schemas = Vec::new();
-        for number in numbers {
-            let version = match self.send("GET", &format!("{path}/{number}?deleted=true"), None).await {
-                Ok(answer) => self.parse(0, &answer, &SchemaKey::Id(0)).await,
-                Err(error) => Err(error),
-            };
-            match version {
-                Err(error) if error.is_of_schema() => {}
-                version => schemas.push(version?.parsed),
+        for numbers in numbers.chunks(concurrency(numbers.len())) {
+            let mut requests = Vec::new();
+            for number in numbers {
+                requests.push(self.parsed_version(format!("{path}/{number}?deleted=true")));
+            }
+            for version in join_all(requests).await {
+                match version {
+                    Err(error) if error.is_of_schema() => {}
+                    version => schemas.push(version?),
+                }
             }
         }
         Ok(schemas)
+    }
+
+    async fn parsed_version(&self, path: String) -> Result<Arc<ParsedSchema>> {
+        let answer = self.send("GET", &path, None).await?;
+        Ok(self.parse(0, &answer, &SchemaKey::Id(0)).await?.parsed)
     }
 
     /// Returns the names of the subjects in all contexts.
