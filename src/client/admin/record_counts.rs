@@ -242,7 +242,8 @@ impl<'a> LeaderCounter<'a> {
             ranges.into_iter().partition(|range| range.may_be_skipped(&limits));
         self.download(&mut regular, limits.share, deadline).await;
 
-        let Some(first) = oversized.first_mut() else { return };
+        // An earlier call may have downloaded the confirmation already.
+        let Some(first) = oversized.iter_mut().max_by_key(|range| range.known.bytes) else { return };
         let earlier_bytes = first.known.bytes.saturating_sub(first.fetched_bytes);
         let confirmation = limits.share.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
         self.download(std::slice::from_mut(first), confirmation, deadline).await;
