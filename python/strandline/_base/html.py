@@ -6,13 +6,13 @@ All external data (names, keys and values) is escaped.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
 from html import escape
-from threading import Thread
 from typing import TYPE_CHECKING, Literal, TypeVar
 
+from strandline._base.background import in_background
 from strandline.errors import KafkaError, RequestTimedOutError
 
 if TYPE_CHECKING:
@@ -46,20 +46,6 @@ def in_time(ask: Callable[[], _T]) -> _T:
     if not wait([answer], PATIENCE).done:
         raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
     return answer.result()
-
-
-def in_background(ask: Callable[[], _T]) -> Future[_T]:
-    """Call `ask` in a daemon thread, so that its requests overlap with the caller's."""
-    answer: Future[_T] = Future()
-
-    def work() -> None:
-        try:
-            answer.set_result(ask())
-        except BaseException as error:
-            answer.set_exception(error)
-
-    Thread(target=work, name="strandline-look", daemon=True).start()
-    return answer
 
 
 def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:

@@ -80,6 +80,11 @@ class InputCursor:
         return self.known_lineage
 
     @property
+    def known_ranges(self) -> Ranges:
+        """The committed offsets of each partition, as of the last lookup."""
+        return (self.log() if self._last_log is None else self._last_log)._ranges
+
+    @property
     def id_to_save(self) -> str | None:
         """The topic id for the job's next checkpoint."""
         return self._saved_id if self.known_lineage is None else self.known_lineage.saved_id

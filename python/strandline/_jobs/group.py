@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline._base.background import in_background
 from strandline._jobs.identity import AFTER_RENAME
 from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from concurrent.futures import Future
 
     from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
@@ -35,11 +37,22 @@ class JobGroup:
         self._warn = warn
         self._is_adopted = is_adopted
         self._is_own: bool | None = None
+        self._lookup: Future[bool] | None = None
+
+    def prefetch(self) -> None:
+        """Start the lookup for `is_own`, which needs a login to the coordinator. Call it after `tag_legacy_offsets`."""
+        if self._is_own is None:
+            self._lookup = in_background(self._look_up)
+
+    def _look_up(self) -> bool:
+        return self._client.admin()._is_job_group(self._job.name, self._job.kind, is_legacy=False)
 
     def is_own(self) -> bool:
         """Return whether the group is unused, or used only by this job."""
         if self._is_own is None:
-            self._is_own = self._client.admin()._is_job_group(self._job.name, self._job.kind, is_legacy=False)
+            lookup = self._lookup
+            self._lookup = None
+            self._is_own = self._look_up() if lookup is None else lookup.result()
         return self._is_own
 
     def commits(self, positions: Mapping[tuple[str, int], int]) -> dict[TopicPartition, CommittedOffset]:

@@ -14,6 +14,7 @@ import math
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 
 from strandline import errors
@@ -166,7 +167,7 @@ class StateLog(Generic[StateT]):
         self.client = client
         self.pause = pause
         self._format = state_format
-        self._inputs = list(inputs)
+        self.inputs = list(inputs)
         self._created: set[str] = set()
         self._started_empty: dict[str, bool] = {}
         self._output_ids: dict[str, str] = {}
@@ -181,25 +182,38 @@ class StateLog(Generic[StateT]):
         # The group's offsets in the last transaction, and its time.
         self._offsets: dict[TopicPartition, CommittedOffset] = {}
         self._committed_at = monotonic()
+        self.found_empty_state_topic = False
         # The run whose positions are committed; a reset has none.
         self.runner: BaseRunner[Any] | None = None
-        self.create(job.state_topic, partitions=1, configs=STATE_CONFIGS)
-        self.state_topic_id = topic_id(self._offsets_of(job.state_topic))
-        # Checked before the producer fences whichever job has this name.
-        checkpoint = _checkpoint_of(job, client)
-        self.check_compacted(job.state_topic)
-        self._started_empty = (checkpoint or {}).get("started_empty", {})
-        self._output_ids = (checkpoint or {}).get("output_ids", {})
-        if checkpoint is not None and "positions" not in checkpoint and self._inputs:
-            tag_legacy_offsets(client, job)
         with ExitStack() as stack:
+            # The logins overlap with the checks. Only the producer's first transaction fences.
+            client.admin()._preconnect_all()
             self._producer = client.producer(transactional_id=job.name, linger_ms=0, **producer_configs)
             stack.callback(self._producer.close)
+            self._producer._preconnect(job.name if self.inputs else None)
             self._group = client.consumer(group_id=job.name, enable_auto_commit=False)
             stack.callback(self._group.close)
+
+            self.state_topic_id = self._open_state_topic()
             with self._producer.transaction():
                 pass
             self._clients = stack.pop_all()
+
+    def _open_state_topic(self) -> str:
+        """Create the state topic, and return its ID. Reject a topic that belongs to something else."""
+        job = self.job
+        self.create(job.state_topic, partitions=1, configs=STATE_CONFIGS)
+        log = self._offsets_of(job.state_topic)
+        self.client.admin()._preconnect_job(job.name)
+        self.found_empty_state_topic = not any(log.positions.values())
+        checkpoint = None if self.found_empty_state_topic else _checkpoint_of(job, self.client)
+        self.check_compacted(job.state_topic)
+
+        self._started_empty = (checkpoint or {}).get("started_empty", {})
+        self._output_ids = (checkpoint or {}).get("output_ids", {})
+        if checkpoint is not None and "positions" not in checkpoint and self.inputs:
+            tag_legacy_offsets(self.client, job)
+        return topic_id(log)
 
     def close(self) -> None:
         """Abort the open step, and close the clients."""
@@ -230,12 +244,14 @@ class StateLog(Generic[StateT]):
             return
         is_new = not topics.exists(self.client, topic)
         if is_new:
-            factor = topics.replicas_like(self.client, self._inputs)
-            topic_configs.create_topic(self.client, topic, partitions, factor, configs)
-            topics.once_known(lambda: self.client.topic(topic).partitions, self.pause)
+            topic_configs.create_topic(self.client, topic, partitions, self._replication_factor, configs)
         if topic != self.job.state_topic:
             self._record_use(topic, is_new=is_new)
         self._created.add(topic)
+
+    @cached_property
+    def _replication_factor(self) -> int | None:
+        return topics.replicas_like(self.client, self.inputs)
 
     def _record_use(self, topic: str, *, is_new: bool) -> None:
         """Record a topic's ID and, on first use, whether it is empty. A mirrored copy counts as the same topic."""
@@ -250,6 +266,9 @@ class StateLog(Generic[StateT]):
 
     def recheck(self, topic: str) -> None:
         """Repeat `create` for a topic that may have been deleted since."""
+        with suppress(errors.UnknownTopicOrPartitionError):
+            if topic_id(self.client.topic(topic).scan(columns=["offset"])) == self._output_ids.get(topic):
+                return
         self._created.discard(topic)
         self.create(topic)
 
@@ -270,7 +289,8 @@ class StateLog(Generic[StateT]):
         """Wait until readers of a topic see all committed steps. A commit returns before its markers are written."""
         if topic not in self._committed:
             self._committed[topic] = topics.ends(self.client.topic(topic))
-        topics.await_markers(self.client.topic(topic), self._committed[topic], self.pause, deadline)
+        if any(self._committed[topic].values()):
+            topics.await_markers(self.client.topic(topic), self._committed[topic], self.pause, deadline)
 
     def settle_all(self) -> None:
         """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""
@@ -281,7 +301,8 @@ class StateLog(Generic[StateT]):
     def load(self) -> StateT | None:
         """Return the last committed state."""
         self.settle(self.job.state_topic)
-        state = self._format.last(self.job, self.client)
+        is_empty = not any(self._committed[self.job.state_topic].values())
+        state = None if is_empty else self._format.last(self.job, self.client)
         saved: State = state or {}
         self._started_empty = saved.get("started_empty", {}) | self._started_empty
         self._output_ids = saved.get("output_ids", {}) | self._output_ids
@@ -430,6 +451,10 @@ class Ownership(Generic[StateT]):
         """Return the state that an attempt continues. The attempt must save the run's id in its first commit."""
         self._topic_id = log.state_topic_id
         log.runner = self._runner
+        if log.found_empty_state_topic and log.job.state_topic not in self._runner.describe().inputs:
+            self._runner.publisher.skip_topic_check()
+        if log.inputs:
+            self._runner.group.prefetch()
         state = log.load()
         self._runner.check_owner(_owner_of(state))
         return state

@@ -78,6 +78,10 @@ class Publisher:
         self.note_change()
         self.flush()
 
+    def skip_topic_check(self) -> None:
+        """Note that the job has found its state topic empty and compacted, and so suitable for status records."""
+        self._has_checked_topic = True
+
     def note_change(self) -> None:
         """Schedule an update."""
         self._changed.set()

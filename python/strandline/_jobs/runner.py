@@ -26,7 +26,7 @@ from strandline._jobs.registry import Report, Update
 from strandline._jobs.status import StatusT
 from strandline._jobs.topics import exists
 from strandline._jobs.watchdog import Blockage, Obstacle, Watchdog
-from strandline.scan import Committed
+from strandline.scan import Committed, _progress as scan_progress
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -500,7 +500,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         threading.Thread(target=self._report_blockages, args=[ended], name="strandline-watchdog", daemon=True).start()
         has_failed = False
         try:
-            with suppress(_Stopped):
+            with suppress(_Stopped), scan_progress.observed(self.note_progress):
                 self.run_attempts()
         except BaseException as error:
             has_failed = not isinstance(error, KeyboardInterrupt | SystemExit) and not self.was_replaced

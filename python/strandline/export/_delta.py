@@ -160,7 +160,7 @@ class DeltaTarget(Target):
         last_records = cursor.last_records(ends)
         marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
         marks["payload"] = _payload_digest(last_records)
-        marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.log().ranges}
+        marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.known_ranges}
         if rows is None:
             if not is_blank:
                 store.append(None, marks)

@@ -139,8 +139,9 @@ class TopicMicroBatchLoop:
         if self._state["unfinished"] is not None:
             self._repeat()
         if runner.until is not None:
-            runner.goal = runner.goal or _ends(self._unread())
-            self._export_until(runner.goal, time.time())
+            records = self._unread(runner.goal or None)
+            runner.goal = runner.goal or _ends(records)
+            self._export_until(runner.goal, time.time(), records)
             self._log.settle_all()
             runner.note_success()
             runner.report(lag=self._unread().count())
@@ -148,7 +149,8 @@ class TopicMicroBatchLoop:
         while True:
             self._await_records(arrivals)
             now = time.time()
-            self._export_until(_ends(self._unread()), now)
+            records = self._unread()
+            self._export_until(_ends(records), now, records)
 
     def _unread(self, ends: dict[int, int] | None = None) -> NativeScan:
         """Return the committed records after the positions, and before `ends`."""
@@ -170,10 +172,13 @@ class TopicMicroBatchLoop:
             arrivals.wait({(self._spec.topic, partition): end for partition, end in ends.items()})
         self._runner.await_interval(self._log, lambda: self._unread().estimated_size() >= MICRO_BATCH_BYTES)
 
-    def _export_until(self, ends: dict[int, int], ends_at: float) -> None:
-        """Write micro-batches up to these offsets, which were the ends of the topic at that time."""
+    def _export_until(self, ends: dict[int, int], ends_at: float, records: NativeScan) -> None:
+        """Write micro-batches up to these offsets, which were the ends of the topic at that time.
+
+        `records` are the unread records before those offsets.
+        """
         state = self._state
-        while (records := self._unread(ends)).ranges:
+        while records.ranges:
             batch = self._reader.read(records)
             if self._spec.key:
                 self._check_tombstones(batch)
@@ -191,6 +196,9 @@ class TopicMicroBatchLoop:
             if all(positions.get(partition, 0) >= end for partition, end in ends.items()):
                 state["unread_since"] = ends_at
             self._write(batch, rows)
+            if not self._cursor.unread(ends):
+                break
+            records = self._unread(ends)
         self._superseded = None
 
     def _repeat(self) -> None:

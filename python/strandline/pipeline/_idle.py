@@ -58,6 +58,7 @@ class Idleness:
     def __init__(self, windows: Windows, idle: int, follows: bool) -> None:
         """Create it. `idle` is in milliseconds. The wall clock advances clocks only if the run `follows` its inputs."""
         self.windows, self.patience, self.follows = windows, idle / 1000, follows
+        self._max_gap = max(MAX_GAP, self.patience / 10)
         self.idle: list[Key] = []
         # The clock of all lanes by the wall clock, if all are idle and the pipelines before this one are quiet.
         self.wall: int | None = None
@@ -69,11 +70,20 @@ class Idleness:
         # The greatest clock when all lanes fell silent, and when that was.
         self._silence: tuple[int, float] | None = None
 
+    def may_become_idle(self, drained: Collection[Key]) -> bool:
+        """Return whether the next `observe` could find that one of these lanes has been silent for long enough."""
+        for key in drained:
+            offset, since = self._quiet.get(key, (None, 0.0))
+            silence = self._watched - since if offset == self.windows.lanes[key].next else 0.0
+            if silence + 2 * self._max_gap >= self.patience:
+                return True
+        return False
+
     def observe(self, now: float, drained: Collection[Key], fed: Mapping[Key, Fed], hurried: Collection[Key]) -> None:
         """Move idle lanes. `drained` are read to their high watermarks, and those in `hurried` are idle at once."""
         lanes = self.windows.lanes
         gap = 0.0 if self._observed is None else now - self._observed
-        self._watched, self._observed = self._watched + min(gap, max(MAX_GAP, self.patience / 10)), now
+        self._watched, self._observed = self._watched + min(gap, self._max_gap), now
         told = {key: it.is_quiet for key, it in fed.items() if it.has_time}
         self._quiet = {
             key: known if (known := self._quiet.get(key)) and known[0] == lane.next else (lane.next, self._watched)

@@ -360,7 +360,8 @@ class Reader:
             if not self.has_columns:
                 sentence = f"input {self.name!r} has no columns, because no value of {self.input.topic} has a field yet"
                 raise PipelineError(f"{sentence}: give the input a schema")
-            self._empty = self.read({index: (end, end) for index, (_, end) in self.bounds().items()}).slice(0, 0)
+            ends = {index: (end, end) for index, (_, end) in self.cursor.known_ranges.items()}
+            self._empty = self.read(ends).slice(0, 0)
         return self._empty
 
     def read(self, ranges: Ranges) -> pa.Table:

@@ -67,12 +67,7 @@ class MicroBatchLoop:
         """Check that the saved state can be continued and that the topics are fit, and commit the start."""
         self.runner, self.writer, self.until = runner, writer, runner.until
         spec = self.spec = runner.spec
-        if saved is None and not isinstance(spec.start, Committed) and writer.has_offsets() and runner.group.is_own():
-            sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
-            warnings.warn(
-                f"{sentence}: it restarts from the configured start position and may write duplicate results",
-                stacklevel=1,
-            )
+        may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
         # Whether this is a first run that reads existing records, and whether earlier runs have processed any.
         is_from_latest = isinstance(spec.start, str) and spec.start == "latest"
         self.may_duplicate = saved is None and not is_from_latest and not isinstance(spec.start, Committed)
@@ -97,6 +92,8 @@ class MicroBatchLoop:
         self.fed: dict[Key, Fed] = {}
         self.known_ends: dict[Key, int] = {}
         self.drained: list[Key] = []
+        # Whether the last lookup of the high watermarks found records beyond the committed ends.
+        self.has_hidden_records = False
         # The input offsets that the current micro-batch has found unchanged, including uncommitted records.
         self.unchanged: dict[str, Ranges] = {}
         # What it waits for, its last closed window, and since when both are the same.
@@ -122,6 +119,12 @@ class MicroBatchLoop:
             for name, ranges in found.items():
                 for partition, (offset, _) in ranges.items():
                     self.windows.open(name, partition, offset)
+        if may_have_lost_state and writer.has_offsets() and runner.group.is_own():
+            sentence = f"pipeline {spec.name!r} has no state in {spec.state_topic}, but its group has offsets"
+            warnings.warn(
+                f"{sentence}: it restarts from the configured start position and may write duplicate results",
+                stacklevel=1,
+            )
         # Saves the id of this run, and its offsets: "latest" or "1h" would mean others at the next start.
         self._commit([], [])
 
@@ -154,9 +157,10 @@ class MicroBatchLoop:
 
     def _open_output(self, topic: str, saved: Mark | None = None) -> Mark | None:
         if topic not in self.marks:
-            self.marks[topic] = topics.open_output(self.writer, topic, saved)
+            mark = self.marks[topic] = topics.open_output(self.writer, topic, saved)
             self.runner.outputs = list(self.marks)
-            if self.may_duplicate and topics.has_records(self.runner.client, topic):
+            is_unused = mark is not None and not any(mark.ends)
+            if self.may_duplicate and not is_unused and topics.has_records(self.runner.client, topic):
                 problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
                 self.runner.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
             if not self.is_resumed:
@@ -209,13 +213,14 @@ class MicroBatchLoop:
         is_due = runner.now() > self.chores_at + CHORES
         readable = self._readable({key: min(end, targets[key]) for key, end in ends.items()}, ends, is_due)
         ranges, was_recovering = self._unread(readable, ends), self.windows.is_recovering
-        has_moved = self._run_micro_batch(ranges, readable, ends)
+        has_moved = self._run_micro_batch(ranges, readable, ends, is_due=is_due)
         if is_due:
             for name, table in self.tables.items():
                 table.read(self._table_ends(name))
             # A deleted state topic must be noticed within `MAX_LOOK`. Every commit checks it too.
             next_chores_at = began + (began - self.chores_at)
-            if not is_dormant or next_chores_at >= self.topic_checked_at + MAX_LOOK:
+            is_check_due = not is_dormant or next_chores_at >= self.topic_checked_at + MAX_LOOK
+            if is_check_due and self.topic_checked_at <= began:
                 self._check_state_topic()
             self.chores_at = runner.now()
         lag = sum(max(0, end - max(lanes[key].next, lanes[key].checked)) for key, end in ends.items())
@@ -318,7 +323,7 @@ class MicroBatchLoop:
         return [(lane.next, self.windows.frontier(lane.latest)) for lane in self.windows.lanes.values()]
 
     def _run_micro_batch(
-        self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int]
+        self, ranges: dict[Key, tuple[int, int]], targets: dict[Key, int], ends: dict[Key, int], *, is_due: bool
     ) -> bool:
         """Read these offsets, and commit what follows. Return whether a lane has advanced."""
         spec, windows = self.spec, self.windows
@@ -326,9 +331,10 @@ class MicroBatchLoop:
         was_recovering, before = windows.is_recovering, self._progress()
         rejected = self._add(ranges, targets)
         windows.recover()
-        drained = self.drained = self._drained(ends)
+        has_backlog = any(windows.lanes[key].next < end for key, end in targets.items())
+        self.drained = self._drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
-            self._move_idle(drained, has_backlog=any(windows.lanes[key].next < end for key, end in targets.items()))
+            self._move_idle(self.drained, has_backlog)
         has_advanced = self._progress() != before
         # The wall clock advances session frontiers constantly, which is not worth a commit in each micro-batch.
         if ranges or spec.sessions is None or self.until or self.runner.now() >= self.committed_at + CHORES:
@@ -369,7 +375,35 @@ class MicroBatchLoop:
             reader.upstream.forget({partition: lane.next for (of, partition), lane in lanes.items() if of == name})
         return rejected
 
-    def _drained(self, ends: dict[Key, int]) -> list[Key]:
+    def _drained(self, ends: dict[Key, int], *, has_backlog: bool, is_due: bool) -> list[Key]:
+        """Return the lanes without unread records.
+
+        Only a second lookup reveals an open transaction, so it is made before any decision that depends on one. A
+        transaction that has ended in the meantime has moved the committed end, which restarts the lane's idle time.
+        """
+        lanes = self.windows.lanes
+        read = [key for key, lane in lanes.items() if lane.next >= ends[key]]
+        may_be_truncated = any(ends[key] < max(lane.next, lane.checked) for key, lane in lanes.items())
+        may_idle = self.idleness is not None and (
+            self._hurried(read, has_backlog) or self.idleness.may_become_idle(read)
+        )
+        explains_wait = self.spec.window is not None and (is_due or self.until is not None or self.has_hidden_records)
+        if not (may_be_truncated or may_idle or explains_wait):
+            return read
+        drained = self._at_high_watermarks(ends)
+        self.has_hidden_records = drained != read
+        return drained
+
+    def _hurried(self, drained: list[Key], has_backlog: bool) -> list[Key]:
+        """Return the lanes that are idle immediately."""
+        if self.spec.window is not None:
+            return []
+        # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
+        if has_backlog:
+            return drained
+        return [key for key in drained if self.until is not None and not self.windows.lanes[key].has_new_rows]
+
+    def _at_high_watermarks(self, ends: dict[Key, int]) -> list[Key]:
         """Return the lanes that are read to their high watermarks. Check that no log is shorter than what was read."""
         lanes = self.windows.lanes
         candidates = [key for key, lane in lanes.items() if lane.next >= ends[key] or lane.next < lane.checked]
@@ -390,10 +424,7 @@ class MicroBatchLoop:
             (key for key in self.merge.waiting() if key not in fed or not fed[key].has_time), self.merge.horizon
         )
         if self.idleness is not None:
-            # Without a window nothing waits for `idle`, and a reader of the output must not hold a whole backfill.
-            silent = [key for key in drained if self.until is not None and not windows.lanes[key].has_new_rows]
-            hurried = [] if self.spec.window is not None else drained if has_backlog else silent
-            self.idleness.observe(self.runner.now(), drained, fed, hurried)
+            self.idleness.observe(self.runner.now(), drained, fed, self._hurried(drained, has_backlog))
         for upstream in upstreams.values():
             upstream.is_fresh &= has_backlog or self.until is not None
 

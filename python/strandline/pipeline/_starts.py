@@ -21,12 +21,6 @@ if TYPE_CHECKING:
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
-def _time_of(topic: Any, position: Any) -> int | None:
-    """Return the milliseconds of a position that is a time."""
-    since: int | None = topic.scan(position, columns=["offset"])._native.state()["times"][0]
-    return since
-
-
 def _at(millis: int) -> dt.datetime:
     return _EPOCH + dt.timedelta(milliseconds=max(millis, 0))
 
@@ -42,16 +36,16 @@ def _offset_in(start: Any, partition: int) -> int:
 
 def fixed(spec: Spec, client: Connected, start: Any) -> dict[str, Any]:
     """Return a start as it can be saved: a time or offsets, because "latest" and "1h" move with time."""
-    topics = [client.topic(name) for name in dict.fromkeys(it.topic for it in spec.rows.values())]
-    if (time := _time_of(topics[0], start)) is not None:
-        return {"start": time}
     starts: dict[str, dict[str, int]] = {}
     ahead: dict[str, dict[str, int]] = {}
-    for topic in topics:
-        for index, (first, _) in topic.scan(start, columns=["offset"])._ranges.items():
-            starts.setdefault(topic.name, {})[str(index)] = first
+    for topic in dict.fromkeys(rows.topic for rows in spec.rows.values()):
+        scan = client.topic(topic).scan(start, columns=["offset"])
+        if (time := scan._native.state()["times"][0]) is not None:
+            return {"start": time}
+        for index, (first, _) in scan._ranges.items():
+            starts.setdefault(topic, {})[str(index)] = first
             if (offset := _offset_in(start, index)) > first:
-                ahead.setdefault(topic.name, {})[str(index)] = offset
+                ahead.setdefault(topic, {})[str(index)] = offset
     return {"starts": starts, "ahead": ahead}
 
 

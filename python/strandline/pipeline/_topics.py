@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
+from strandline._base.background import in_background
 from strandline._jobs.identity import STATE_SUFFIX
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import lineage_of
@@ -124,8 +125,9 @@ def open_output(writer: MicroBatchWriter, topic: str, saved: Mark | None) -> Mar
         LOG.warning("pipeline %r %s, so pipelines that read %s get no watermarks", spec.name, problem, topic)
         return None
     scan = writer.once_known(lambda: client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted"))
+    lookup = in_background(lambda: lineage_of(client, scan))
     began = writer.once_known(lambda: log_ends(client.topic(marks))[0])
-    lineage = lineage_of(client, scan)
+    lineage = lookup.result()
     # After a failover, the offsets of the saved mark may have other records.
     if (
         saved is not None

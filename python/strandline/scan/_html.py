@@ -5,7 +5,8 @@ from __future__ import annotations
 from html import escape
 from typing import TYPE_CHECKING
 
-from strandline._base.html import MAX_ROWS, in_background, in_time, page, size_text, table
+from strandline._base.background import in_background
+from strandline._base.html import MAX_ROWS, in_time, page, size_text, table
 from strandline.errors import KafkaError
 from strandline.scan import _preview as preview
 from strandline.types import TopicPartition

@@ -6,18 +6,19 @@ The extension module calls `report` and `report_sampling`, which reach the outer
 from __future__ import annotations
 
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 from strandline._base.progress import offsets_reporter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from strandline._base.progress import Progress
 
 _CURRENT: ContextVar[Display | None] = ContextVar("display", default=None)
+_OBSERVER: ContextVar[Callable[[int, int], None] | None] = ContextVar("observer", default=None)
 
 
 class Display:
@@ -51,8 +52,28 @@ class Display:
         self._report(done, total)
 
 
+@contextmanager
+def observed(on_advance: Callable[[], object]) -> Iterator[None]:
+    """Call `on_advance` whenever an unfinished read in this thread advances. Short polling reads never call it."""
+    last_report = None
+
+    def observe(done: int, total: int) -> None:
+        nonlocal last_report
+        if 0 < done < total and (done, total) != last_report:
+            last_report = done, total
+            on_advance()
+
+    token = _OBSERVER.set(observe)
+    try:
+        yield
+    finally:
+        _OBSERVER.reset(token)
+
+
 def report(done: int, total: int) -> None:
     """Show the progress of the current pass in the automatic status line."""
+    if (observe := _OBSERVER.get()) is not None:
+        observe(done, total)
     display = _CURRENT.get()
     if display is not None and display.is_automatic:
         display.update(done, total)

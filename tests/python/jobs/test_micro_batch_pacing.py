@@ -4,11 +4,13 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
 import strandline as sl
 from strandline._jobs.arrivals import Arrivals
+from strandline._jobs.cursor import InputCursor
 from strandline._jobs.pace import MicroBatchPace
 from strandline.pipeline._runner import Runner
 from strandline.pipeline._writer import MicroBatchWriter
@@ -165,3 +167,19 @@ def test_a_record_wakes_a_job(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPat
                 for number in range(3):
                     assert next(output)["value"].to_pylist() == [b'{"n":%d}' % number]
                     producer.send("in", {"n": number + 1}, partition=number % 2)
+
+
+def test_a_micro_batch_looks_up_its_bounds_once(cluster: sl.Cluster) -> None:
+    pipeline = pipelines.pipeline(cluster, idle="30s")
+    with sl.connect(cluster.bootstrap_servers) as client, closing(MicroBatchWriter(pipeline._spec, client)) as writer:
+        runner = Runner(pipeline._spec, pipeline._query(), client, now=lambda: 0.0)
+        steps = runner.begin(writer)
+        pipelines.send(cluster, [100])
+        steps.take()
+
+        pipelines.send(cluster, [200])
+        with mock.patch.object(InputCursor, "log", autospec=True, side_effect=InputCursor.log) as lookups:
+            steps.take()
+            steps.take()
+        assert runner.status.read == 2
+        assert lookups.call_count == 2

@@ -1,0 +1,40 @@
+"""A download that is slow but advancing counts as a job's progress."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strandline as sl
+from strandline._jobs.watchdog import Watchdog
+from support.link import linked_cluster
+
+
+@pytest.mark.parametrize("kind", ["mirror", "pipeline", "view", "export"])
+def test_a_job_reports_progress_during_a_download(kind: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    # The mirror needs one fetch, and the other jobs one micro-batch.
+    records = 2000 if kind == "mirror" else 10_000
+    halfway = range(records * 450, records * 950)
+    progress: list[int] = []
+
+    def throttle() -> None:
+        link.rate = records * (100 if link.downloaded in halfway and not progress else 1000)
+
+    def note_progress(_watchdog: Watchdog, _until: float) -> None:
+        if link.downloaded in halfway:
+            progress.append(link.downloaded)
+
+    with linked_cluster() as (source, link), sl.connect(link.address) as client, sl.Cluster() as target:
+        with source.producer(batch_size=16_384) as producer:
+            for number in range(records):
+                producer.send("events", {"n": number, "text": "x" * 980})
+        jobs: dict[str, Any] = {
+            "mirror": target.mirror(client, topics="events"),
+            "pipeline": client.pipeline("job", "SELECT n FROM events WHERE n = 0", inputs="events", output="out"),
+            "view": client.view("job", "SELECT sum(n) FROM events"),
+            "export": client.export("job", "events", tmp_path, schema={"n": "int64"}),
+        }
+        monkeypatch.setattr(Watchdog, "note_progress", note_progress)
+        link.on_download = throttle
+        jobs[kind].run(until="latest")
+    assert progress
