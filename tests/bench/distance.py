@@ -1,21 +1,25 @@
 """Reads over a link with 60 ms of latency and 100 Mbit/s, beside confluent-kafka, from Strandline and Apache Kafka.
 
-distance.py [--write] [--rows N] [--no-times]
+distance.py [--write] [--rows N]
 """
 
 import argparse
+import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+import duckdb  # noqa: F401 (its import time is not part of a query)
 import pyarrow as pa
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
-from report import publish, shown, table
+from report import RUNS, publish, shown, table
 
 import strandline as sl
 from support.brokers import start_kafka
@@ -23,30 +27,42 @@ from support.link import Link, linked_cluster
 from support.waiting import until
 
 PARTITIONS = 120
+# librdkafka's logical offset for the last five records of a partition.
+LAST_FIVE = -2005
 
 
-def consume(address: str, rows: int) -> None:
-    """Read the first rows with confluent-kafka, without decoding them."""
+class Workload(NamedTuple):
+    call: Callable[[sl.Client], object]
+    #: The start offset and the number of records with which confluent-kafka does the same.
+    peer: tuple[int, int] | None = None
+    runs: int = RUNS
+
+
+def consume(address: str, start: int, rows: int) -> None:
+    """Read rows with confluent-kafka, without decoding them."""
     with closing(
         Consumer({"bootstrap.servers": address, "group.id": "bench", "enable.auto.commit": False})
     ) as consumer:
-        consumer.assign([TopicPartition("wide", partition, OFFSET_BEGINNING) for partition in range(PARTITIONS)])
+        consumer.assign([TopicPartition("wide", partition, start) for partition in range(PARTITIONS)])
         while rows > 0:
             messages = consumer.consume(min(rows, 1000), 120)
             assert messages, "the consumer has stalled"
             rows -= len(messages)
 
 
-def calls(address: str, rows: int) -> dict[str, Callable[[sl.Client], object]]:
+def workloads(rows: int) -> dict[str, Workload]:
     return {
-        "`head()`": lambda client: repr(client.topic("wide").head()),
-        "First five records, confluent-kafka": lambda _: consume(address, 5),
-        "`tail()`": lambda client: repr(client.topic("wide").tail()),
-        "SQL with `LIMIT 5`": lambda client: client.sql("FROM wide LIMIT 5").fetchall(),
-        "Whole topic as JSON columns": lambda client: client.topic("wide").to_pyarrow(value_format="json"),
-        "Whole topic as bytes": lambda client: client.topic("wide").to_pyarrow(),
-        "Whole topic as bytes, confluent-kafka": lambda _: consume(address, rows),
+        "`head()`": Workload(lambda client: repr(client.topic("wide").head()), (OFFSET_BEGINNING, 5)),
+        "`tail()`": Workload(lambda client: repr(client.topic("wide").tail()), (LAST_FIVE, 5 * PARTITIONS)),
+        "SQL with `LIMIT 5`": Workload(lambda client: client.sql("FROM wide LIMIT 5").fetchall()),
+        "Whole topic as bytes": Workload(lambda client: client.topic("wide").to_pyarrow(), (OFFSET_BEGINNING, rows), 1),
+        "Whole topic as JSON": Workload(lambda client: client.topic("wide").to_pyarrow(value_format="json"), runs=1),
     }
+
+
+def with_new_client(address: str, call: Callable[[sl.Client], object]) -> None:
+    with sl.connect(address) as client:
+        call(client)
 
 
 def fill(address: str, rows: int) -> None:
@@ -56,39 +72,46 @@ def fill(address: str, rows: int) -> None:
         producer.send_table("wide", events, key="k")
 
 
-def measure(link: Link, rows: int, *, has_times: bool) -> dict[str, str]:
-    """Return the cost of each call. Every call has a new client."""
+def cost(link: Link, call: Callable[[], object], runs: int) -> list[str]:
+    """Return the median seconds, requests and megabytes of a call."""
+    results = []
+    for _ in range(runs):
+        until("the link is idle", lambda: link.in_flight == 0)
+        link.reset()
+        began = time.monotonic()
+        call()
+        results.append((time.monotonic() - began, link.requests.total(), link.downloaded / 1e6))
+    seconds, requests, megabytes = map(statistics.median, zip(*results, strict=True))
+    return [shown(seconds), f"{requests:.0f}", shown(megabytes)]
+
+
+def measure(title: str, link: Link, rows: int) -> str:
+    """Return the table for one broker. Every call includes connecting a new client."""
     fill(link.address, rows)
     link.latency, link.rate = 0.06, 100e6 / 8
-    costs = {}
-    for label, call in calls(link.address, rows).items():
-        until("the link is idle", lambda: link.in_flight == 0)
-        with sl.connect(link.address) as client:
-            link.reset()
-            began = time.monotonic()
-            call(client)
-            seconds = f"{shown(time.monotonic() - began)} s, " if has_times else ""
-            costs[label] = f"{seconds}{link.requests.total()} requests, {shown(link.downloaded / 1e6)} MB"
-    return costs
+    lines = []
+    for label, (call, peer, runs) in workloads(rows).items():
+        ours = cost(link, partial(with_new_client, link.address, call), runs)
+        theirs = ["-"] * 3 if peer is None else cost(link, partial(consume, link.address, *peer), runs)
+        lines.append([label, *ours, *theirs])
+    return table([title, "Strandline (s)", "Requests", "MB", "confluent-kafka (s)", "Requests", "MB"], lines)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--rows", type=int, default=240_000)
-    parser.add_argument("--no-times", action="store_true", help="report only requests and bytes, as for a debug build")
     options = parser.parse_args()
     with linked_cluster() as (_, link):
-        ours = measure(link, options.rows, has_times=not options.no_times)
+        ours = measure("Strandline broker", link, options.rows)
     with tempfile.TemporaryDirectory() as directory, closing(Link()) as link:
         kafka = start_kafka(Path(directory), {"advertised.listeners": f"PLAINTEXT://{link.address}"})
         try:
             link.broker_port = kafka.port
-            theirs = measure(link, options.rows, has_times=not options.no_times)
+            theirs = measure("Apache Kafka broker", link, options.rows)
         finally:
             kafka.kill()
-    rows = ([label, cost, theirs[label]] for label, cost in ours.items())
-    publish("distance", table(["", "Strandline broker", "Apache Kafka broker"], rows), write=options.write)
+    publish("distance", ours, theirs, write=options.write)
 
 
 if __name__ == "__main__":
