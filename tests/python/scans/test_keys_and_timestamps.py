@@ -16,6 +16,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 # Other tests ignore the warning about old timestamps.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -156,3 +157,11 @@ def test_old_records_warn_if_the_retention_cannot_be_read() -> None:
         cluster.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1)
         with pytest.warns(UserWarning, match="retention.ms of the topic could not be read"):
             producer.send("t", "v", timestamp=MILLIS).result()
+
+
+def test_a_slow_retention_lookup_is_finished_in_the_background(caplog: pytest.LogCaptureFixture) -> None:
+    with sl.Cluster() as cluster, cluster.producer(linger_ms=0) as producer:
+        cluster.create_topic("t", retention_ms=3_600_000)
+        cluster.brokers[0].delay_requests("DescribeConfigs", 7, times=1)
+        producer.send("t", "v", timestamp=MILLIS).result()
+        until("the real retention is logged", lambda: "retention.ms of the topic is 3600000" in caplog.text)
