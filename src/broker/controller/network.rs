@@ -307,7 +307,7 @@ impl QuorumPeers {
     async fn ask<R>(&self, to: &QuorumNode, asking: QuorumResponseFuture<'_, R>) -> Result<R, Unreachable> {
         self.note_request(to.id);
         let result = asking.await;
-        if self.observers.lock().contains(&to.id) {
+        if to.host.is_empty() || self.observers.lock().contains(&to.id) {
             self.log_observer_contact(to, result.as_ref().err());
             return result.map_err(unreachable);
         }
