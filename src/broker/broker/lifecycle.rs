@@ -46,6 +46,8 @@ use super::{health, integrity};
 const REGISTRATION_REST: Duration = Duration::from_millis(100);
 /// How often a broker that is still fenced sends a heartbeat.
 const JOINING: Duration = Duration::from_millis(20);
+/// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
+const METADATA_WAIT: Duration = Duration::from_millis(500);
 /// How often a broker sends a heartbeat at least while one of its partitions needs recovery.
 const RECOVERING: Duration = Duration::from_millis(200);
 /// How long a stopping broker waits for a response of a controller. A new controller is elected within half a second.
@@ -230,12 +232,16 @@ impl BrokerLifecycle {
     /// Sends heartbeats until the broker is unfenced and has applied that change itself.
     async fn until_unfenced(&self) -> Result<(), ApiError> {
         let id = self.node.id;
+        let first_heartbeat_at = self.node.socket_clock.monotonic() + METADATA_WAIT.min(self.session_timeout() / 4);
+        // The controller's last response is newer than this node's image.
+        let mut is_fenced = false;
         loop {
             let known = self.metadata.read(|image| image.broker(id).map(|broker| (broker.epoch, broker.fenced)));
-            match known {
-                Some((epoch, false)) if epoch == self.node.epoch() => return Ok(()),
-                _ => self.heartbeat().await?,
-            };
+            match known.filter(|(epoch, _)| *epoch == self.node.epoch()) {
+                Some((_, false)) if !is_fenced => return Ok(()),
+                None if self.node.socket_clock.monotonic() < first_heartbeat_at => {}
+                _ => is_fenced = self.heartbeat().await?.is_fenced,
+            }
             self.node.socket_clock.sleep(JOINING).await;
         }
     }
