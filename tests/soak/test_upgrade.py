@@ -109,6 +109,7 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
         chaos.running(tmp_path, Released, places=on_loopback(4), voters=[0, 1, 2]) as nodes,
         sl.connect(nodes.bootstrap) as client,
     ):
+        chaos.create(nodes)
         for step, number in enumerate(order):
             node = nodes.all[number]
             node.stop()
