@@ -113,6 +113,8 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
         for step, number in enumerate(order):
             node = nodes.all[number]
             node.stop()
+            # This waits for a failover, if the node was the active controller.
+            client.create_topic(f"stopped-{step}", 1, 1)
             node.is_upgraded = not node.is_upgraded
             nodes.start(node)
             chaos.until_in_sync(nodes)
