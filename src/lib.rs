@@ -31,7 +31,7 @@
 //! | | `columns` | JSON values as Arrow columns, and back; the one join of two types |
 //! | | `codecs` | Avro, Protobuf and JSON Schema as Arrow columns, and back: a folder for each format |
 //! | | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files |
-//! | | `load` | CSV and JSON files as records, for `strandline load` |
+//! | | `load` | CSV and JSON files as records, and back, for the command line |
 //! | **broker** | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads |
 //! | | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them |
 //! | | `bucket` | a data dir in an object store: a file system that stores its changes in rounds |

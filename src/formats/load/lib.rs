@@ -9,6 +9,7 @@
 //! | `padding` | removing blanks around quoted cells |
 //! | `odd_rows` | recognising units and totals, which are no records |
 //! | [`lines`], `values` | JSON objects, one per line or in one list: [`lines::records`] |
+//! | [`render`] | the reverse direction: records as CSV and JSON text |
 //!
 //! A file is read twice: first to check all of it and to find the types of its columns, then to send it. So an error in
 //! its last line is reported before the first record is sent. The types of columns are inferred from their values, and
@@ -23,6 +24,7 @@ pub mod lines;
 mod numbers;
 mod odd_rows;
 mod padding;
+pub mod render;
 pub mod text;
 mod values;
 

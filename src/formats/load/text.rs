@@ -1,4 +1,4 @@
-//! Converts text in any encoding to UTF-8.
+//! Converts text in any encoding to UTF-8, and finds delimiters in it.
 //!
 //! A byte order mark reveals the encoding, and so do the zeros of UTF-16 without one. Otherwise the text is UTF-8,
 //! unless the user gives another encoding: a file does not say that it is Windows-1252, and guessing would change
@@ -144,6 +144,11 @@ pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
         Some(_) => Box::new(Utf8Reader::new(io::Cursor::new(beginning).chain(source), None)),
         None => Box::new(io::Cursor::new(beginning).chain(source)),
     })
+}
+
+/// Returns the position of the first `delimiter` in `bytes`.
+pub fn find(bytes: &[u8], delimiter: &[u8]) -> Option<usize> {
+    memchr::memchr_iter(*delimiter.first()?, bytes).find(|start| bytes[*start..].starts_with(delimiter))
 }
 
 #[cfg(test)]

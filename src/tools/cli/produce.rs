@@ -20,7 +20,7 @@ use strandline_client::ConnectionFactory;
 use strandline_client::producer::{Producer, ProducerRecord, ProducerTrySendError, RecordDeliveryFuture};
 use strandline_codecs::declared::{Datum, DeclaredSchema, FieldWarnings, TypeCoercion};
 use strandline_config::ConfigScope;
-use strandline_load::text::without_mark;
+use strandline_load::text::{find, without_mark};
 use strandline_record::Header;
 use tokio::sync::mpsc;
 
@@ -369,14 +369,6 @@ impl Lines {
             return Err("it contains multiple JSON objects with CR line endings: convert them with tr '\\r' '\\n'");
         }
         Ok(Some(line))
-    }
-}
-
-/// Returns the position of `needle` in `bytes`.
-fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    match needle {
-        [byte] => bytes.iter().position(|next| next == byte),
-        _ => bytes.windows(needle.len()).position(|window| window == needle),
     }
 }
 

@@ -12,6 +12,7 @@
 
 use std::io::Write;
 
+use strandline_load::render::put_json_string;
 use strandline_record::{RecordView, TimestampType};
 
 use super::escape::unescape;
@@ -155,7 +156,7 @@ fn put_part(out: &mut Vec<u8>, part: &Part, null: &[u8], message: &Message<'_>) 
 fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
     let record = &message.record;
     out.extend_from_slice(b"{\"topic\":");
-    put_text(out, Some(message.topic.as_bytes()));
+    put_json_string(out, Some(message.topic.as_bytes()));
     let kind = match message.timestamp_type {
         TimestampType::CreateTime => "create",
         TimestampType::LogAppendTime => "logappend",
@@ -166,22 +167,15 @@ fn put_json(out: &mut Vec<u8>, message: &Message<'_>) {
         if index > 0 {
             out.push(b',');
         }
-        put_text(out, Some(header.key));
+        put_json_string(out, Some(header.key));
         out.push(b',');
-        put_text(out, header.value);
+        put_json_string(out, header.value);
     }
     out.extend_from_slice(b"],\"key\":");
-    put_text(out, record.key);
+    put_json_string(out, record.key);
     out.extend_from_slice(b",\"payload\":");
-    put_text(out, record.value);
+    put_json_string(out, record.value);
     out.extend_from_slice(b"}\n");
-}
-
-/// Writes a JSON string, or null; invalid UTF-8 becomes U+FFFD.
-fn put_text(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let text = bytes.map(String::from_utf8_lossy);
-    // A string or a null can always be written as JSON.
-    let _ = serde_json::to_writer(out, &text);
 }
 
 #[cfg(test)]

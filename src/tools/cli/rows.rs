@@ -22,8 +22,8 @@ use super::table::Table;
 use strandline_columns::encoder::ObjectEncoder;
 use strandline_common::datetime;
 use strandline_common::text::escape_controls;
-use strandline_json::raw;
 use strandline_json::write::Style;
+use strandline_load::render;
 
 /// The largest number of characters in a table's cell.
 const CELL: usize = 60;
@@ -70,13 +70,10 @@ impl RowWriter {
                 if self.rows == 0 {
                     self.write_names(output)?;
                 }
-                for row in parsed(&lines(batch)?) {
-                    let cells: Vec<String> = row.iter().map(|value| quoted(&plain(value))).collect();
-                    output.bytes((cells.join(",") + "\n").as_bytes())?;
-                }
+                output.bytes(render::csv_rows(&lines(batch)?).as_bytes())?;
             }
             Format::Table => {
-                for row in parsed(&lines(batch)?) {
+                for row in render::parse_rows(&lines(batch)?) {
                     let values = row.into_iter().map(clipped);
                     if self.most.is_none_or(|most| self.rows < most) {
                         self.table.row(values);
@@ -118,7 +115,7 @@ impl RowWriter {
     }
 
     fn write_names(&self, output: &mut Output) -> Result<(), Failure> {
-        let names: Vec<String> = self.schema.fields().iter().map(|field| quoted(field.name())).collect();
+        let names: Vec<String> = self.schema.fields().iter().map(|field| render::csv_quoted(field.name())).collect();
         output.bytes((names.join(",") + "\n").as_bytes())
     }
 }
@@ -135,33 +132,6 @@ fn lines(batch: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
         lines.push(b'\n');
     }
     Ok(lines)
-}
-
-/// Returns the cells of each line.
-fn parsed(lines: &[u8]) -> impl Iterator<Item = Vec<Value>> {
-    let rows = lines.split(|byte| *byte == b'\n').filter_map(raw::members);
-    let cell = |json| exact(json).unwrap_or_else(|| String::from_utf8_lossy(json).into());
-    rows.map(move |row| row.into_iter().map(|(_, json)| cell(json)).collect())
-}
-
-/// Returns a value; `None` if it has a number whose digits a double would change. `serde_json` would read the last digit of
-/// some doubles wrongly.
-fn exact(json: &[u8]) -> Option<Value> {
-    let digits = |number: &str| {
-        let all: String = number.chars().take_while(|it| *it != 'e').filter(char::is_ascii_digit).collect();
-        all.trim_matches('0').to_owned()
-    };
-    match json.first()? {
-        b'{' => raw::members(json)?.into_iter().map(|(name, part)| Some((name, exact(part)?))).collect(),
-        b'[' => raw::items(json)?.into_iter().map(exact).collect(),
-        _ => match serde_json::from_slice(json).ok()? {
-            Value::Number(number) if number.is_f64() => {
-                let text = str::from_utf8(json).ok()?;
-                Some(Value::from(text.parse::<f64>().ok()?)).filter(|it| digits(&it.to_string()) == digits(text))
-            }
-            value => Some(value),
-        },
-    }
 }
 
 fn retyped((field, column): (&Arc<Field>, &ArrayRef)) -> Field {
@@ -195,23 +165,6 @@ fn readable(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         }
         _ => column.clone(),
     })
-}
-
-/// Returns a value as a CSV cell: a null is empty, a nested value is JSON.
-fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
-
-/// Returns a CSV cell, with quotes if it needs them.
-fn quoted(text: &str) -> String {
-    match text.contains([',', '"', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text.to_owned(),
-    }
 }
 
 /// Shortens a value to the width of a table's cell, on one line.
@@ -279,7 +232,7 @@ mod tests {
 
     fn cells_of(column: ArrayRef) -> Vec<String> {
         let lines = lines(&RecordBatch::try_from_iter([("x", column)]).unwrap()).unwrap();
-        parsed(&lines).flatten().map(|cell| plain(&cell)).collect()
+        render::parse_rows(&lines).flatten().map(|cell| render::cell_text(&cell)).collect()
     }
 
     #[test]
