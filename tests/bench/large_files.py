@@ -50,8 +50,9 @@ def load_row(cluster: sl.Cluster, label: str, path: Path, read: Callable[[str], 
 def count_row(cluster: sl.Cluster) -> list[str]:
     """Compare two ways to count a large topic."""
     topic = cluster.create_topic("trips", num_partitions=4)
+    trips = pl.select(trip=pl.int_range(COUNTED_ROWS)).with_columns(seats=pl.col("trip") % 4)
     with cluster.producer() as producer:
-        producer.send_table(topic, duckdb.sql(f"SELECT i AS trip, i % 4 AS seats FROM range({COUNTED_ROWS}) t(i)"))
+        producer.send_table(topic, trips)
     return row(
         f"SQL `count(*)` of {COUNTED_ROWS:,} rows",
         lambda: cluster.sql("SELECT count(*) FROM trips").fetchall()[0][0],

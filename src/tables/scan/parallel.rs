@@ -58,6 +58,11 @@ impl BatchSizeEstimator {
 }
 
 impl PartitionBatchRange {
+    /// Returns whether the first record batch is compressed.
+    pub(super) fn is_compressed(&self) -> bool {
+        matches!(batches(&self.bytes).next(), Some(Ok(batch)) if batch.is_compressed())
+    }
+
     pub(super) fn add_to(mut self, rows: &mut ArrowRowsBuilder<'_>) -> Result<(), ScanError> {
         rows.add_chunk(&self.partition, &self.bytes, self.range, self.aborted.as_mut())
     }

@@ -379,11 +379,17 @@ impl ScanReader {
         let mut rows = ArrowRowsBuilder::new(&scan_schema, self.own.clone(), most, self.may_outgrow);
         (rows.times, rows.selection) = (self.times, selection.as_ref());
         let max_bytes = if self.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
+        let mut sizes = BatchSizeEstimator::default();
         while rows.len() < self.batch_rows
             && (rows.len() as u64) < self.left
             && rows.buffered_bytes() < max_bytes
-            && let Some(slice) = self.next_chunk()?
+            && let Some(mut slice) = self.next_chunk()?
         {
+            // A chunk may expand to many times `max_bytes`, even though a sample needs only its first rows.
+            if slice.is_compressed() {
+                let mut room = ParallelDecodeCapacity { bytes: PART_BYTES, rows: usize::MAX };
+                self.rest = slice.split_off(&mut room, &mut sizes);
+            }
             slice.add_to(&mut rows)?;
         }
         (rows.len() > 0).then(|| rows.finish()).transpose()

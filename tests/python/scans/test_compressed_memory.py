@@ -28,6 +28,12 @@ def test_batches_are_limited_by_their_decompressed_size(compressed: sl.Topic) ->
     assert max(batch.nbytes for batch in batches) < 3 << 20
 
 
+def test_a_small_batch_does_not_decompress_the_whole_topic(compressed: sl.Topic) -> None:
+    batches = list(compressed.scan(columns=["offset", "value"], batch_rows=100).to_batches())
+    assert pa.Table.from_batches(batches)["offset"].to_pylist() == list(range(ROWS))
+    assert max(batch.get_total_buffer_size() for batch in batches) < 3 << 20
+
+
 def test_a_query_checks_a_large_compressed_topic_without_holding_it(
     cluster: sl.Cluster, compressed: sl.Topic, monkeypatch: pytest.MonkeyPatch
 ) -> None:
