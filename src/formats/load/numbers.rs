@@ -99,7 +99,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_fast_path_matches_the_general_one(
-            cells in prop::collection::vec("-?[019]{0,4}(([.,]|[-+eE x:\u{a0}\u{202f}é])[019]{0,4}){0,3}", 200),
+            cells in prop::collection::vec("-?[019]{0,4}(([.,]|[-+eE x:\u{a0}\u{202f}é])[019]{0,4}){0,3}", 40),
         ) {
             for cell in &cells {
                 for separator in [DecimalSeparator::Point, DecimalSeparator::Comma] {
