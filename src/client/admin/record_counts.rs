@@ -152,7 +152,8 @@ impl CountedRange {
 
     fn may_be_skipped(&self, limits: &CountLimits) -> bool {
         let is_resumed = limits.resumes_skipped && self.known.bytes > self.fetched_bytes;
-        !is_resumed && self.plain_bytes_left().is_some_and(|bytes| bytes > 2 * limits.share as u64)
+        let plain_bytes = self.plain_bytes_left().map(|left| left.saturating_add(self.known.bytes as u64));
+        !is_resumed && plain_bytes.is_some_and(|bytes| bytes > 2 * limits.share as u64)
     }
 }
 
