@@ -91,17 +91,18 @@ def view(client: sl.Client, name: str) -> None:
 
 
 BUDGETS = {
-    "head": Budget(lambda client, name: repr(client.topic(name).head()), 12, 0.1),
-    "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 22, 0.2, 2),
+    "head": Budget(lambda client, name: repr(client.topic(name).head()), 7, 0.03),
+    "tail": Budget(lambda client, name: repr(client.topic(name).tail()), 14, 0.06, 1),
     # A topic this small is counted exactly. On a busy machine, the title repeats a count that missed its deadline.
-    "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 70, 2.1 * TOPIC_MB),
-    "count": Budget(lambda client, name: client.topic(name).scan().count(), 25, 1.02 * TOPIC_MB),
-    "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 40, 1.1 * TOPIC_MB),
-    "time range": Budget(last_tenth, 25, 1.4, 3),
-    "limit": Budget(lambda client, name: client.sql(f"FROM {name} LIMIT 5").fetchall(), 35, 1.3, 4),
-    "sum": Budget(lambda client, name: client.sql(f"SELECT sum(id) FROM {name}").fetchall(), 42, 1.1 * TOPIC_MB),
-    "pipeline": Budget(pipeline, 240, TOPIC_MB + 3, 8),
-    "view": Budget(view, 200, TOPIC_MB + 3, 4),
+    "display": Budget(lambda client, name: client.topic(name)._repr_html_(), 60, 2.1 * TOPIC_MB),
+    "count": Budget(lambda client, name: client.topic(name).scan().count(), 14, 1.01 * TOPIC_MB),
+    "json": Budget(lambda client, name: client.topic(name).to_pyarrow(value_format="json"), 28, 1.07 * TOPIC_MB),
+    "time range": Budget(last_tenth, 18, 1.3, 2),
+    "limit": Budget(lambda client, name: client.sql(f"FROM {name} LIMIT 5").fetchall(), 22, 1.1, 2),
+    "sum": Budget(lambda client, name: client.sql(f"SELECT sum(id) FROM {name}").fetchall(), 31, 1.07 * TOPIC_MB),
+    # On a busy machine, a job sends heartbeats and polls for its transaction markers.
+    "pipeline": Budget(pipeline, 160, TOPIC_MB + 1.5, 2),
+    "view": Budget(view, 150, TOPIC_MB + 0.5, 1),
 }
 
 
@@ -161,6 +162,55 @@ def test_a_paused_reader_has_a_bounded_read_ahead(backlog: str, link: Link, remo
     until("the responses have arrived", lambda: link.in_flight == 0)
     assert link.downloaded < 24e6
     assert rows + sum(batch.num_rows for batch in batches) == 3000
+
+
+@pytest.mark.parametrize(("partitions", "record_bytes"), [(1, 100_000), (200, 100_000), (10, 10_000_000)])
+def test_a_streaming_scan_buffers_at_most_64_mib_and_one_batch(partitions: int, record_bytes: int) -> None:
+    records = 100_000_000 // record_bytes
+    consumed = 0
+    buffered = []
+    with linked_cluster(message_max_bytes=11_000_000) as (cluster, link), sl.connect(link.address) as client:
+        cluster.create_topic("large", partitions)
+        with cluster.producer(max_request_size=11_000_000) as producer:
+            for number in range(records):
+                producer.send("large", bytes(record_bytes), partition=number % partitions)
+        link.reset()
+        for batch in client.topic("large").scan().to_batches():
+            until("the read-ahead has arrived", lambda: link.in_flight == 0)
+            buffered.append(link.downloaded - consumed)
+            consumed += batch.num_rows * record_bytes
+    assert consumed == 100_000_000
+    assert max(buffered) <= (64 << 20) + record_bytes
+    assert link.requests[FETCH] <= 40
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_large_first_records_do_not_make_a_count_an_estimate(
+    linked: tuple[sl.Cluster, Link], remote: sl.Client, partitions: int
+) -> None:
+    cluster, _ = linked
+    topic = cluster.create_topic(f"top-heavy-{partitions}", partitions)
+    with cluster.producer() as producer:
+        for partition in [*range(partitions)] * 2:
+            producer.send(topic, bytes(900_000 // partitions), partition=partition).result()
+    with cluster.producer(transactional_id=topic.name) as producer, producer.transaction():
+        for partition in [*range(partitions)] * 100:
+            producer.send(topic, "small", partition=partition)
+    until("the markers are written", lambda: topic.latest_offsets() == [103] * partitions)
+    assert remote.topic(topic.name).record_count == 102 * partitions
+
+
+def test_repeated_counts_become_exact(linked: tuple[sl.Cluster, Link], remote: sl.Client) -> None:
+    cluster, _ = linked
+    topic = cluster.create_topic("beyond-the-budget")
+    with cluster.producer() as producer:
+        for _ in range(50):
+            producer.send(topic, bytes(900_000))
+    with cluster.producer(transactional_id=topic.name) as producer, producer.transaction():
+        producer.send(topic, "last")
+    until("the marker is written", lambda: topic.latest_offsets() == [52])
+    assert remote.topic(topic.name).record_count == 52
+    until("the marker is excluded", lambda: remote.topic(topic.name).record_count == 51)
 
 
 def test_ctrl_c_stops_the_download(backlog: str, link: Link, remote: sl.Client) -> None:
