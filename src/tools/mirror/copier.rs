@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{LeaderEpoch, NodeId, TopicPartition};
 use strandline_connection::{ClientError, TransferProgress};
-use strandline_network::MetadataRequestScope;
+use strandline_network::{MetadataRequestScope, NetworkClient};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
@@ -213,19 +213,21 @@ impl Run {
     }
 
     /// Awaits a request, and records that its bytes are moving. On a slow link, one request can take minutes.
-    async fn watched<T>(&self, request: impl Future<Output = T>) -> T {
+    async fn watched<T>(&self, network: &NetworkClient, request: impl Future<Output = T>) -> T {
+        // Each cluster's monotonic clock has its own origin.
+        let clock = &network.connector().clock;
         let transfer = TransferProgress::default();
         let mut request = Box::pin(transfer.track(request));
         loop {
             tokio::select! {
                 biased;
                 answer = &mut request => return answer,
-                () = self.mirror.clock().sleep(TRANSFER_CHECK) => {}
+                () = clock.sleep(TRANSFER_CHECK) => {}
             }
             let advanced_at = transfer.latest();
             // An append that was uploaded quickly and then waits for replicas is not a slow transfer.
-            if self.mirror.clock().monotonic().saturating_sub(advanced_at) < TRANSFER_CHECK / 2 {
-                self.progress.lock().last_transfer = advanced_at;
+            if clock.monotonic().saturating_sub(advanced_at) < TRANSFER_CHECK / 2 {
+                self.progress.lock().last_transfer = self.mirror.clock().monotonic();
             }
         }
     }
@@ -233,7 +235,8 @@ impl Run {
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
             tickets.iter().zip(&appends).map(|(it, append)| (&it.id, append.records)).collect();
-        let answers = self.watched(requests::append(self.mirror.target.network(), leader, &tickets, appends)).await;
+        let target = self.mirror.target.network();
+        let answers = self.watched(target, requests::append(target, leader, &tickets, appends)).await;
         let (now, mut copied, mut refusal) = (self.mirror.clock().now(), 0, None);
         self.answer((Side::Target, &tickets), answers, |lane, ticket, answer: PartitionProduceResponse| {
             let range = (answer.log_start_offset, answer.mirror_end);
@@ -278,7 +281,7 @@ impl Run {
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
         let (source, clock) = (self.mirror.source.network(), self.mirror.clock());
         let sent = clock.now();
-        let answers = self.watched(requests::fetch(source, leader, &tickets, max_wait)).await;
+        let answers = self.watched(source, requests::fetch(source, leader, &tickets, max_wait)).await;
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         // Only then can a partition without batches not have lost its room to others.
         let has_nothing = answers.iter().flatten().flatten().all(is_empty);

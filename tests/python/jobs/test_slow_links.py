@@ -1,5 +1,6 @@
 """A download that is slow but advancing counts as a job's progress."""
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -10,8 +11,17 @@ from strandline._jobs.watchdog import Watchdog
 from support.link import linked_cluster
 
 
-@pytest.mark.parametrize("kind", ["mirror", "pipeline", "view", "export"])
-def test_a_job_reports_progress_during_a_download(kind: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.fixture(scope="module")
+def target() -> Iterator[sl.Cluster]:
+    """The mirror's target. It starts with the first test, so its monotonic clock is well ahead of the source's."""
+    with sl.Cluster() as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("kind", ["pipeline", "view", "export", "mirror"])
+def test_a_job_reports_progress_during_a_download(
+    kind: str, target: sl.Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     # The mirror needs one fetch, and the other jobs one micro-batch.
     records = 2000 if kind == "mirror" else 10_000
     halfway = range(records * 450, records * 950)
@@ -24,7 +34,7 @@ def test_a_job_reports_progress_during_a_download(kind: str, monkeypatch: pytest
         if link.downloaded in halfway:
             progress.append(link.downloaded)
 
-    with linked_cluster() as (source, link), sl.connect(link.address) as client, sl.Cluster() as target:
+    with linked_cluster() as (source, link), sl.connect(link.address) as client:
         with source.producer(batch_size=16_384) as producer:
             for number in range(records):
                 producer.send("events", {"n": number, "text": "x" * 980})
