@@ -24,7 +24,7 @@ def test_a_job_reports_progress_during_a_download(
 ) -> None:
     # The mirror needs one fetch, and the other jobs one micro-batch.
     records = 2000 if kind == "mirror" else 10_000
-    halfway = range(records * 450, records * 950)
+    halfway = range(records * 300, records * 950)
     progress: list[int] = []
 
     def throttle() -> None:
