@@ -18,8 +18,8 @@ use memmap2::MmapRaw;
 use parking_lot::RwLock;
 use strandline_common::blocking::in_place;
 
-/// The most bytes in one call, which bounds the cost of the page cache check. A default send buffer accepts fewer.
-const MAX_SEND_BYTES: usize = 256 << 10;
+/// The most bytes in one call, which bounds the cost of the page cache check. It covers a default partition fetch.
+const MAX_SEND_BYTES: usize = 1 << 20;
 const MIN_PAGE_BYTES: usize = 4 << 10;
 /// The kernel's readahead loads a shorter range together with its first page.
 const MIN_FAULT_IN_BYTES: usize = 64 << 10;
