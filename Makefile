@@ -178,10 +178,10 @@ lock: $(VENV)/.uv ## update the pinned Python packages in packaging/constraints;
 # those peers; an empty value omits the peer's rows.
 PATHWAY ?= .peers/pathway/bin/python
 QUIX ?= .peers/quixstreams/bin/python
-BENCH ?= views floor broker takeover failover scaling clients frames embeddings questions distance pipelines exports replicas postgres jobs mirror bucket
+BENCH ?= views floor broker takeover failover scaling clients frames embeddings questions large_files distance pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
-bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the tables in docs/development/benchmarks.md, in about an hour; BENCH=frames selects one
+bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the benchmark pages in docs/development, in about 90 minutes; BENCH=frames selects one
 	rm -f $(INSTALLED) && $(BIN)/python -m pip install -q $(call pinned,venv) '.[frames,demo]'
 	for name in $(BENCH); do \
 	  case $$name in pipelines|exports|postgres) peer='$(if $(QUIX),--quix $(QUIX))';; views) peer='$(if $(PATHWAY),--pathway $(PATHWAY))';; *) peer=;; esac; \

@@ -181,6 +181,7 @@ nav:
   - Design and development:
       - development/architecture.md
       - development/benchmarks.md
+      - development/python-benchmarks.md
       - development/capacities.md
       - development/releases.md
       - development/development.md

@@ -2,7 +2,7 @@
 
     broker.py [single] [replicated] [latency] [startup] [--write]
 
-`single` and `replicated` measure CPU per record on one and three brokers. `replicated` and `latency` share a cluster.
+`single` and `replicated` measure CPU per record on one and three brokers. `latency` sweeps the load on both clusters.
 """
 
 import argparse
@@ -16,9 +16,23 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 import startup
 import steady_state
-import tail
+import sweep
 from clusters import SYSTEMS, Cluster, running
-from report import ROOT, Runs, cell, collected, machine, publish, published_rows, shown, table, times, with_section
+from report import (
+    ROOT,
+    RUNS,
+    Runs,
+    cell,
+    collected,
+    machine,
+    publish,
+    published_rows,
+    shown,
+    table,
+    times,
+    with_section,
+)
+from sweep_report import latency_table, write_chart
 from workloads import REPLICATED_WORKLOADS, WORKLOADS
 
 TABLES = ["single", "replicated", "latency", "startup"]
@@ -97,29 +111,23 @@ class Benchmark:
                 limit *= 2
             comparison[system] = steady_state.measure(cluster, name, self.options.window, limit)
 
-    def single(self) -> None:
-        results = {name: new_comparison() for name in self.options.only or WORKLOADS}
+    def under_load(self, mark: str) -> None:
+        """Measure the selected tables for one cluster size. They share a cluster, so that Kafka warms up once."""
+        is_replicated = mark == "replicated"
+        names = self.options.only or (REPLICATED_WORKLOADS if is_replicated else WORKLOADS)
+        costs = {name: new_comparison() for name in names} if mark in self.options.tables else {}
+        sweeps = {}
         for system in self.systems:
-            with running(system, replicated=False, overrides=self.settings) as cluster:
-                self.run_workloads(system, cluster, results)
-        self.publish("single", cpu_table(CPU_TITLES["single"], results))
+            with running(system, replicated=is_replicated, overrides=self.settings) as cluster:
+                if "latency" in self.options.tables:
+                    print(f"{system}: latency", file=sys.stderr)
+                    sweeps[system] = sweep.measure(cluster, self.options.latency_windows)
+                self.run_workloads(system, cluster, costs)
 
-    def replicated(self, *, with_cpu: bool, with_latency: bool) -> None:
-        # The first workload also serves as the warm-up for the latency table.
-        names = (self.options.only or REPLICATED_WORKLOADS) if with_cpu else REPLICATED_WORKLOADS[:1]
-        results = {name: new_comparison() for name in names}
-        latencies = new_comparison()
-        for system in self.systems:
-            with running(system, replicated=True, overrides=self.settings) as cluster:
-                self.run_workloads(system, cluster, results)
-                if with_cpu and system == self.systems[-1]:
-                    self.publish("replicated", cpu_table(CPU_TITLES["replicated"], results))
-                if with_latency:
-                    latencies[system] = tail.measure(cluster, self.options.seconds, self.options.rate)
-
-        if with_latency:
-            title = f"Three replicas, {self.options.rate:,} records/s for {self.options.seconds} s"
-            self.publish("latency", comparison_table(title, latencies))
+        if costs:
+            self.publish(mark, cpu_table(CPU_TITLES[mark], costs))
+        if sweeps:
+            self.publish(f"latency-{mark}", latency_table(CPU_TITLES[mark], sweeps))
 
     def startup(self) -> None:
         comparison = new_comparison()
@@ -136,8 +144,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, help="the workloads to measure")
     parser.add_argument("--window", type=float, default=3, help="the seconds per CPU measurement")
     parser.add_argument("--max-warm-up", type=float, default=20, help="the base warm-up limit, in seconds")
-    parser.add_argument("--seconds", type=int, default=60, help="the duration of the latency measurement")
-    parser.add_argument("--rate", type=int, default=100, help="the records per second in the latency measurement")
+    parser.add_argument("--latency-windows", type=int, default=RUNS, help="the latency measurements per rate")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
     parser.add_argument("--write", action="store_true", help="update the benchmarks page and README")
     options = parser.parse_args()
@@ -150,10 +157,11 @@ def main() -> None:
     benchmark = Benchmark(options)
     if "startup" in options.tables:
         benchmark.startup()
-    if "single" in options.tables:
-        benchmark.single()
-    if {"replicated", "latency"} & set(options.tables):
-        benchmark.replicated(with_cpu="replicated" in options.tables, with_latency="latency" in options.tables)
+    for mark in CPU_TITLES:
+        if {mark, "latency"} & set(options.tables):
+            benchmark.under_load(mark)
+    if options.write:
+        write_chart()
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 load.py produce BOOTSTRAP TOPIC COUNT SIZE BATCH_BYTES
 load.py flood BOOTSTRAP TOPIC SIZE BATCH_BYTES [MB_PER_SECOND], until its stdin ends
-load.py transact BOOTSTRAP TOPIC COUNT RECORDS PAUSE_MS
 load.py tick BOOTSTRAP TOPIC COUNT RATE SIZE
 load.py listen BOOTSTRAP TOPIC COUNT WARM_UP_COUNT
 """
@@ -90,23 +89,6 @@ def percentiles(values: list[float]) -> dict[str, float]:
     return {name: ordered[len(ordered) * rank // 1000] for name, rank in permilles.items()} | {"max": ordered[-1]}
 
 
-def transact(bootstrap: str, topic: str, count: int, records: int, pause_ms: int) -> dict[str, float]:
-    """Commit transactions of 100-byte records in three partitions, and return their durations without the pauses."""
-    producer = Producer({**BASE, "bootstrap.servers": bootstrap, "transactional.id": "bench"})
-    producer.init_transactions(60)
-    durations = []
-    for _ in range(count):
-        time.sleep(pause_ms / 1000)
-        start = time.monotonic()
-        producer.begin_transaction()
-        for n in range(records):
-            producer.produce(topic, bytes(100), partition=n % 3)
-        producer.commit_transaction(60)
-        durations.append(1000 * (time.monotonic() - start))
-    # The first half is a warm-up.
-    return percentiles(durations[count // 2 :])
-
-
 def tick(bootstrap: str, topic: str, count: int, rate: int, size: int) -> dict[str, float]:
     """Produce `rate` records a second without linger. Each contains its scheduled time, so that delays count."""
     producer = Producer(
@@ -147,7 +129,6 @@ if __name__ == "__main__":
     calls = {
         "produce": produce,
         "flood": flood,
-        "transact": transact,
         "tick": tick,
         "listen": listen,
     }

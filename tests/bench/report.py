@@ -1,4 +1,4 @@
-"""Collects the figures of several runs, and writes their medians and ranges into docs/development/benchmarks.md."""
+"""Collects the figures of several runs, and writes their medians and ranges into the benchmark pages."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs" / "development/benchmarks.md"
+PAGES = [ROOT / "docs" / "development" / name for name in ("benchmarks.md", "python-benchmarks.md")]
 #: How often each figure is measured.
 RUNS = 3
 
@@ -76,9 +76,15 @@ def with_section(page: str, mark: str, text: str) -> str:
     return page
 
 
+def page_with(mark: str) -> Path:
+    """Return the page that contains a section."""
+    [page] = [page for page in PAGES if re.search(f"<!-- bench-({mark}):begin -->", page.read_text())]
+    return page
+
+
 def published_rows(mark: str) -> list[list[str]]:
     """Return the cells of a published table, without its header."""
-    section = PAGE.read_text().partition(f"<!-- bench-{mark}:begin -->")[2].partition("<!--")[0]
+    section = page_with(mark).read_text().partition(f"<!-- bench-{mark}:begin -->")[2].partition("<!--")[0]
     lines = [line for line in section.splitlines() if line.startswith("|")]
     return [[text.strip() for text in line[1:-1].split("|")] for line in lines[2:]]
 
@@ -88,4 +94,5 @@ def publish(mark: str, *tables: str, write: bool) -> None:
     text = "\n\n".join(filter(None, [*tables, machine()]))
     print(text, flush=True)
     if write:
-        PAGE.write_text(with_section(PAGE.read_text(), mark, text))
+        page = page_with(mark)
+        page.write_text(with_section(page.read_text(), mark, text))

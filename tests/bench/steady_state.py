@@ -17,7 +17,7 @@ from support.topics import at, create
 MAX_IMPROVEMENT = 0.05
 #: ... and its JIT compiler threads used less than this fraction of a core.
 MAX_JIT_CORES = 0.1
-RETENTION = {"segment_bytes": str(512 << 20), "retention_bytes": str(1 << 30)}
+SEGMENT_BYTES = 512 << 20
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Window:
 
 
 def next_window(progress: Progress, pids: list[int], seconds: float) -> Window:
-    """Run a workload for at least `seconds`."""
+    """Run a workload for at least `seconds`. The measurement restarts after a preparation step."""
     cpu_before = sum(map(cpu_seconds, pids))
     jit_before = sum(map(jit_seconds, pids))
     start = time.monotonic()
@@ -41,7 +41,10 @@ def next_window(progress: Progress, pids: list[int], seconds: float) -> Window:
     while (elapsed := time.monotonic() - start) < seconds or records == 0:
         if elapsed > seconds + 120:
             raise TimeoutError("the workload completed no record in two minutes")
-        records += next(progress)
+        count = next(progress)
+        if count is None:
+            return next_window(progress, pids, seconds - (time.monotonic() - start))
+        records += count
 
     cpu = sum(map(cpu_seconds, pids)) - cpu_before
     jit = sum(map(jit_seconds, pids)) - jit_before
@@ -65,7 +68,8 @@ def warm_up(progress: Progress, pids: list[int], seconds: float, limit: float) -
 def measure(cluster: Cluster, name: str, seconds: float, max_warm_up: float) -> Runs:
     """Return a workload's cost and rate in each window, the duration of its warm-up, and whether that timed out."""
     workload = WORKLOADS[name]
-    create(cluster.bootstrap, name, workload.partitions, replicas=len(cluster.pids), **RETENTION)
+    retention = {"segment_bytes": str(SEGMENT_BYTES), "retention_bytes": str(workload.retention_bytes)}
+    create(cluster.bootstrap, name, workload.partitions, replicas=len(cluster.pids), **retention)
     with closing(workload.run(cluster, name)) as progress:
         # The first step includes the clients' startup.
         next(progress)

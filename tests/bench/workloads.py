@@ -1,11 +1,13 @@
 """The workloads of the broker CPU benchmark.
 
 A workload is an endless generator that does a small amount of work and yields the number of records that it completed.
+It yields `None` after a preparation step, which is not measured.
 """
 
 import functools
 import itertools
 import json
+import os
 import random
 import subprocess
 import time
@@ -20,9 +22,11 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from support.brokers import java_command
 from support.topics import at
 
-Progress = Generator[int, None, None]
+Progress = Generator[int | None, None, None]
 BLOB_BYTES = 10_000
 CACHED_BLOBS = 40_000
+#: Strandline skips the CRC check for records that it appended less than two seconds ago.
+BACKLOG_AGE_SECONDS = 3
 MEDIUM_BATCH = 128 << 10
 LARGE_BATCH = 1_000_000
 #: Records per second in the workloads with small batches.
@@ -107,20 +111,40 @@ def produce(
             yield previously_queued + len(messages) - queued
 
 
-def consume(cluster: Cluster, topic: str, *, tls: bool = False) -> Progress:
-    """Read the same 400 MB from the page cache repeatedly, with kcat."""
+def write_blobs(cluster: Cluster, topic: str) -> None:
+    """Append 400 MB."""
     with producing(client_settings(cluster) | {"batch.size": MEDIUM_BATCH, "linger.ms": 20}) as producer:
         for value in itertools.islice(itertools.cycle(random_values(BLOB_BYTES)), CACHED_BLOBS):
             producer.produce(topic, value)
 
+
+def read_blobs(cluster: Cluster, topic: str, offset: int, *, tls: bool = False) -> int:
+    """Read 400 MB with kcat, and return the number of records."""
     # Otherwise librdkafka pauses for a second whenever its queue is full.
     fetching = {"fetch.wait.max.ms": 10, "queued.max.messages.kbytes": 2_000_000, "socket.nagle.disable": "true"}
-    command = ["kcat", "-q", "-C", "-t", topic, "-o", "0", "-c", str(CACHED_BLOBS), "-f", ""]
+    command = ["kcat", "-q", "-C", "-t", topic, "-o", str(offset), "-c", str(CACHED_BLOBS), "-f", ""]
     for key, setting in (client_settings(cluster, tls) | fetching).items():
         command += ["-X", f"{key}={setting}"]
+    subprocess.run(command, check=True, timeout=120)
+    return CACHED_BLOBS
+
+
+def consume(cluster: Cluster, topic: str, *, tls: bool = False) -> Progress:
+    """Read the same records from the page cache repeatedly."""
+    write_blobs(cluster, topic)
     while True:
-        subprocess.run(command, check=True, timeout=120)
-        yield CACHED_BLOBS
+        yield read_blobs(cluster, topic, 0, tls=tls)
+
+
+def consume_backlog(cluster: Cluster, topic: str) -> Progress:
+    """Read records that are in the page cache, but that nobody has read before."""
+    yield None
+    for offset in itertools.count(step=CACHED_BLOBS):
+        write_blobs(cluster, topic)
+        os.sync()
+        time.sleep(BACKLOG_AGE_SECONDS)
+        yield None
+        yield read_blobs(cluster, topic, offset)
 
 
 def small_batches(cluster: Cluster, topic: str) -> Progress:
@@ -176,6 +200,7 @@ class Workload:
     label: str
     run: Callable[[Cluster, str], Progress]
     partitions: int = 1
+    retention_bytes: int = 1 << 30
 
 
 produce_large_batches = partial(produce, batch_bytes=LARGE_BATCH)
@@ -195,8 +220,10 @@ WORKLOADS = {
     "tls-produce": Workload(
         "Produce 10 kB records over TLS", partial(produce, values=lambda: random_values(BLOB_BYTES), tls=True)
     ),
-    "consume": Workload("Consume cached 10 kB records", consume),
-    "tls-consume": Workload("Consume cached 10 kB records over TLS", partial(consume, tls=True)),
+    "consume": Workload("Reread cached 10 kB records", consume),
+    # Deleting a segment during the read would add to its cost.
+    "backlog": Workload("First read of a cached backlog of 10 kB records", consume_backlog, retention_bytes=-1),
+    "tls-consume": Workload("Reread cached 10 kB records over TLS", partial(consume, tls=True)),
     "wider": Workload("2,000 records/s through 1,000 partitions", small_batches, 1_000),
 }
-REPLICATED_WORKLOADS = ["wide", "bulk"]
+REPLICATED_WORKLOADS = ["bulk"]
