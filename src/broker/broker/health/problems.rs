@@ -223,7 +223,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
             let (all, names) = (node_health.voters.len(), voters(silent.iter().map(|voter| voter.id)));
             Some(format!(
                 "controller {id} has had no response from {names} for {least} s, so {} of {all} voters are left: \
-                 start the stopped nodes, or check the network",
+                 start the stopped nodes, or check the network and their DNS records",
                 all - silent.len()
             ))
         }
@@ -236,7 +236,9 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
             format!("{}, although both are active: check the network between them", links.join(", and "))
         }),
         HealthProblemCause::TwoVoters => (is_controller && node_health.voters.len() == 2).then(|| {
-            "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`)".to_owned()
+            "the metadata quorum has 2 voters, and stops if either fails: add a third (`strandline cluster add-voter`), \
+             unless a voter is rejoining after the replacement of its disk"
+                .to_owned()
         }),
         HealthProblemCause::StrayFolders => (node_health.stray_folders > 0).then(|| {
             format!(
@@ -287,7 +289,11 @@ fn no_quorum(node_health: &NodeHealth, max_age: i64) -> String {
     let (silent, reached): (Vec<_>, Vec<_>) = asked.partition(|voter| voter.silence_ms > max_age / 2);
     let (of_silent, of_reached) = (voters(silent.iter().map(|it| it.id)), voters(reached.iter().map(|it| it.id)));
     let advice = match (silent.is_empty(), reached.is_empty()) {
-        (true, _) => "no controller sends it the metadata log. Check the logs of the voters".to_owned(),
+        (true, _) => {
+            "no controller sends it the metadata log. Check the logs of the voters, and that DNS gives them this \
+             node's current address"
+                .to_owned()
+        }
         (false, true) => format!("it gets no response from {of_silent}. Start the stopped nodes, or check the network"),
         (false, false) => {
             format!(
