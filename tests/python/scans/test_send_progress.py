@@ -105,7 +105,8 @@ def test_send_table_shows_a_status_line_in_terminals(
 @pytest.mark.parametrize("is_terminal", [False, True])
 def test_load_shows_a_status_line_in_terminals(tmp_path: Path, is_terminal: bool) -> None:
     path = tmp_path / "rows.csv"
-    path.write_text("id,name\n1,Ann\n2,Bob\n")
+    # Each row needs its own request.
+    path.write_text(f"id,name\n1,{'a' * 600_000}\n2,{'b' * 600_000}\n")
     reader, writer = os.openpty() if is_terminal else os.pipe()
     with sl.Cluster() as cluster:
         cluster.brokers[0].delay_requests("Produce", 1.5)
@@ -119,4 +120,4 @@ def test_load_shows_a_status_line_in_terminals(tmp_path: Path, is_terminal: bool
         while chunk := stderr.read(4096):
             shown += chunk
     assert bool(shown) == is_terminal
-    assert bool(re.search(rb"\rsent 0 of 2 records *\r +\r$", shown)) == is_terminal
+    assert bool(re.search(rb"\rsent 1 of 2 records *\r +\r$", shown)) == is_terminal
