@@ -287,7 +287,9 @@ def test_a_batch_that_overtakes_retries_after_a_failover_gets_a_retriable_error(
         assert numbers(cluster) == [0, 1, 2, 3]
 
 
-@pytest.mark.parametrize(("elapsed", "errors"), [("59s", [NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS, 0]), ("60s", [0])])
+@pytest.mark.parametrize(
+    ("elapsed", "errors"), [("119s", [NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS, 0]), ("120s", [0])]
+)
 def test_an_unknown_producer_retries_only_shortly_after_a_leader_change(
     tmp_path: Path, elapsed: str, errors: list[int]
 ) -> None:

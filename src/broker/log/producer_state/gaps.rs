@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 
 use strandline_common::ids::{ProducerId, Timestamp};
 
-/// How long gaps are retriable. librdkafka waits this long for a hung leader (`socket.timeout.ms`) before it requeues.
-const WINDOW_MS: i64 = 60_000;
+/// How long gaps are retriable. librdkafka waits a minute for a hung leader (`socket.timeout.ms`) before it requeues, and may
+/// then need more time to find the new leader.
+const WINDOW_MS: i64 = 120_000;
 /// How many gaps are retriable between two appends of a producer. If the gap is permanent, as after an unclean election or
 /// the expiry of its state, a producer with `retries=3` has one retry left.
 const MAX_RETRIES: u8 = 2;

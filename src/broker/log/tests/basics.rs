@@ -141,7 +141,7 @@ fn a_sequence_gap_is_retriable_twice_shortly_after_a_leader_change() {
             assert!(is_out_of_order(log.append_as_leader(batch(next + 1), 2, NOW)), "the gap is permanent");
             assert_eq!(log.append_as_leader(batch(next), 2, NOW).unwrap().first_offset, i64::from(next));
         }
-        assert!(is_out_of_order(log.append_as_leader(batch(7), 2, NOW + 60_000)));
+        assert!(is_out_of_order(log.append_as_leader(batch(7), 2, NOW + 120_000)));
     }
 }
 
