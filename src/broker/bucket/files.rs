@@ -212,7 +212,7 @@ impl DataDirInodeTable {
             len: inode.len(),
             modified: inode.modified(),
         };
-        self.bytes_in_round = std::mem::take(&mut self.pending).bytes;
+        self.bytes_in_round = self.pending.take_changes();
         self.rounds += 1;
         (DataDirChangeSet { names, files: inodes.values().map(noted).collect(), is_last: self.is_closing }, inodes)
     }

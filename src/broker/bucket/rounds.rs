@@ -60,6 +60,8 @@ impl ObjectStoreFsState {
         loop {
             self.until_due(&pace).await;
             let running = self.round.lock().await;
+            // The hook may miss an append from here on, so its request must remain pending for the next round.
+            self.files.lock().pending.clear_requests();
             let confirm = self.before_round.get().map(|before| before());
             let (has_changes, (noted, inodes), number) = {
                 let mut files = self.files.lock();

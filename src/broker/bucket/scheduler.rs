@@ -68,6 +68,18 @@ impl PendingUploadChanges {
         self.needed.get_or_insert(now);
         is_first
     }
+
+    /// Records that the round that is starting serves all requests so far.
+    pub(crate) fn clear_requests(&mut self) {
+        self.needed = None;
+    }
+
+    /// Hands the changes to a round, and returns their size in bytes. Requests remain pending.
+    pub(crate) fn take_changes(&mut self) -> u64 {
+        let taken = std::mem::take(self);
+        self.needed = taken.needed;
+        taken.bytes
+    }
 }
 
 /// The rounds that may begin.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use object_store::ObjectStore;
+use parking_lot::Mutex;
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, replace_file};
 use strandline_store::faulty::InjectedStoreFault;
@@ -290,4 +291,24 @@ fn a_cancelled_startup_claims_nothing() {
     });
     assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Closed);
     assert!(site.names("writers").is_empty());
+}
+
+#[test]
+fn a_request_that_arrives_after_the_log_ends_were_noted_gets_another_round() {
+    let bucket = Site::new().open();
+    let (sender, confirmations) = std::sync::mpsc::channel();
+    let late_writer = Mutex::new(Some(bucket.clone()));
+    bucket.before_each_round(Box::new(move || {
+        if let Some(bucket) = late_writer.lock().take() {
+            append(&*bucket, "log", b"late");
+            bucket.request_round();
+        }
+        let sender = sender.clone();
+        Box::new(move || sender.send(()).unwrap())
+    }));
+
+    bucket.request_round();
+    let timeout = Duration::from_secs(20);
+    confirmations.recv_timeout(timeout).expect("the first round was not confirmed");
+    confirmations.recv_timeout(timeout).expect("no round confirmed the late append");
 }
