@@ -116,26 +116,48 @@ pub fn end_name(start: usize, out: &mut Vec<u8>) {
     out.push(b':');
 }
 
+/// The ASCII digits of each number below 10,000, starting in the lowest byte. Unused bytes are zero.
+static DIGITS: [u32; 10_000] = {
+    let mut table = [b'0' as u32; 10_000];
+    let mut number = 1;
+    while number < table.len() {
+        let mut rest = number as u32;
+        let mut digits = 0;
+        while rest > 0 {
+            digits = (digits << 8) | (b'0' as u32 + rest % 10);
+            rest /= 10;
+        }
+        table[number] = digits;
+        number += 1;
+    }
+    table
+};
+
 /// Appends a number of up to eight digits. Returns false, and appends nothing, for a larger one.
 #[inline(always)]
 fn short_integer(number: i64, out: &mut Vec<u8>) -> bool {
-    let size = number.unsigned_abs();
-    if size >= 100_000_000 {
-        return false;
+    match number.unsigned_abs() {
+        magnitude @ ..10_000 => signed_digits(number < 0, DIGITS[magnitude as usize], out),
+        magnitude @ 10_000..100_000_000 => {
+            signed_digits(number < 0, DIGITS[magnitude as usize / 10_000], out);
+            let low_digits = DIGITS[magnitude as usize % 10_000];
+            let unused_bits = low_digits.leading_zeros() / 8 * 8;
+            let padded = (low_digits << unused_bits) | u32::from_le_bytes(*b"0000");
+            out.extend_from_slice(&padded.to_le_bytes());
+        }
+        _ => return false,
     }
-    // Each step halves all groups of digits at once, until each byte has one digit: the first one in the lowest.
-    let fours = if size < 10_000 { size << 32 } else { (size / 10_000) | ((size % 10_000) << 32) };
-    let hundreds = ((fours * 10_486) >> 20) & 0x0000_007F_0000_007F;
-    let pairs = hundreds | ((fours - hundreds * 100) << 16);
-    let tens = ((pairs * 103) >> 10) & 0x000F_000F_000F_000F;
-    let digits = tens | ((pairs - tens * 10) << 8);
-    let zeros = (digits.trailing_zeros() / 8).min(7);
-    if number < 0 {
-        out.push(b'-');
-    }
-    out.extend_from_slice(&((digits | 0x3030_3030_3030_3030) >> (8 * zeros)).to_le_bytes());
-    out.truncate(out.len() - zeros as usize);
     true
+}
+
+/// Appends a sign and an entry of [`DIGITS`] in one fixed-size copy, because signs and lengths are hard to predict.
+#[inline(always)]
+fn signed_digits(is_negative: bool, digits: u32, out: &mut Vec<u8>) {
+    let digits = u64::from(digits);
+    let text = if is_negative { (digits << 8) | u64::from(b'-') } else { digits };
+    let end = out.len() + 8 - text.leading_zeros() as usize / 8;
+    out.extend_from_slice(&text.to_le_bytes());
+    out.truncate(end);
 }
 
 /// Appends a text in quotes.
@@ -214,7 +236,7 @@ mod tests {
 
     #[test]
     fn each_group_of_four_digits_is_written_as_rust_does() {
-        for number in (0..10_000).flat_map(|group| [group, -group, group * 10_000, group * 10_000 + 9_999 - group]) {
+        for number in (0..10_000).flat_map(|group| [group, -group, -group * 10_000, group * 10_000 + 9_999 - group]) {
             assert_eq!(written(|out| assert!(short_integer(number, out))), format!("[{number}"));
         }
         for number in [100_000_000, -100_000_000, i64::MIN, i64::MAX] {
