@@ -225,6 +225,7 @@ def test_send_table_logs_rejected_rows_while_it_runs(cluster: sl.Cluster, small:
             task = asyncio.create_task(producer.send_table(small, table, value="value", timestamp="at", pace=1))
             await asyncio.to_thread(log.wait_for, "1 record was not written.*MESSAGE_TOO_LARGE")
             assert task.cancel()
+            await asyncio.to_thread(log.wait_for, f"{small.name} stopped after 1 row: 0 acknowledged, 1 failed")
 
     asyncio.run(main())
 
