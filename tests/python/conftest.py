@@ -11,6 +11,7 @@ import pytest
 import uvloop
 
 import strandline as sl
+from strandline._strandline import _flush_log
 from support.brokers import Missing
 from support.compare import absent
 
@@ -29,6 +30,7 @@ def _cheap_collections() -> None:
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     """Collects the clients that earlier tests abandoned, which would otherwise log during this test."""
     gc.collect()
+    _flush_log()
     return caplog
 
 

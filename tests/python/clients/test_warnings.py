@@ -51,7 +51,8 @@ class Log(logging.Handler):
 
 
 @pytest.fixture
-def log() -> Iterator[Log]:
+def log(caplog: pytest.LogCaptureFixture) -> Iterator[Log]:
+    """Starts after `caplog` has drained the lines of earlier tests."""
     handler = Log()
     logging.getLogger("strandline").addHandler(handler)
     yield handler

@@ -12,7 +12,9 @@ from support.waiting import until
 START = datetime.datetime(2026, 1, 1, tzinfo=datetime.timezone.utc)
 
 
-def test_rows_arrive_when_they_are_due_and_no_earlier(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_rows_arrive_when_they_are_due_and_no_earlier(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], caplog: pytest.LogCaptureFixture
+) -> None:
     topic = new_topic(retention_ms=-1)
     # The last row is due in a day.
     times = [START + datetime.timedelta(minutes=minutes) for minutes in (0, 3, 1, 60 * 86_400)]
@@ -26,6 +28,7 @@ def test_rows_arrive_when_they_are_due_and_no_earlier(cluster: sl.Cluster, new_t
             sending.cancel()
 
     asyncio.run(replay())
+    until("the cancellation is logged", lambda: "stopped after 3 rows" in caplog.text)
     assert topic.scan().to_polars()["timestamp"].to_list() == times[:3]
 
 
