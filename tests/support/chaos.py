@@ -45,7 +45,8 @@ Fault = Callable[[Nodes, Node, Traffic], AbstractContextManager[None]]
 
 # The clusters that a test runs against. Apache Kafka's shows that the test demands no more than Apache Kafka does.
 OURS = pytest.param(Ours, id="strandline", marks=pytest.mark.soak)
-KAFKA = pytest.param(Kafka, id="kafka", marks=[pytest.mark.peer, pytest.mark.long])
+# On a busy machine, three JVMs miss these short sessions, which adds faults that the test did not inject.
+KAFKA = pytest.param(Kafka, id="kafka", marks=[pytest.mark.peer, pytest.mark.long, pytest.mark.alone])
 
 
 def rounds(kind: type[Node]) -> int:
