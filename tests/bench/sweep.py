@@ -23,6 +23,9 @@ RECORD_BYTES = 200
 WINDOW_SECONDS = 10
 #: Each rate runs for this long before it is measured.
 SETTLE_SECONDS = 3
+#: High enough that the Java client compiles the code for large batches before any window is measured.
+CLIENT_WARM_UP_RATE = 100_000
+MAX_CLIENT_WARM_UP_SECONDS = 45
 #: Low enough to leave CPU time for the JIT compilers.
 WARM_UP_RATE = 3_000
 MAX_WARM_UP_SECONDS = 180
@@ -43,6 +46,7 @@ class Window:
     cores: float
     #: The JIT compiler usage of all brokers.
     jit_cores: float
+    client_jit_cores: float
     steal: float
 
 
@@ -65,6 +69,7 @@ def run_window(generator: subprocess.Popen[str], pids: list[int], rate: int, sec
     assert generator.stdout is not None
     cpu_before = sum(map(cpu_seconds, pids))
     jit_before = sum(map(jit_seconds, pids))
+    client_jit_before = jit_seconds(generator.pid)
     stolen_before = stolen_seconds()
 
     print(rate, seconds, file=generator.stdin, flush=True)
@@ -75,8 +80,10 @@ def run_window(generator: subprocess.Popen[str], pids: list[int], rate: int, sec
 
     cpu = sum(map(cpu_seconds, pids)) - cpu_before
     jit = sum(map(jit_seconds, pids)) - jit_before
+    client_jit = jit_seconds(generator.pid) - client_jit_before
     stolen = stolen_seconds() - stolen_before
-    window = Window(p50, p99, count / (rate * seconds), (cpu - jit) / elapsed, jit / elapsed, stolen / elapsed)
+    sent = count / (rate * seconds)
+    window = Window(p50, p99, sent, (cpu - jit) / elapsed, jit / elapsed, client_jit / elapsed, stolen / elapsed)
     figures = ", ".join(f"{name} {value:.2f}" for name, value in vars(window).items())
     print(f"  {rate:,} records/s for {seconds} s: {figures}", file=sys.stderr)
     return window
@@ -84,13 +91,14 @@ def run_window(generator: subprocess.Popen[str], pids: list[int], rate: int, sec
 
 def warm_up(generator: subprocess.Popen[str], pids: list[int]) -> None:
     """Run until the JIT compilers of the brokers and the client are nearly idle, or until the time limit."""
-    deadline = time.monotonic() + MAX_WARM_UP_SECONDS
-    run_window(generator, pids, 100_000, SETTLE_SECONDS)
-    while time.monotonic() < deadline:
-        client_jit_before = jit_seconds(generator.pid)
+    start = time.monotonic()
+    while time.monotonic() - start < MAX_CLIENT_WARM_UP_SECONDS:
+        if run_window(generator, pids, CLIENT_WARM_UP_RATE, SETTLE_SECONDS).client_jit_cores < MAX_JIT_CORES:
+            break
+
+    while time.monotonic() - start < MAX_WARM_UP_SECONDS:
         window = run_window(generator, pids, WARM_UP_RATE, SETTLE_SECONDS)
-        client_jit_cores = (jit_seconds(generator.pid) - client_jit_before) / SETTLE_SECONDS
-        if max(window.jit_cores, client_jit_cores) < MAX_JIT_CORES:
+        if max(window.jit_cores, window.client_jit_cores) < MAX_JIT_CORES:
             return
     print("  the warm-up reached its time limit", file=sys.stderr)
 

@@ -48,6 +48,11 @@ def draw_panel(axes: Axes, rows: list[list[str]]) -> None:
             label = f"{name}, {client} client"
             axes.plot(rates, latencies, LINE_STYLES[client], marker="o", color=COLORS[system], label=label)
 
+        for row in rows:
+            if OVERLOADED in row[column]:
+                point = (parse_figure(row[1]), parse_figure(row[column]))
+                axes.annotate(OVERLOADED, point, (5, 0), textcoords="offset points", va="center", color=COLORS[system])
+
     axes.set(xscale="log", yscale="log", xlabel="Offered load (records/s)")
     axes.set_xticks(RATES, [f"{rate:,}" for rate in RATES])
     axes.yaxis.set_major_formatter("{x:,.0f}")
