@@ -166,6 +166,16 @@ def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> N
         site.until_healthy()
 
 
+def reaches_leader(client: sl.Client, topic: str, value: str) -> bool:
+    """Send a record once. Return false if the leader has moved, and raise any other error."""
+    with client.producer(retries=0, enable_idempotence=False) as producer:
+        try:
+            producer.send(topic, value).result()
+        except sl.errors.NotLeaderOrFollowerError:
+            return False
+    return True
+
+
 @apart
 def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
     with running(tmp_path) as site, sl.connect(config=site.folder / "admin.properties") as client:
@@ -186,9 +196,9 @@ def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
         site.run("cluster", "status", "--wait", *site.admin)
         with site.disks[1].full(1 << 20), site.disks[2].full(1 << 20), site.disks[3].full(1 << 20):
             until("all disks are full", lambda: all("disk-full" in site.causes(node) for node in IDS))
-            refusal = pytest.raises(sl.errors.KafkaStorageError, match="is full")
-            with client.producer(retries=0, enable_idempotence=False) as producer, refusal:
-                producer.send("small", "refused").result()
+            # The first broker to notice its full disk may still be handing over its leadership.
+            with pytest.raises(sl.errors.KafkaStorageError, match="is full"):
+                until("the record reaches the leader", lambda: reaches_leader(client, "small", "refused"))
             with client.consumer("small", group_id="g", auto_offset_reset="earliest", stop_at_end=True) as consumer:
                 assert [message.value for message in consumer] == [b"0", b"1"]
                 consumer.commit()
