@@ -183,8 +183,7 @@ def command(mended: bool) -> None:
     stopping = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
-    # librdkafka can retry a commit forever if its coordinator lookup waits behind a fetch that outlasts the backoff.
-    consumer = Consumer({**config, **MANUAL, "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10})
+    consumer = Consumer({**config, **MANUAL, "auto.offset.reset": "earliest"})
     producer = producer_of(config)
     consumer.subscribe(["orders"])
     while not stopping.is_set():
