@@ -1,9 +1,12 @@
 //! A broker in this process, tested over TCP with plain requests.
 
+use std::time::Duration;
+
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_protocol::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
@@ -136,6 +139,49 @@ async fn a_fetch_that_waits_is_woken_by_an_append() {
     writer.ask(&produce("t", &["late"]), 9).await;
     let (_, fetched) = reader.receive::<FetchRequest>(11).await;
     assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["late"]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_coordinator_lookup_ends_only_the_long_polls_ahead_of_it() {
+    let dir = TempDir::new().unwrap();
+    let broker = start(&dir).await;
+    let mut client = Client::connect(&broker).await;
+    client.create_topic("t").await;
+
+    client.send(&fetch("t", 0, 600_000), 11).await;
+    client.send(&fetch("t", 0, 600_000), 11).await;
+    client.send(&FindCoordinatorRequest { key: Str::from("g"), ..Default::default() }, 2).await;
+    client.send(&fetch("t", 0, 600_000), 11).await;
+    for _ in 0..2 {
+        let response = client.receive::<FetchRequest>(11);
+        let (_, fetched) = tokio::time::timeout(Duration::from_secs(60), response).await.unwrap();
+        assert_eq!(fetched.responses[0].partitions[0].error_code, ErrorCode::NONE);
+    }
+    client.receive::<FindCoordinatorRequest>(2).await;
+
+    Client::connect(&broker).await.ask(&produce("t", &["late"]), 9).await;
+    let (_, fetched) = client.receive::<FetchRequest>(11).await;
+    assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["late"]);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_coordinator_lookup_does_not_override_a_larger_min_bytes() {
+    let dir = TempDir::new().unwrap();
+    let broker = start(&dir).await;
+    let mut client = Client::connect(&broker).await;
+    client.create_topic("t").await;
+
+    client.send(&FetchRequest { min_bytes: 1_000, ..fetch("t", 0, 600_000) }, 11).await;
+    client.send(&FindCoordinatorRequest { key: Str::from("g"), ..Default::default() }, 2).await;
+    let large = "x".repeat(1_000);
+    let mut writer = Client::connect(&broker).await;
+    writer.ask(&produce("t", &["small"]), 9).await;
+    writer.ask(&produce("t", &[&large]), 9).await;
+
+    let (_, fetched) = client.receive::<FetchRequest>(11).await;
+    assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["small", &large]);
     broker.stop().await.unwrap();
 }
 

@@ -17,6 +17,7 @@ use super::Listener;
 use super::coalescing::ProduceCoalescer;
 use super::rejected_batches::RejectedProduceBatches;
 use crate::fetching::config::FetchConfigCache;
+use crate::fetching::queued_lookups::QueuedLookups;
 
 /// What happens in response to a request.
 #[derive(Debug)]
@@ -77,6 +78,7 @@ pub struct Connection {
     /// Held by the fetch that may read now, until it has its response. So a later fetch never shows an older state.
     pub(super) reading: tokio::sync::Mutex<()>,
     pub(super) fetch_config: FetchConfigCache,
+    pub(super) queued_lookups: QueuedLookups,
     /// Whether an injected fault has held or delayed one of its requests. Later requests then wait for `held`.
     pub(super) was_held: AtomicBool,
     /// Locked by the request that is held or delayed, so that no later one overtakes it.

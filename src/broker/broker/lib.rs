@@ -90,6 +90,7 @@ use coordinators::Coordinators;
 use disk::{DiskLatencyProbe, LogDirFailureChannel};
 use fetching::fetch_session::FetchSessions;
 use fetching::follower_sessions::FollowerFetchSessions;
+use fetching::queued_lookups::QueuedLookupGuard;
 use health::HealthMonitor;
 use lifecycle::BrokerLifecycle;
 use metadata::ClusterMetadata;
@@ -210,6 +211,7 @@ impl Broker {
             append_lock: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             fetch_config: Default::default(),
+            queued_lookups: Default::default(),
             was_held: AtomicBool::new(false),
             held: tokio::sync::Mutex::default(),
         })
@@ -226,15 +228,23 @@ impl Broker {
         self.begin(connection, frame, Duration::ZERO)
     }
 
-    /// Handles a request that waited for earlier ones since it arrived, by the socket clock.
-    pub fn handle_late(
+    /// Accepts a request that must wait for earlier ones. It begins when the returned future is first polled.
+    /// `arrived` is its arrival time on the socket clock.
+    pub fn handle_deferred(
         self: &Arc<Self>,
         connection: &Arc<Connection>,
         frame: Bytes,
         arrived: Duration,
     ) -> ResponseActionFuture {
-        let now = self.node.metrics.counters().map(|_| self.node.socket_clock.monotonic());
-        self.begin(connection, frame, now.unwrap_or_default().saturating_sub(arrived))
+        let queued_lookup = QueuedLookupGuard::for_request(connection, &frame);
+        let broker = self.clone();
+        let connection = connection.clone();
+
+        Box::pin(async move {
+            drop(queued_lookup);
+            let now = broker.node.metrics.counters().map(|_| broker.node.socket_clock.monotonic());
+            broker.begin(&connection, frame, now.unwrap_or_default().saturating_sub(arrived)).await
+        })
     }
 
     fn begin(self: &Arc<Self>, connection: &Arc<Connection>, frame: Bytes, waited: Duration) -> ResponseActionFuture {

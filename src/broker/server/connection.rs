@@ -22,9 +22,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use strandline_broker::{
-    Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, ResponseAction, ResponseActionFuture,
-};
+use strandline_broker::{Broker, ClientIdentity, Connection, Listener, ProduceCoalescingGuard, ResponseAction};
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
@@ -228,12 +226,7 @@ async fn process_requests<P: RequestPipeline>(
                 let request_bytes = frame.len();
                 let overlap = P::classify(*listener, &frame);
                 if !pipeline.may_begin(overlap) {
-                    let broker = broker.clone();
-                    let connection = connection.clone();
-                    let arrived_at = last_request_at;
-                    // The broker receives the frame when this future is polled for the first time.
-                    let reply: ResponseActionFuture =
-                        Box::pin(async move { broker.handle_late(&connection, frame, arrived_at).await });
+                    let reply = broker.handle_deferred(connection, frame, last_request_at);
                     pipeline.push(InFlightRequest::Working(RunningRequest::new(reply, request_bytes, overlap, false)));
                     continue;
                 }
@@ -436,6 +429,7 @@ impl<'a> ResponseWriter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use strandline_broker::ResponseActionFuture;
     use strandline_common::clock::{ManualClock, SystemClock};
     use strandline_protocol::Frame;
     use tokio::io::AsyncReadExt;

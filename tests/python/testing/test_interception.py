@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import confluent_kafka
 import pytest
@@ -9,6 +10,7 @@ from kafka import KafkaAdminClient
 from kafka.protocol.broker_version_data import BROKER_API_VERSIONS
 
 import strandline as sl
+from support.waiting import until
 
 
 @pytest.fixture
@@ -72,6 +74,27 @@ def test_a_lost_response_doubles_a_record_without_idempotence(
     with cluster.producer(enable_idempotence=idempotence) as producer:
         producer.send("t", "a").result()
     assert values(cluster) == [b"a"] * written
+
+
+def test_librdkafka_retries_a_lost_commit_during_a_long_poll(cluster: sl.Cluster) -> None:
+    [broker] = cluster.brokers
+    broker.record_requests()
+    config = {"bootstrap.servers": cluster.bootstrap_servers, "group.id": "g"}
+    # The fetch outlasts the test's deadline, so the coordinator lookup must not wait for it.
+    timeouts = {"fetch.wait.max.ms": 120_000, "socket.timeout.ms": 180_000}
+
+    def count(api: str) -> int:
+        return sum(row.api == api for row in broker.requests())
+
+    with closing(confluent_kafka.Consumer(config | timeouts)) as consumer:
+        position = [confluent_kafka.TopicPartition("t", 0, 0)]
+        consumer.committed(position, timeout=60)
+        consumer.assign(position)
+        until("the consumer fetches", lambda: count("Fetch"))
+
+        broker.lose_responses("OffsetCommit", times=1)
+        consumer.commit(offsets=position)
+        until("the consumer retries the commit", lambda: count("OffsetCommit") >= 2)
 
 
 def test_requests_are_listed_with_their_partitions_offsets_and_errors(cluster: sl.Cluster) -> None:

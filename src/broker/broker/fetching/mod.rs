@@ -7,4 +7,5 @@ pub(super) mod config;
 pub(super) mod fetch_session;
 pub(super) mod follower_sessions;
 pub(super) mod long_poll;
+pub(super) mod queued_lookups;
 pub(super) mod throttling;

@@ -15,6 +15,8 @@
 //!               that sends its rack is directed to an in-sync replica there, if replica.selector.class says so
 //!   long poll   with less than min.bytes and no error, the response waits for max.wait. It does not wait if a limit or
 //!               the end of a segment leaves out more records, because waiting would not make it larger
+//!   lookups     with the default min.bytes, a FindCoordinator request on the same connection ends the long poll:
+//!               `queued_lookups.rs`
 //!   order       a fetch reads when the earlier ones of its connection have their responses
 //!   first       the first batch is sent even if it is larger than every limit, because otherwise its reader would be
 //!               stuck
@@ -181,7 +183,13 @@ pub(super) async fn handle(
         read,
     };
     if !fetch_context.targets.is_empty() {
-        long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms).await;
+        // With a larger minimum, an early response could contain fewer records than the consumer asked to wait for.
+        let may_yield = request.min_bytes <= 1;
+        tokio::select! {
+            biased;
+            () = long_poll::wait(partitions, &mut fetch, request.min_bytes, request.max_wait_ms) => {}
+            () = context.connection.queued_lookups.wait_for_any(), if may_yield => {}
+        }
     }
     if !fetch.read.remote.is_empty() {
         remote::read(&mut fetch).await;
