@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const VERIFIED_TICKS: u64 = 10;
 /// Shorter ranges are cheap enough to verify for every reader.
 const MIN_VERIFIED_BYTES: u64 = 8 << 20;
+/// The most verified ranges per segment. Readers at different positions each start their own.
+const MAX_VERIFIED_RANGES: usize = 4;
 
 /// The verification state that all logs of a broker share.
 #[derive(Debug, Default)]
@@ -38,13 +40,36 @@ impl LogIntegrityMonitor {
     }
 }
 
-/// The trusted byte ranges of one segment. A tick of 0 marks an unused entry.
+/// Bytes that readers have verified, none of them before the tick `since`. A tick of 0 marks an unused entry.
+#[derive(Debug, Clone, Default)]
+struct VerifiedRange {
+    bytes: Range<u64>,
+    since: u64,
+}
+
+impl VerifiedRange {
+    /// Returns the range's bytes, or none if it has expired.
+    fn current(&self, now: u64) -> Range<u64> {
+        let is_current = self.since > 0 && now < self.since + VERIFIED_TICKS;
+        if is_current { self.bytes.clone() } else { 0..0 }
+    }
+
+    fn current_len(&self, now: u64) -> u64 {
+        let bytes = self.current(now);
+        bytes.end - bytes.start
+    }
+
+    fn is_trusted(&self, now: u64) -> bool {
+        self.current_len(now) >= MIN_VERIFIED_BYTES
+    }
+}
+
+/// The trusted byte ranges of one segment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct VerifiedSegmentRanges {
-    /// The tick and position of the first append in each of the last two ticks with appends.
+    /// The tick and position of the first append in each of the last two ticks with appends. Tick 0 is unused.
     appends: [(u64, u64); 2],
-    verified: Range<u64>,
-    verified_at: u64,
+    verified: [VerifiedRange; MAX_VERIFIED_RANGES],
 }
 
 impl VerifiedSegmentRanges {
@@ -54,31 +79,59 @@ impl VerifiedSegmentRanges {
         }
     }
 
-    /// Extends the verified range, or replaces it if it has expired or is too short to matter.
+    /// Extends the range that `bytes` continue. Otherwise replaces the shortest range, unless all of them are trusted.
     pub(crate) fn record_verified(&mut self, bytes: Range<u64>, now: u64) {
-        let is_current = self.verified_at > 0 && now < self.verified_at + VERIFIED_TICKS;
-        if is_current && (self.verified.start..=self.verified.end).contains(&bytes.start) {
-            self.verified.end = self.verified.end.max(bytes.end);
-        } else if self.at(now)[1].is_empty() {
-            self.verified = bytes;
-            self.verified_at = now;
+        for range in &mut self.verified {
+            let current = range.current(now);
+            if !current.is_empty() && (current.start..=current.end).contains(&bytes.start) {
+                range.bytes.end = current.end.max(bytes.end);
+                return;
+            }
+        }
+
+        let untrusted = self.verified.iter_mut().filter(|range| !range.is_trusted(now));
+        if let Some(shortest) = untrusted.min_by_key(|range| range.current_len(now)) {
+            *shortest = VerifiedRange { bytes, since: now };
         }
     }
 
-    /// Returns the recently appended range and the recently verified one.
-    pub(crate) fn at(&self, now: u64) -> [Range<u64>; 2] {
-        let recent = self.appends.iter().find(|(tick, _)| *tick > 0 && now <= tick + 1);
-        let appended = recent.map_or(0..0, |(_, position)| *position..u64::MAX);
-
-        let is_current = self.verified_at > 0 && now < self.verified_at + VERIFIED_TICKS;
-        let is_long = self.verified.end - self.verified.start >= MIN_VERIFIED_BYTES;
-        [appended, if is_current && is_long { self.verified.clone() } else { 0..0 }]
+    /// Returns whether the batch at `position` was appended or verified recently.
+    pub(crate) fn contains(&self, position: u64, now: u64) -> bool {
+        let was_appended = self.appends.iter().any(|&(tick, start)| tick > 0 && now <= tick + 1 && start <= position);
+        was_appended || self.verified.iter().any(|range| range.bytes.contains(&position) && range.is_trusted(now))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const FETCH_BYTES: u64 = 1 << 20;
+    const SEGMENT_FETCHES: u64 = 400;
+    const PERIODS: u64 = 6;
+
+    /// Lets evenly spaced readers read a segment in a loop, and returns how many fetches they verified.
+    fn count_verifications(readers: u64, fetches_per_tick: u64) -> u64 {
+        let mut trusted = VerifiedSegmentRanges::default();
+        let mut verified_at = [None; SEGMENT_FETCHES as usize];
+        let mut verifications = 0;
+
+        for step in 0..PERIODS * VERIFIED_TICKS * fetches_per_tick {
+            let now = 1 + step / fetches_per_tick;
+            for reader in 0..readers {
+                let fetch = (step + reader * SEGMENT_FETCHES / readers) % SEGMENT_FETCHES;
+                let position = fetch * FETCH_BYTES;
+                if trusted.contains(position, now) {
+                    assert!(verified_at[fetch as usize].is_some_and(|tick| now < tick + VERIFIED_TICKS));
+                } else {
+                    trusted.record_verified(position..position + FETCH_BYTES, now);
+                    verified_at[fetch as usize] = Some(now);
+                    verifications += 1;
+                }
+            }
+        }
+        verifications
+    }
 
     #[test]
     fn appended_bytes_are_trusted_for_two_ticks() {
@@ -87,19 +140,43 @@ mod tests {
             trusted.record_append(position, tick);
         }
 
-        assert_eq!(trusted.at(2)[0], 10..u64::MAX);
-        assert_eq!(trusted.at(3)[0], 30..u64::MAX);
-        assert!(trusted.at(4)[0].is_empty());
+        assert!(!trusted.contains(9, 2));
+        assert!(trusted.contains(10, 2));
+        assert!(!trusted.contains(29, 3));
+        assert!(trusted.contains(30, 3));
+        assert!(!trusted.contains(30, 4));
     }
 
     #[test]
     fn extending_a_verified_range_does_not_delay_its_expiry() {
         let mut trusted = VerifiedSegmentRanges::default();
         trusted.record_verified(0..100, 1);
-        assert!(trusted.at(1)[1].is_empty());
+        assert!(!trusted.contains(0, 1));
 
         trusted.record_verified(100..MIN_VERIFIED_BYTES, VERIFIED_TICKS);
-        assert_eq!(trusted.at(VERIFIED_TICKS)[1], 0..MIN_VERIFIED_BYTES);
-        assert!(trusted.at(VERIFIED_TICKS + 1)[1].is_empty());
+        assert!(trusted.contains(0, VERIFIED_TICKS));
+        assert!(trusted.contains(MIN_VERIFIED_BYTES - 1, VERIFIED_TICKS));
+        assert!(!trusted.contains(MIN_VERIFIED_BYTES, VERIFIED_TICKS));
+        assert!(!trusted.contains(100, VERIFIED_TICKS + 1));
+    }
+
+    #[test]
+    fn rereads_verify_a_segment_about_once_per_period() {
+        for readers in 1..=3 {
+            for fetches_per_tick in [190, 733, 1_507] {
+                let verifications = count_verifications(readers, fetches_per_tick);
+                let limit = PERIODS * SEGMENT_FETCHES * 3 / 2;
+                assert!(verifications <= limit, "{readers} readers at {fetches_per_tick}: {verifications} fetches");
+            }
+        }
+    }
+
+    #[test]
+    fn readers_beyond_the_range_limit_skip_only_recently_verified_bytes() {
+        let readers = 5 * MAX_VERIFIED_RANGES as u64;
+        for fetches_per_tick in [7, 190, 733] {
+            let fetches = readers * PERIODS * VERIFIED_TICKS * fetches_per_tick;
+            assert!(count_verifications(readers, fetches_per_tick) < fetches);
+        }
     }
 }

@@ -65,8 +65,7 @@ impl Segment {
         }
 
         let now = self.file_cache.integrity().now();
-        let trusted = state.trusted.at(now);
-        let needs_crc_at = |position: u64| params.check_crcs && !trusted.iter().any(|range| range.contains(&position));
+        let needs_crc_at = |position: u64| params.check_crcs && !state.trusted.contains(position, now);
         let mut bytes = self.slice(start, limit.max(first.end()).min(intact.bytes.end))?;
         #[cfg(target_os = "linux")]
         if needs_crc_at(start) {
@@ -75,7 +74,8 @@ impl Segment {
 
         let mut len = 0;
         let mut next_offset = first.base_offset;
-        let mut has_verified = false;
+        // The first run of batches whose CRCs were checked. Recording a skipped batch would prolong its trust.
+        let mut verified: Option<Range<u64>> = None;
         let mut is_bounded = false;
 
         while let Ok(batch) = Batch::parse(&bytes[len..]) {
@@ -94,7 +94,12 @@ impl Segment {
             if batch.next_offset() <= params.upper_bound {
                 len = end;
                 next_offset = batch.next_offset();
-                has_verified |= needs_crc;
+                if needs_crc {
+                    let run = verified.get_or_insert(position..position);
+                    if run.end == position {
+                        run.end = start + end as u64;
+                    }
+                }
             }
             if is_bounded {
                 break;
@@ -102,8 +107,8 @@ impl Segment {
         }
 
         let end = start + len as u64;
-        if has_verified {
-            self.integrity.state.lock().trusted.record_verified(start..end, now);
+        if let Some(verified) = verified {
+            self.integrity.state.lock().trusted.record_verified(verified, now);
         }
         bytes.truncate(len);
         Ok(Some((bytes, !is_bounded && end < size)))

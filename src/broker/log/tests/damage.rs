@@ -286,6 +286,30 @@ fn appended_bytes_are_verified_once_their_trust_expires() {
 }
 
 #[test]
+fn verifying_earlier_batches_does_not_prolong_the_trust_of_an_append() {
+    let (fs, mut log) = filled(false);
+    log.set_config(LogConfig::default());
+    log.roll(NOW).unwrap();
+    let backlog_start = log.log_end_offset();
+    let large_value = "x".repeat(500_000);
+    for _ in 0..20 {
+        log.append_as_leader(batch(&[&large_value]), 9, NOW).unwrap();
+    }
+
+    log.file_cache.integrity().tick();
+    let offset = log.append_as_leader(batch(&["recent"]), 9, NOW).unwrap().first_offset;
+    let path = segment_files(&fs).pop().unwrap();
+    let size = fs.stat(&path).unwrap().unwrap().len as usize;
+    inject(&fs, &path, Fault::FlipBit(8 * (size - 3)));
+    let read = log.reader().read(backlog_start, size, Offset::MAX, true).unwrap();
+    assert_eq!(read.records.len(), size);
+
+    log.file_cache.integrity().tick();
+    log.file_cache.integrity().tick();
+    assert!(log.reader().read(offset, 1, Offset::MAX, true).is_err());
+}
+
+#[test]
 fn the_manifest_overrides_files_that_have_no_checksum() {
     let (fs, mut log) = filled(false);
     let partition = log.partition().clone();
