@@ -17,6 +17,8 @@ from .waiting import until
 WEED = Path(sys.prefix) / ".seaweedfs" / "bin" / "weed"
 #: The ids of the keys that the server accepts. The secret of each is its id twice.
 FIRST_KEY, SECOND_KEY = "test", "next"
+#: Each server's gRPC port is this far above its HTTP port.
+GRPC_PORT_OFFSET = 10_000
 
 
 @dataclass(frozen=True)
@@ -57,12 +59,12 @@ def as_config(options: dict[str, str]) -> str:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return free ports; each server also uses the one 10,000 above its own."""
+    """Return free ports whose gRPC ports are also free."""
     ports: list[int] = []
     while len(ports) < count:
         with socket.socket() as one, socket.socket() as other:
             one.bind(("127.0.0.1", 0))
-            port = one.getsockname()[1] - 10_000
+            port = one.getsockname()[1] - GRPC_PORT_OFFSET
             if port in ports or port < 10_000:
                 continue
             with contextlib.suppress(OSError):
@@ -88,6 +90,8 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
     command = [weed, "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", f"-s3.port={s3}"]
     command += [f"-master.port={master}", f"-volume.port={volume}", f"-filer.port={filer}"]
     command += [f"-s3.port.iceberg={catalog}", "-master.volumeSizeLimitMB=64", "-volume.max=400"]
+    # Unless this address includes the gRPC port, SeaweedFS 4.18 reconnects to its own master in a busy loop.
+    command += [f"-master.peers=127.0.0.1:{master}.{master + GRPC_PORT_OFFSET}"]
     environment = {**os.environ, "AWS_ACCESS_KEY_ID": FIRST_KEY, "AWS_SECRET_ACCESS_KEY": FIRST_KEY * 2}
     log = (folder / "log.txt").open("w")
     with log, subprocess.Popen(command, env=environment, stdout=log, stderr=log) as server:
