@@ -200,15 +200,15 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Add the tests of this run to those of earlier runs."""
-    took: dict[str, float] = defaultdict(float)
+    durations: dict[str, float] = defaultdict(float)
     for report in (report for reports in terminalreporter.stats.values() for report in reports):
         if isinstance(report, pytest.TestReport):
-            took[report.nodeid] += report.duration
-    if not took:
+            durations[report.nodeid] += report.duration
+    if not durations:
         return
     path = TARGET / "test-durations.tsv"
     rows = (line.split("\t", 1) for line in path.read_text().splitlines()) if path.exists() else ()
-    known = {test: float(seconds) for seconds, test in rows}
-    slowest = sorted((known | took).items(), key=lambda item: -item[1])
+    previous = {test: float(seconds) for seconds, test in rows}
+    slowest = sorted((previous | durations).items(), key=lambda item: -item[1])
     TARGET.mkdir(parents=True, exist_ok=True)
     path.write_text("".join(f"{seconds:.2f}\t{test}\n" for test, seconds in slowest))

@@ -40,12 +40,12 @@ def test_the_targets_select_every_test_of_every_file() -> None:
     assert {ROOT / name for name in re.findall(r"^(tests/\S+\.py)::", output, re.MULTILINE)} == set(files())
 
 
-def test_the_scripts_of_the_wheels_run_each_of_their_test_files() -> None:
+def test_wheel_scripts_run_every_wheel_test_file() -> None:
     scripts = "".join(path.read_text() for path in (TESTS / "wheels").glob("*.sh"))
     assert [path.name for path in (TESTS / "wheels").rglob("test_*.py") if path.name not in scripts] == []
 
 
-def test_no_environment_variable_switches_a_test_off() -> None:
+def test_no_test_is_skipped_by_environment_variable() -> None:
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for path in [*files(), *(TESTS / "support").glob("*.py")]
@@ -82,7 +82,7 @@ def test_is_switched_off():
 
 
 @pytest.mark.parametrize("ci", ["", "true"])
-def test_a_peer_needs_the_marker_and_ci_skips_nothing(tmp_path: Path, ci: str) -> None:
+def test_peer_tests_require_marker_and_skips_fail_in_ci(tmp_path: Path, ci: str) -> None:
     shutil.copy(TESTS / "conftest.py", tmp_path)
     (tmp_path / "test_examples.py").write_text(EXAMPLES)
     output = pytest_in(

@@ -30,8 +30,8 @@ def cleaned(output: dict[str, Any]) -> dict[str, Any]:
 def write(path: Path) -> None:
     """Run a notebook in an empty folder, and store it with its output."""
     book = nbformat.read(path, as_version=4)
-    with tempfile.TemporaryDirectory() as folder, for_examples(path.read_text()):
-        client = NotebookClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": folder}})
+    with tempfile.TemporaryDirectory() as directory, for_examples(path.read_text()):
+        client = NotebookClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": directory}})
         client.execute()
     book = json.loads(nbformat.writes(book))
     for cell in book["cells"]:

@@ -28,11 +28,11 @@ def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **where: Any) -> None:
+def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **send_options: Any) -> None:
     """Send records, and let them move to the store."""
     with cluster.producer() as producer:
         for _ in range(count):
-            producer.send(topic, "x", key=key, **{"partition": 0, "timestamp": cluster.clock.timestamp, **where})
+            producer.send(topic, "x", key=key, **{"partition": 0, "timestamp": cluster.clock.timestamp, **send_options})
     tier(cluster)
 
 
@@ -64,7 +64,7 @@ def after_loss(lost: sl.Cluster, data: Path, store: Path) -> sl.Cluster:
 
 
 @pytest.mark.parametrize("through_protocol", [False, True])
-def test_a_restored_cluster_keeps_its_new_records_and_leaves_its_origin_alone(
+def test_restored_cluster_keeps_new_records_and_does_not_modify_origin(
     origin: sl.Cluster, tmp_path: Path, store: Path, through_protocol: bool
 ) -> None:
     fill(origin, "deleted", 2)
@@ -94,7 +94,9 @@ def test_a_restored_cluster_keeps_its_new_records_and_leaves_its_origin_alone(
     assert consumed(origin) == {"saved": 6, "undone": 10, "later": 1}
 
 
-def test_a_snapshot_needs_no_store_and_is_cut_anywhere(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
+def test_snapshot_is_self_contained_and_restores_to_any_point_in_time(
+    origin: sl.Cluster, tmp_path: Path, store: Path
+) -> None:
     fill(origin, "early", 3)
     moment = origin.clock.timestamp
     fill(origin, "late", 3)
@@ -113,7 +115,7 @@ def test_a_snapshot_needs_no_store_and_is_cut_anywhere(origin: sl.Cluster, tmp_p
         origin.snapshot(tmp_path / "backup")
 
 
-def test_a_masked_snapshot_inherits_no_row(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
+def test_masked_snapshot_does_not_inherit_table_rows(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
     fill(origin, "Ann", 2)
     run("snapshot", tmp_path / "backup", "--mask", "key", "-b", origin.bootstrap_servers)
     with sl.Cluster(from_snapshot=tmp_path / "backup", **settings(store)) as copy:
@@ -121,7 +123,7 @@ def test_a_masked_snapshot_inherits_no_row(origin: sl.Cluster, tmp_path: Path, s
         assert rows(copy) == consumed(copy) != {"Ann": 2}
 
 
-def test_topics_are_restored_from_the_store_again_and_again(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
+def test_topics_can_be_restored_from_store_repeatedly(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
     origin.admin().alter_configs(topic="orders", set={"retention.ms": 86_400_000})
     fill(origin, "quiet", 3, partition=1)
     fill(origin, "busy", 3)
@@ -148,7 +150,7 @@ def test_topics_are_restored_from_the_store_again_and_again(origin: sl.Cluster, 
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_transaction_whose_marker_was_lost_ends_as_it_did(tmp_path: Path, store: Path, commits: bool) -> None:
+def test_restore_keeps_transaction_outcome_when_marker_is_lost(tmp_path: Path, store: Path, commits: bool) -> None:
     with sl.Cluster(tmp_path / "first", **settings(store)) as first:
         first.create_topic("orders", remote_storage_enable=True, segment_bytes=1 << 20, retention_ms=-1)
         with first.producer(transactional_id="t") as producer, producer.transaction() as transaction:
@@ -168,7 +170,7 @@ def test_a_transaction_whose_marker_was_lost_ends_as_it_did(tmp_path: Path, stor
         assert keys(second) == consumed(second) == ({"begun": 1, "new": 1} if commits else {"new": 1})
 
 
-def test_a_fork_survives_its_origin_and_leaves_nothing(origin: sl.Cluster, store: Path) -> None:
+def test_fork_survives_origin_topic_deletion_and_cleans_up_on_close(origin: sl.Cluster, store: Path) -> None:
     fill(origin, "deleted", 2)
     fill(origin, "shared", 3)
     origin.admin().delete_records({("orders", 0): 2})
@@ -188,7 +190,7 @@ def test_a_fork_survives_its_origin_and_leaves_nothing(origin: sl.Cluster, store
     assert [path.name for path in (store / "tables").iterdir()] == [cluster_id(origin)]
 
 
-def test_a_copied_data_dir_keeps_its_new_records_on_its_disk(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
+def test_copied_data_dir_does_not_upload_new_records(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
     fill(origin, "saved", 2)
     origin.close()
     shutil.copytree(tmp_path / "origin", tmp_path / "copy")
@@ -203,7 +205,9 @@ def test_a_copied_data_dir_keeps_its_new_records_on_its_disk(origin: sl.Cluster,
     assert segments(store) == before
 
 
-def test_three_brokers_share_the_segments_of_their_origin(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
+def test_topics_restore_to_three_brokers_that_can_snapshot_and_fork(
+    origin: sl.Cluster, tmp_path: Path, store: Path
+) -> None:
     fill(origin, "saved", 3)
     with sl.Cluster(brokers=3, **settings(store) | {"clock": "system"}) as three:
         run("topics", "restore", "--store", store, "--replication-factor", 3, "-b", three.bootstrap_servers)
@@ -215,7 +219,7 @@ def test_three_brokers_share_the_segments_of_their_origin(origin: sl.Cluster, tm
             assert consumed(fork) == keys(sl.open_log(tmp_path / "backup")) == {"saved": 3, "new": 1}
 
 
-def test_a_topic_with_the_longest_name_is_copied(origin: sl.Cluster, store: Path) -> None:
+def test_topic_with_max_length_name_is_tiered_and_written_to_table(origin: sl.Cluster, store: Path) -> None:
     name = "n" * 249
     origin.create_topic(name, config=TIERED | TABLE)
     fill(origin, "long", 2, topic=name)
@@ -225,7 +229,7 @@ def test_a_topic_with_the_longest_name_is_copied(origin: sl.Cluster, store: Path
     assert not segments(store)
 
 
-def test_a_size_has_a_local_and_a_remote_part(origin: sl.Cluster) -> None:
+def test_topic_size_is_split_into_local_and_remote(origin: sl.Cluster) -> None:
     orders = origin.topic("orders")
     with origin.producer() as producer:
         producer.send("orders", "x" * 1_000, partition=0)
@@ -239,7 +243,7 @@ def test_a_size_has_a_local_and_a_remote_part(origin: sl.Cluster) -> None:
     assert " local, 1.1 kB remote)" in repr(orders)
 
 
-def test_a_table_follows_its_moved_data_dir_and_its_shorter_log(tmp_path: Path) -> None:
+def test_iceberg_table_survives_data_dir_move_and_log_truncation(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path / "here", clock="manual", iceberg=True) as cluster:
         cluster.create_topic("orders", config=TABLE)
         fill(cluster, "kept", 2)

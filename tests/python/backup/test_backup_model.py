@@ -38,7 +38,7 @@ class Backup(NamedTuple):
     moments: list[int]
 
 
-def warned(action: Callable[[], object]) -> str:
+def capture_warnings(action: Callable[[], object]) -> str:
     """Return the warnings of an action."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", UserWarning)
@@ -113,10 +113,10 @@ class Steps(World):
         kind, wrong, right = self.chance.choice(["empty", "older", "unmounted"]), self.path(), self.path()
         print(" ", kind)
         shutil.copytree(self.store, wrong, copy_function=os.link) if kind == "older" else wrong.mkdir()
-        for each in self.lives:
-            self.produce_everywhere(each)
+        for other in self.lives:
+            self.produce_everywhere(other)
         self.tick(3)
-        brokers = [each.cluster.brokers[0] for each in self.lives if kind != "unmounted"]
+        brokers = [other.cluster.brokers[0] for other in self.lives if kind != "unmounted"]
         for broker in brokers:
             self.chance.choice([broker.stop, broker.kill])()
         self.store.rename(right)
@@ -144,7 +144,7 @@ class Steps(World):
     def fetch_snapshot(self, life: Life, path: Path) -> str:
         """Take a snapshot through the protocol, and return its notes."""
         with sl.connect(life.cluster.bootstrap_servers) as client:
-            return warned(lambda: client.snapshot(path))
+            return capture_warnings(lambda: client.snapshot(path))
 
     def add_backup(self, life: Life, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
         stored = sl.open_log(path)
@@ -162,22 +162,24 @@ class Steps(World):
         # The table of the origin gets these records, which retention may delete.
         self.tick()
         with self.open_transaction(life) as topics:
-            notes = self.fetch_snapshot(life, path) if is_fetched else warned(lambda: life.cluster.snapshot(path))
+            notes = (
+                self.fetch_snapshot(life, path) if is_fetched else capture_warnings(lambda: life.cluster.snapshot(path))
+            )
         assert not notes, notes
         self.add_backup(life, path, topics, is_fetched)
 
-    def snapshot_meanwhile(self, life: Life) -> None:
+    def snapshot_during_compaction(self, life: Life) -> None:
         """Take a snapshot while keys are written again and compacted. It has the topic of one moment."""
         path, before = self.path(), copy.deepcopy(life.topics)
         slow = life.cluster.brokers[0].hold_requests("Fetch", times=1, topic="accounts")
         with ThreadPoolExecutor(1) as thread:
-            taking = thread.submit(self.fetch_snapshot, life, path)
+            future = thread.submit(self.fetch_snapshot, life, path)
             slow.wait()
             for _ in range(3):
                 self.produce(life, ("accounts",))
                 self.tick()
             slow.end()
-            assert "accounts" not in taking.result()
+            assert "accounts" not in future.result()
         has_later = not set(scanned(sl.open_log(path), "accounts")) <= set(before["accounts"].records)
         self.add_backup(life, path, copy.deepcopy(life.topics) if has_later else before, is_fetched=True)
 
@@ -202,7 +204,7 @@ class Steps(World):
                 **self.settings | {"object_store_url": str(self.path())},
             )
         with restored:
-            has = {
+            included = {
                 "ACLs": set(restored.admin().describe_acls()) == set(acls),
                 "topic": "jobs" in sl.open_log(path).topics(),
                 "group": all(
@@ -212,24 +214,24 @@ class Steps(World):
                     if name != "jobs"
                 ),
             }
-        assert all(is_there or name in notes for name, is_there in has.items()), (has, notes)
+        assert all(is_included or name in notes for name, is_included in included.items()), (included, notes)
 
     def restore(self, life: Life, is_cut: bool = False) -> None:
         """Restore any backup beside the running clusters, whole or as of a moment."""
         if not self.backups:
             self.snapshot(life)
             self.tick()
-        backup, data, began = self.chance.choice(self.backups), self.path(), time.time() * 1000
+        backup, data, started_at = self.chance.choice(self.backups), self.path(), time.time() * 1000
         topics, moment = copy.deepcopy(backup.topics), self.chance.choice(backup.moments) if is_cut else None
         notes = run("restore", backup.path, data, *(["--as-of", iso(moment)] if moment else [])).stderr
         cluster = sl.Cluster(data, **self.settings)
-        least = {"sales": self.cut(cluster, topics, moment, notes)} if moment else {}
+        required_rows = {"sales": self.cut(cluster, topics, moment, notes)} if moment else {}
         if backup.origin.is_temporary and backup.origin.is_closed:
             # The tables of a temporary cluster are deleted with it.
-            least = {name: topics[name].records for name in TABLES}
-        if (sales := topics["sales"].records) and all(began - record.timestamp > WEEK for record in sales):
+            required_rows = {name: topics[name].records for name in TABLES}
+        if (sales := topics["sales"].records) and all(started_at - record.timestamp > WEEK for record in sales):
             assert any("sales" in note and "retention.ms" in note for note in notes.splitlines()), notes
-        restored = self.add(cluster, topics, least)
+        restored = self.add(cluster, topics, required_rows)
         self.run_pipelines(restored)
         if not topics["jobs"].is_listed:
             self.accept(restored)
@@ -256,7 +258,9 @@ class Steps(World):
             found = {index: offsets[name, index].offset for index in topic.committed if (name, index) in offsets}
             assert all(offset <= ends[index] for index, offset in found.items())
             assert found.keys() == topic.committed.keys()
-            topic.committed = {key.partition: at.offset for key, at in offsets.items() if key.topic == name}
+            topic.committed = {
+                key.partition: committed.offset for key, committed in offsets.items() if key.topic == name
+            }
         if "topic accounts" in notes:
             left = scanned(cluster, "accounts")
             assert set(left) <= set(topics["accounts"].records)
@@ -295,7 +299,7 @@ class Steps(World):
         kinds = [
             *(self.produce, self.transact, self.commit, self.accept, self.process, self.tier, self.wait_a_month),
             *(self.delete_records, self.configure, self.recreate, self.kill, self.lose_store, self.fork),
-            *(self.snapshot, self.snapshot, self.snapshot_meanwhile, self.snapshot_with_few_permissions),
+            *(self.snapshot, self.snapshot, self.snapshot_during_compaction, self.snapshot_with_few_permissions),
             *(self.restore, self.restore_as_of, self.restore_as_of, self.restore_from_store, self.mirror),
         ]
         order = itertools.chain.from_iterable(self.chance.sample(kinds, len(kinds)) for _ in itertools.count())
@@ -305,20 +309,20 @@ class Steps(World):
         self.accept(first)
         self.tick()
         for step in itertools.islice(order, steps):
-            life = self.chance.choice(self.lives)
-            print(step.__name__, life.cluster.data_dir)
-            life.moments.append(self.now - 1_000)
-            step(life)
+            incarnation = self.chance.choice(self.lives)
+            print(step.__name__, incarnation.cluster.data_dir)
+            incarnation.moments.append(self.now - 1_000)
+            step(incarnation)
             self.tick()
             if len(self.lives) > MAX_CLUSTERS:
                 self.retire(self.chance.choice(self.lives))
             # Reading costs most of the time, and damage to a cluster stays until its next check.
-            others = [each for each in self.lives if each is not life]
-            for each in [life] * (not life.is_closed) + self.chance.sample(others, min(len(others), 1)):
-                self.check(each)
-        for life in self.lives:
-            self.accept(life)
-            self.run_pipelines(life)
+            others = [other for other in self.lives if other is not incarnation]
+            for other in [incarnation] * (not incarnation.is_closed) + self.chance.sample(others, min(len(others), 1)):
+                self.check(other)
+        for incarnation in self.lives:
+            self.accept(incarnation)
+            self.run_pipelines(incarnation)
         self.tick()
         while self.lives:
             self.retire(self.lives[0])
@@ -328,11 +332,11 @@ class Steps(World):
 @pytest.mark.soak
 @pytest.mark.timeout(1800 if IS_SOAK else 300)
 @pytest.mark.parametrize("seed", range(1, SEEDS + 1))
-def test_all_lives_of_a_cluster_agree_with_the_model(seed: int, tmp_path: Path) -> None:
+def test_forked_and_restored_clusters_match_model(seed: int, tmp_path: Path) -> None:
     world = Steps(tmp_path, seed)
     try:
         world.play(STEPS)
     finally:
-        for life in world.lives:
-            life.cluster.close()
+        for incarnation in world.lives:
+            incarnation.cluster.close()
     shutil.rmtree(tmp_path)

@@ -26,7 +26,7 @@ def send(cluster: sl.Cluster, topic: str, *values: str) -> None:
 
 
 @pytest.mark.parametrize(("suffix", "mode"), [("", 0o750), (".tar.zst", 0o600)])
-def test_a_replaced_snapshot_keeps_its_link_and_its_permissions(
+def test_replacing_snapshot_preserves_symlink_and_permissions(
     cluster: sl.Cluster, tmp_path: Path, suffix: str, mode: int
 ) -> None:
     link, real = tmp_path / f"link{suffix}", tmp_path / "volume" / f"real{suffix}"
@@ -42,7 +42,7 @@ def test_a_replaced_snapshot_keeps_its_link_and_its_permissions(
     assert (sl.open_log(real).topic("t").record_count, stat.S_IMODE(real.stat().st_mode)) == (2, mode)
 
 
-def test_a_new_volume_counts_as_empty(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_directory_with_only_lost_and_found_counts_as_empty(cluster: sl.Cluster, tmp_path: Path) -> None:
     for name in ("restored", "fork"):
         (tmp_path / name / "lost+found").mkdir(parents=True)
     cluster.snapshot(tmp_path / "backup")
@@ -53,7 +53,7 @@ def test_a_new_volume_counts_as_empty(cluster: sl.Cluster, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("brokers", [1, 2])
-def test_an_interrupted_restore_is_refused_and_repeated(cluster: sl.Cluster, tmp_path: Path, brokers: int) -> None:
+def test_interrupted_restore_blocks_startup_and_can_be_rerun(cluster: sl.Cluster, tmp_path: Path, brokers: int) -> None:
     data = tmp_path / "data"
     cluster.snapshot(tmp_path / "backup")
     restore = ("restore", tmp_path / "backup", data, "--brokers", brokers)
@@ -88,7 +88,7 @@ def test_records_may_be_deleted_during_a_snapshot(cluster: sl.Cluster, tmp_path:
         assert (restored.topic("u").earliest_offsets(), restored.topic("u").latest_offsets()) == ([start], [3])
 
 
-def test_a_mask_names_the_record_that_is_no_json(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_mask_error_reports_offset_of_non_json_record(cluster: sl.Cluster, tmp_path: Path) -> None:
     send(cluster, "t", '{"email": "a"}', "{}", "junk", "{}")
     failed = run("snapshot", tmp_path / "backup", "-b", cluster.bootstrap_servers, "--mask", "email", check=False)
     assert "t-0 at offset 3: the value is not JSON" in failed.stderr

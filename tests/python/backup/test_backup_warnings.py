@@ -35,7 +35,7 @@ DAY = 86_400_000
         (lambda admin: admin.create_topic("_schemas"), "topic _schemas"),
     ],
 )
-def test_what_a_snapshot_leaves_out_is_named(
+def test_verify_warns_about_what_snapshot_omits(
     change: Callable[[sl.Admin], object], note: str | None, tmp_path: Path
 ) -> None:
     with sl.Cluster() as cluster:
@@ -48,7 +48,7 @@ def test_what_a_snapshot_leaves_out_is_named(
 
 
 @pytest.mark.parametrize("config", [{}, {"min.insync.replicas": 1}], ids=["used", "unused"])
-def test_a_restored_cluster_needs_as_many_replicas_in_sync(config: dict[str, int], tmp_path: Path) -> None:
+def test_restored_cluster_keeps_min_insync_replicas(config: dict[str, int], tmp_path: Path) -> None:
     with sl.Cluster(brokers=2, min_insync_replicas=2) as cluster, sl.connect(cluster.bootstrap_servers) as client:
         cluster.create_topic("orders", config=config)
         client.snapshot(tmp_path / "backup")
@@ -59,23 +59,25 @@ def test_a_restored_cluster_needs_as_many_replicas_in_sync(config: dict[str, int
 
 
 @pytest.mark.parametrize("api", ["ListTransactions", "ListGroups"])
-def test_a_snapshot_goes_on_without_a_broker_that_dies(api: str, tmp_path: Path) -> None:
+def test_snapshot_completes_when_a_broker_dies(api: str, tmp_path: Path) -> None:
     with (
         sl.Cluster(brokers=3) as cluster,
         sl.connect(cluster.bootstrap_servers, client_id="backup") as client,
         ThreadPoolExecutor(1) as thread,
     ):
         held = cluster.brokers[-1].hold_requests(api, times=1, client_id="backup")
-        taking = thread.submit(client.snapshot, tmp_path / "backup")
+        future = thread.submit(client.snapshot, tmp_path / "backup")
         held.wait()
         cluster.brokers[-1].kill()
-        taking.result()
+        future.result()
     assert "is complete" in run("verify", tmp_path / "backup").stdout
 
 
-def test_a_client_with_all_permissions_gets_everything_without_a_note(tmp_path: Path) -> None:
+def test_snapshot_with_sufficient_acls_is_complete_without_warnings(tmp_path: Path) -> None:
     resources = [("CLUSTER", "kafka-cluster"), ("TOPIC", "*"), ("GROUP", "*")]
-    acls = [Acl("User:backup", allowed, *it) for it in resources for allowed in ("DESCRIBE", "DESCRIBE_CONFIGS")]
+    acls = [
+        Acl("User:backup", allowed, *resource) for resource in resources for allowed in ("DESCRIBE", "DESCRIBE_CONFIGS")
+    ]
     with sl.Cluster(users={"backup": "secret"}, acls=[*acls, Acl("User:backup", "READ", "TOPIC", "*")]) as cluster:
         cluster.admin().alter_configs(group_id="unused", set={"share.isolation.level": "read_committed"})
         with sl.connect(**cluster.client_config("backup")) as client:
@@ -85,7 +87,7 @@ def test_a_client_with_all_permissions_gets_everything_without_a_note(tmp_path: 
         assert restored.admin().describe_configs(group_id="unused")["share.isolation.level"].value == "read_committed"
 
 
-def test_a_transaction_that_ends_between_two_end_offsets_is_whole(tmp_path: Path) -> None:
+def test_snapshot_keeps_transaction_committed_between_offset_lookups(tmp_path: Path) -> None:
     with sl.Cluster(brokers=2) as cluster, sl.connect(cluster.bootstrap_servers, client_id="backup") as client:
         topic = cluster.create_topic("orders", num_partitions=2, replication_factor=1)
         quick, slow = cluster.brokers
@@ -96,16 +98,19 @@ def test_a_transaction_that_ends_between_two_end_offsets_is_whole(tmp_path: Path
             with producer.transaction():
                 for partition in (0, 1):
                     producer.send("orders", "whole", partition=partition).result()
-                taking = thread.submit(client.snapshot, tmp_path / "backup")
+                future = thread.submit(client.snapshot, tmp_path / "backup")
                 held.wait()
-                until("one broker has answered", lambda: [it.api for it in quick.requests()].count("ListOffsets") > 1)
+                until(
+                    "one broker has answered",
+                    lambda: [request.api for request in quick.requests()].count("ListOffsets") > 1,
+                )
             until("the markers are written", lambda: topic.latest_offsets() == [2, 2])
             held.end()
-            taking.result()
+            future.result()
     assert sl.open_log(tmp_path / "backup").topic("orders").scan().to_pyarrow().num_rows == 2
 
 
-def test_what_has_expired_is_named(tmp_path: Path) -> None:
+def test_restore_warns_about_records_past_retention(tmp_path: Path) -> None:
     old = int(time.time() * 1000) - 2 * DAY
     configs = {"short": {}, "long": {"retention.ms": 3 * DAY}, "compacted": {"cleanup.policy": "compact"}}
     with sl.Cluster(log_retention_hours=24, clock="manual") as cluster, cluster.producer() as producer:
@@ -132,7 +137,7 @@ def test_what_has_expired_is_named(tmp_path: Path) -> None:
     assert "topic tiered has records older" in notes
 
 
-def test_groups_whose_offsets_have_expired_are_named(tmp_path: Path) -> None:
+def test_restore_warns_about_groups_with_expired_offsets(tmp_path: Path) -> None:
     with sl.Cluster(clock="manual") as cluster:
         cluster.create_topic("orders")
         for group in ("recent", "old"):
@@ -146,7 +151,7 @@ def test_groups_whose_offsets_have_expired_are_named(tmp_path: Path) -> None:
         sl.Cluster(from_snapshot=tmp_path / "backup").close()
 
 
-def test_schemas_are_as_of_a_moment_and_keep_their_ids(tmp_path: Path) -> None:
+def test_point_in_time_restore_rewinds_subjects_and_keeps_schema_ids(tmp_path: Path) -> None:
     def register(cluster: sl.Cluster, subject: str, field: str) -> int:
         schema = {"type": "record", "name": "R", "fields": [{"name": field, "type": "int", "default": 0}]}
         return int(registry(cluster, f"/subjects/{subject}/versions", {"schema": json.dumps(schema)})["id"])
@@ -168,11 +173,14 @@ def test_schemas_are_as_of_a_moment_and_keep_their_ids(tmp_path: Path) -> None:
             assert f'"{field}"' in registry(cluster, f"/schemas/ids/{number}")["schema"]
 
 
-def test_a_secured_cluster_is_restored_to_its_nodes(tmp_path: Path) -> None:
+def test_snapshot_restores_to_secured_three_node_cluster(tmp_path: Path) -> None:
     def serve(stack: contextlib.ExitStack) -> None:
         nodes = []
         for node in (1, 2, 3):
-            properties, data_dir = folder / f"node-{node}" / "server.properties", tmp_path / "new" / f"broker-{node}"
+            properties, data_dir = (
+                config_dir / f"node-{node}" / "server.properties",
+                tmp_path / "new" / f"broker-{node}",
+            )
             command = [
                 BINARY,
                 "serve",
@@ -187,14 +195,14 @@ def test_a_secured_cluster_is_restored_to_its_nodes(tmp_path: Path) -> None:
         assert all(node.stdout and node.stdout.readline() for node in nodes)
 
     def credential(user: str, file: str) -> str:
-        (password,) = set(re.findall(r'password="(\w+)"', (folder / file).read_text()))
+        (password,) = set(re.findall(r'password="(\w+)"', (config_dir / file).read_text()))
         return f"--add-scram=SCRAM-SHA-512=[name={user},password={password}]"
 
-    folder = tmp_path / "secure"
+    config_dir = tmp_path / "secure"
     # The nodes get free ports instead of these six.
-    run("init", folder, "--port", 7000)
+    run("init", config_dir, "--port", 7000)
     ports = [str(free_port()) for _ in range(6)]
-    for file in folder.glob("**/*.properties"):
+    for file in config_dir.glob("**/*.properties"):
         file.write_text(re.sub(r"(?<=:)700([0-5])\b", lambda found: ports[int(found[1])], file.read_text()))
     with sl.Cluster(brokers=3) as origin, origin.producer() as producer:
         origin.create_topic("orders", replication_factor=3)
@@ -208,5 +216,5 @@ def test_a_secured_cluster_is_restored_to_its_nodes(tmp_path: Path) -> None:
     for _ in range(2):
         with contextlib.ExitStack() as stack:
             serve(stack)
-            with sl.connect(config=folder / "admin.properties") as client:
+            with sl.connect(config=config_dir / "admin.properties") as client:
                 assert client.topic("orders").scan().to_pyarrow()["value"].to_pylist() == [b"saved"]

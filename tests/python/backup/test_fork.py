@@ -23,7 +23,9 @@ def _values(cluster: sl.Cluster, topic: str) -> list[int]:
 
 
 @pytest.mark.parametrize(("brokers", "isolation"), [(1, "thread"), (1, "process"), (3, "process")])
-def test_a_fork_is_equal_and_independent(brokers: int, isolation: Literal["thread", "process"]) -> None:
+def test_fork_starts_identical_and_diverges_independently(
+    brokers: int, isolation: Literal["thread", "process"]
+) -> None:
     with sl.Cluster(brokers=brokers, isolation=isolation) as cluster:
         cluster.create_topic("flights", num_partitions=2, retention_ms=-1)
         _fill(cluster, "flights", range(100))
@@ -40,7 +42,7 @@ def test_a_fork_is_equal_and_independent(brokers: int, isolation: Literal["threa
         assert _values(cluster, "flights") == [*range(100), *range(200, 205)]
 
 
-def test_a_fork_has_the_users_and_the_time_of_its_cluster() -> None:
+def test_fork_inherits_users_and_has_its_own_manual_clock() -> None:
     with sl.Cluster(tls=True, users={"app": "secret"}, clock="manual") as cluster:
         cluster.create_topic("flights")
         _fill(cluster, "flights", range(3))
@@ -51,7 +53,7 @@ def test_a_fork_has_the_users_and_the_time_of_its_cluster() -> None:
         assert cluster.topic("flights").record_count == 3
 
 
-def test_only_some_topics_are_copied() -> None:
+def test_fork_copies_only_selected_topics() -> None:
     with sl.Cluster() as cluster:
         for topic in ("flights", "weather"):
             cluster.create_topic(topic)
@@ -61,7 +63,7 @@ def test_only_some_topics_are_copied() -> None:
             cluster.fork(topics=["trains"])
 
 
-def test_a_fork_has_what_was_acknowledged_while_brokers_die() -> None:
+def test_fork_contains_acknowledged_records_despite_broker_kills() -> None:
     with sl.Cluster(brokers=3, isolation="process") as cluster:
         cluster.create_topic("flights", num_partitions=3, replication_factor=3)
         sent, acknowledged, stopped = itertools.count(), [], threading.Event()

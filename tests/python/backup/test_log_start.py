@@ -11,7 +11,7 @@ COMPACTED = {"cleanup.policy": "compact,delete", "segment.ms": 1000, "min.cleana
 
 
 @pytest.mark.parametrize("start", [0, 2])
-def test_a_position_before_the_first_record_stays_inside_the_log(tmp_path: Path, start: int) -> None:
+def test_offset_before_first_compacted_record_is_valid_after_restore(tmp_path: Path, start: int) -> None:
     with sl.Cluster(clock="manual") as origin, origin.producer() as producer:
         origin.create_topic("prices", config=COMPACTED)
         for day in range(6):

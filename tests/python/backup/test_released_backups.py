@@ -49,7 +49,7 @@ def test_a_snapshot_is_verified_and_restored(version: str, tmp_path: Path) -> No
         assert digest(cluster, "jobs") == EXPECTED[version]["snapshot"]
 
 
-def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path: Path) -> None:
+def test_snapshot_without_remote_records_reads_them_from_store(tmp_path: Path) -> None:
     unpack("format-1-tiered", "backups", tmp_path)
     snapshot, store = tmp_path / "own.tar.zst", tmp_path / "store"
     before, verified = segments(store), run("verify", snapshot)
@@ -63,20 +63,20 @@ def test_a_snapshot_without_its_remote_records_gets_them_from_the_store(tmp_path
     assert not list((tmp_path / "no").iterdir())
     run("restore", snapshot, tmp_path / "data")
     with sl.Cluster(tmp_path / "data", **settings(store), **NO_EXPIRY) as cluster, cluster.fork() as fork:
-        for one in (fork, cluster):
-            with one.producer() as producer:
+        for target in (fork, cluster):
+            with target.producer() as producer:
                 producer.send("orders", "x", key="new")
-            tier(one)
-            assert [message.key for message in read(one, "orders")] == [b"remote"] * 3 + [b"local"] * 2 + [b"new"]
+            tier(target)
+            assert [message.key for message in read(target, "orders")] == [b"remote"] * 3 + [b"local"] * 2 + [b"new"]
     assert before <= segments(store)
     shutil.rmtree(store)
     assert "lacks the offsets 0 to 2" in run("verify", snapshot, "--store", store, check=False).stderr
 
 
-def test_a_snapshot_that_was_not_settled_is_settled_by_its_restore(tmp_path: Path) -> None:
+def test_restore_caps_group_offsets_and_hides_uncommitted_records(tmp_path: Path) -> None:
     unpack("format-1-tiered", "backups", tmp_path)
     with sl.Cluster(from_snapshot=tmp_path / "fetched.tar.zst", **NO_EXPIRY) as cluster:
-        assert [at.offset for at in cluster.admin().committed_offsets("ahead").values()] == [3]
+        assert [committed.offset for committed in cluster.admin().committed_offsets("ahead").values()] == [3]
         for _ in range(3):
             with cluster.producer() as producer:
                 producer.send("ledger", "x", key="new")
@@ -89,10 +89,12 @@ def test_transactions_users_and_groups_are_kept(version: str, tmp_path: Path, is
     unpack(version, "rights", tmp_path)
     expected = EXPECTED[version]["rights"]
     with sl.Cluster(tmp_path / "rights", **NO_EXPIRY) as cluster, cluster.fork() as fork:
-        one = fork if is_forked else cluster
+        target = fork if is_forked else cluster
         for isolation, (count, _) in expected["ledger"].items():
-            assert one.topic("ledger").scan(isolation_level=isolation).to_pyarrow().num_rows == count
-        assert len(one.admin().describe_users()) == len(expected["users"])
-        (group,) = one.admin().list_groups()
-        offsets = one.admin().committed_offsets(group.group_id)
-        assert {f"{key.topic}-{key.partition}": at.offset for key, at in offsets.items()} == expected["group"]
+            assert target.topic("ledger").scan(isolation_level=isolation).to_pyarrow().num_rows == count
+        assert len(target.admin().describe_users()) == len(expected["users"])
+        (group,) = target.admin().list_groups()
+        offsets = target.admin().committed_offsets(group.group_id)
+        assert {f"{key.topic}-{key.partition}": committed.offset for key, committed in offsets.items()} == expected[
+            "group"
+        ]

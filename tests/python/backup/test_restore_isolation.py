@@ -36,8 +36,10 @@ def send(cluster: sl.Cluster, *values: str, topic: str = "t") -> list[tuple[int,
 
 
 def records(cluster: sl.Cluster) -> list[tuple[int, str]]:
-    with cluster.consumer("t", auto_offset_reset="earliest", isolation_level="read_committed", stop_at_end=True) as it:
-        return [(message.offset, message.value.decode()) for message in it]
+    with cluster.consumer(
+        "t", auto_offset_reset="earliest", isolation_level="read_committed", stop_at_end=True
+    ) as consumer:
+        return [(message.offset, message.value.decode()) for message in consumer]
 
 
 def rows(cluster: sl.Cluster) -> list[tuple[int, str]]:
@@ -54,7 +56,7 @@ def snapshot(cluster: sl.Cluster, path: Path, through_protocol: bool) -> None:
 @pytest.mark.parametrize(
     ("loss", "through_protocol"), [("compacted", False), ("compacted", True), ("deleted", False), ("emptied", True)]
 )
-def test_a_table_is_cut_at_a_time_whose_records_are_gone(
+def test_point_in_time_restore_keeps_table_rows_of_removed_records(
     origin: sl.Cluster, tmp_path: Path, store: Path, loss: str, through_protocol: bool
 ) -> None:
     compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01} if loss == "compacted" else {}
@@ -78,7 +80,7 @@ def test_a_table_is_cut_at_a_time_whose_records_are_gone(
 
 
 @pytest.mark.parametrize("way", ["fork", "snapshot", "protocol", "as-of"])
-def test_a_table_lacks_a_transaction_that_only_its_origin_commits(
+def test_copied_table_excludes_transaction_committed_only_in_origin(
     origin: sl.Cluster, tmp_path: Path, store: Path, way: str
 ) -> None:
     origin.create_topic("t", config=TABLE)
@@ -105,7 +107,7 @@ def test_a_table_lacks_a_transaction_that_only_its_origin_commits(
         assert rows(copy) == records(copy) == kept
 
 
-def test_a_table_does_not_inherit_rows_of_another_mode(origin: sl.Cluster) -> None:
+def test_fork_does_not_inherit_rows_from_a_different_iceberg_mode(origin: sl.Cluster) -> None:
     origin.create_topic("t", config=TIERED)
     shared = send(origin, "no", "json")
     with origin.fork() as fork:
@@ -116,7 +118,7 @@ def test_a_table_does_not_inherit_rows_of_another_mode(origin: sl.Cluster) -> No
         assert rows(fork) == shared
 
 
-def test_a_group_whose_earlier_offset_was_compacted_is_named(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_restore_warns_when_earlier_group_offset_was_compacted(origin: sl.Cluster, tmp_path: Path) -> None:
     send(origin, "a", "b", "c")
     admin = origin.admin()
     for group in ("busy", "idle"):
@@ -134,7 +136,7 @@ def test_a_group_whose_earlier_offset_was_compacted_is_named(origin: sl.Cluster,
 
 
 @pytest.mark.parametrize("through_protocol", [False, True])
-def test_a_longer_retention_of_the_brokers_comes_back(tmp_path: Path, through_protocol: bool) -> None:
+def test_restore_preserves_longer_broker_level_retention(tmp_path: Path, through_protocol: bool) -> None:
     with sl.Cluster(clock="manual", log_retention_hours=-1) as origin:
         sent = send(origin, "old")
         snapshot(origin, tmp_path / "backup", through_protocol)
@@ -146,7 +148,7 @@ def test_a_longer_retention_of_the_brokers_comes_back(tmp_path: Path, through_pr
         assert chosen.topic("t").configs()["retention.ms"].value == "3600000"
 
 
-def test_the_origin_of_a_topic_is_not_copied_with_its_configs(origin: sl.Cluster) -> None:
+def test_restore_from_config_cannot_be_copied_to_another_topic(origin: sl.Cluster) -> None:
     origin.create_topic("t", config=TIERED)
     send(origin, "a")
     with origin.fork() as fork:
@@ -160,7 +162,7 @@ def test_the_origin_of_a_topic_is_not_copied_with_its_configs(origin: sl.Cluster
         fork.admin().alter_configs(topic="t", set={ORIGIN: config.value, "segment.ms": 1000})
 
 
-def test_a_fork_has_a_warehouse_of_its_own(tmp_path: Path) -> None:
+def test_fork_has_its_own_warehouse(tmp_path: Path) -> None:
     options: dict[str, Any] = {"clock": "manual", "iceberg": True, "remote_log_storage_system_enable": True}
     with sl.Cluster(**options) as origin:
         origin.create_topic("t", config=TIERED | TABLE)
@@ -179,7 +181,7 @@ def test_a_fork_has_a_warehouse_of_its_own(tmp_path: Path) -> None:
         assert not segments(tmp_path / "fork" / "warehouse")
 
 
-def test_a_restored_tiered_topic_needs_a_store_only_after_it_has_used_one(
+def test_restored_tiered_topic_requires_store_only_after_tiering(
     origin: sl.Cluster, tmp_path: Path, store: Path
 ) -> None:
     origin.create_topic("t", config=TIERED)
@@ -196,7 +198,7 @@ def test_a_restored_tiered_topic_needs_a_store_only_after_it_has_used_one(
         sl.Cluster(tmp_path / "new")
 
 
-def test_a_topic_that_only_a_fork_has_needs_its_id(origin: sl.Cluster, store: Path) -> None:
+def test_topic_that_exists_only_in_fork_requires_fork_cluster_id(origin: sl.Cluster, store: Path) -> None:
     for name in "tu":
         origin.create_topic(name, config=TIERED)
         send(origin, "a", topic=name)
@@ -209,7 +211,7 @@ def test_a_topic_that_only_a_fork_has_needs_its_id(origin: sl.Cluster, store: Pa
         assert sl.open_log(store, cluster_id(fork)).topic("t").record_count == 1
 
 
-def test_a_restored_cluster_that_has_not_uploaded_does_not_hide_its_origin(
+def test_open_log_points_to_origin_until_restored_cluster_uploads(
     origin: sl.Cluster, tmp_path: Path, store: Path
 ) -> None:
     origin.create_topic("t", config=TIERED)
@@ -226,9 +228,7 @@ def test_a_restored_cluster_that_has_not_uploaded_does_not_hide_its_origin(
         assert sl.open_log(store).topic("t").record_count == 2
 
 
-def test_a_trial_restore_does_not_hide_later_records_of_its_origin(
-    origin: sl.Cluster, tmp_path: Path, store: Path
-) -> None:
+def test_trial_restore_does_not_hide_later_records_in_origin(origin: sl.Cluster, tmp_path: Path, store: Path) -> None:
     origin.create_topic("t", config=TIERED)
     send(origin, "a")
     origin.snapshot(tmp_path / "backup")
@@ -242,7 +242,7 @@ def test_a_trial_restore_does_not_hide_later_records_of_its_origin(
         assert notes.count(f"name {cluster_id(origin)} with --cluster-id") == 1
 
 
-def test_a_topic_from_the_store_keeps_the_retention_of_its_brokers(origin: sl.Cluster, store: Path) -> None:
+def test_topic_restored_from_store_keeps_origin_broker_retention(origin: sl.Cluster, store: Path) -> None:
     origin.admin().alter_configs(all_brokers=True, set={"log.retention.ms": -1})
     origin.create_topic("t", config={"remote.storage.enable": True, "local.retention.ms": 60_000})
     sent = send(origin, "a")
@@ -255,7 +255,7 @@ def test_a_topic_from_the_store_keeps_the_retention_of_its_brokers(origin: sl.Cl
         assert records(new) == sent
 
 
-def test_compaction_under_an_earlier_policy_is_named(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_restore_warns_about_compaction_under_earlier_cleanup_policy(origin: sl.Cluster, tmp_path: Path) -> None:
     compacted = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01, "segment.ms": 60_000}
     origin.create_topic("t", config=compacted)
     origin.create_topic("whole")
@@ -272,7 +272,7 @@ def test_compaction_under_an_earlier_policy_is_named(origin: sl.Cluster, tmp_pat
 
 
 @pytest.mark.parametrize("has_warehouse", [False, True])
-def test_a_table_inherits_through_lives_whose_tables_are_paused(origin: sl.Cluster, has_warehouse: bool) -> None:
+def test_table_rows_are_inherited_through_forks_with_iceberg_disabled(origin: sl.Cluster, has_warehouse: bool) -> None:
     with sl.Cluster(clock="manual", iceberg=True) if has_warehouse else origin as first:
         first.create_topic("t", config=TABLE)
         sent = send(first, "deleted", "kept")

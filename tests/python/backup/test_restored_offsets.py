@@ -41,7 +41,7 @@ def restore(cluster: sl.Cluster, directory: Path, timestamp: int, is_fetched: bo
         (CommittedOffset(2, "strandline-export"), "strandline-export"),
     ],
 )
-def test_a_capped_offset_loses_all_metadata_except_a_job_tag(
+def test_capped_offset_drops_metadata_unless_it_is_a_job_tag(
     committed: CommittedOffset, expected: str, is_fetched: bool, tmp_path: Path
 ) -> None:
     with sl.Cluster(clock="manual") as cluster:
@@ -54,7 +54,7 @@ def test_a_capped_offset_loses_all_metadata_except_a_job_tag(
 
 
 @pytest.mark.parametrize("is_fetched", [False, True])
-def test_a_pipeline_that_started_later_starts_again_without_offsets(is_fetched: bool, tmp_path: Path) -> None:
+def test_pipeline_started_after_restore_point_restarts_without_offsets(is_fetched: bool, tmp_path: Path) -> None:
     with sl.Cluster(clock="manual") as cluster:
         timestamp = send(cluster)
         run_pipeline(cluster)

@@ -34,7 +34,7 @@ def _commit(cluster: sl.Cluster, topic: str, group: str) -> None:
         consumer.commit()
 
 
-def _refuse(_topic: str, _key: bytes | None, _value: bytes | None) -> tuple[bytes | None, bytes | None]:
+def _failing_mask(_topic: str, _key: bytes | None, _value: bytes | None) -> tuple[bytes | None, bytes | None]:
     raise ValueError("no")
 
 
@@ -49,9 +49,7 @@ def original() -> sl.Cluster:
 
 @pytest.mark.parametrize("name", ["copy", "copy.tar.zst"])
 @pytest.mark.parametrize("through_client", [False, True])
-def test_a_cluster_begins_with_a_snapshot(
-    original: sl.Cluster, tmp_path: Path, name: str, through_client: bool
-) -> None:
+def test_cluster_starts_from_snapshot(original: sl.Cluster, tmp_path: Path, name: str, through_client: bool) -> None:
     path = tmp_path / name
     if through_client:
         with sl.connect(original.bootstrap_servers) as client:
@@ -82,7 +80,7 @@ def test_a_newer_snapshot_replaces_the_older_one(tmp_path: Path) -> None:
         cluster.snapshot(other)
 
 
-def test_a_damaged_snapshot_is_refused(original: sl.Cluster, tmp_path: Path) -> None:
+def test_corrupt_snapshot_is_rejected(original: sl.Cluster, tmp_path: Path) -> None:
     def verify(path: Path) -> subprocess.CompletedProcess[str]:
         return subprocess.run([BINARY, "verify", path], capture_output=True, text=True, check=False)
 
@@ -107,7 +105,7 @@ def test_a_damaged_snapshot_is_refused(original: sl.Cluster, tmp_path: Path) -> 
     assert "not a complete snapshot" in verify(path).stderr
 
 
-def test_a_snapshot_is_restored_as_of_a_moment(tmp_path: Path) -> None:
+def test_snapshot_restores_to_point_in_time(tmp_path: Path) -> None:
     with sl.Cluster() as cluster:
         _fill(cluster, "flights", range(10))
         # Timestamps are whole milliseconds, so no record is written within a few of the moment.
@@ -126,8 +124,8 @@ def test_a_snapshot_is_restored_as_of_a_moment(tmp_path: Path) -> None:
             assert [message.value for message in consumer] == [b"30", b"31"]
 
 
-def test_transactions_are_whole_as_of_any_moment(tmp_path: Path) -> None:
-    chance = random.Random(1)
+def test_point_in_time_restore_never_splits_a_transaction(tmp_path: Path) -> None:
+    rng = random.Random(1)
     with sl.Cluster(clock="manual") as cluster:
         for topic in ("orders", "invoices", "totals"):
             cluster.create_topic(topic)
@@ -138,14 +136,14 @@ def test_transactions_are_whole_as_of_any_moment(tmp_path: Path) -> None:
                 for topic in ("invoices", "totals"):
                     for message in messages:
                         producer.send(topic, message.value).result()
-                        cluster.clock.advance(chance.randrange(3) / 1000)
+                        cluster.clock.advance(rng.randrange(3) / 1000)
                 tx.send_offsets(orders)
-                cluster.clock.advance(chance.randrange(3) / 1000)
+                cluster.clock.advance(rng.randrange(3) / 1000)
                 if not commits:
                     tx.abort()
 
         # When each transaction was committed, and how many orders were copied by then.
-        copied, began = [(0, 0)], cluster.clock.timestamp
+        copied, start_time = [(0, 0)], cluster.clock.timestamp
         with (
             cluster.producer(transactional_id="copies", linger_ms=0) as producer,
             cluster.consumer(
@@ -154,23 +152,23 @@ def test_transactions_are_whole_as_of_any_moment(tmp_path: Path) -> None:
         ):
             while copied[-1][1] < 24:
                 messages = orders.poll(3, timeout=60)
-                if chance.random() < 0.5:
+                if rng.random() < 0.5:
                     copy(messages, commits=False)
                 copy(messages, commits=True)
                 copied.append((cluster.clock.timestamp, copied[-1][1] + len(messages)))
-        moments = chance.sample(range(began + 1, cluster.clock.timestamp), 6)
+        restore_points = rng.sample(range(start_time + 1, cluster.clock.timestamp), 6)
         cluster.snapshot(tmp_path / "copy")
-    for moment in moments:
-        expected = max(count for committed, count in copied if committed < moment)
-        data, as_of = tmp_path / str(moment), dt.datetime.fromtimestamp(moment / 1000, dt.timezone.utc)
+    for restore_point in restore_points:
+        expected = max(count for committed, count in copied if committed < restore_point)
+        data, as_of = tmp_path / str(restore_point), dt.datetime.fromtimestamp(restore_point / 1000, dt.timezone.utc)
         restore = [BINARY, "restore", tmp_path / "copy", data, "--as-of", as_of.isoformat(timespec="milliseconds")]
         subprocess.run(restore, check=True)
         with sl.Cluster(data) as cluster:
             for topic in ("invoices", "totals"):
                 values = cluster.topic(topic).scan(columns=["value"]).to_pyarrow()["value"].to_pylist()
-                assert [int(value) for value in values] == list(range(expected)), moment
+                assert [int(value) for value in values] == list(range(expected)), restore_point
             offsets = cluster.admin().committed_offsets("copies") if expected else {}
-            assert [committed.offset for committed in offsets.values()] == [expected] * bool(expected), moment
+            assert [committed.offset for committed in offsets.values()] == [expected] * bool(expected), restore_point
 
 
 def test_personal_details_are_masked(tmp_path: Path) -> None:
@@ -185,7 +183,7 @@ def test_personal_details_are_masked(tmp_path: Path) -> None:
             ):
                 client.snapshot(tmp_path / "refused", mask=[wrong])
         with pytest.raises(sl.errors.KafkaError, match="mask failed: ValueError: no"):
-            client.snapshot(tmp_path / "refused", mask=_refuse)
+            client.snapshot(tmp_path / "refused", mask=_failing_mask)
         assert [entry.name for entry in tmp_path.iterdir()] == ["copy"]
     rows = sl.open_log(tmp_path / "copy").topic("orders").scan(key_format="utf8", value_format="json").to_polars()
     assert rows["total"].to_list() == [5, 7]
@@ -217,7 +215,7 @@ def test_headers_are_masked(tmp_path: Path) -> None:
     assert headers("called") == {"trace": b"7", "masked": b"yes"}
 
 
-def test_a_snapshot_of_any_cluster_has_its_quotas_and_users(tmp_path: Path) -> None:
+def test_protocol_snapshot_includes_quotas_and_users_but_not_passwords(tmp_path: Path) -> None:
     with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
         cluster.create_topic("orders")
         cluster.admin().alter_quotas(user="app", set={"producer_byte_rate": 1000})
@@ -249,14 +247,14 @@ def test_differences_in_shared_segments_are_found() -> None:
             assert copy.diff(cluster).to_polars()["offset"].to_list() == list(range(15))
 
 
-def test_differences_name_exactly_what_was_changed(original: sl.Cluster) -> None:
+def test_diff_reports_exactly_what_changed(original: sl.Cluster) -> None:
     for seed in range(5):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         with original.fork() as copy:
             assert not copy.diff(original)
             expected = set()
-            for number in range(chance.randrange(1, 6)):
-                match chance.randrange(4):
+            for number in range(rng.randrange(1, 6)):
+                match rng.randrange(4):
                     case 0:
                         with copy.producer(linger_ms=0) as producer:
                             sent = producer.send("flights", f"new {number}").result()

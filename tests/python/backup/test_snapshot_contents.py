@@ -31,7 +31,7 @@ def values(cluster: sl.Cluster | sl.DataDir, topic: str = "orders") -> list[str]
     return list(cluster.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist())
 
 
-def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_snapshot_is_consistent_despite_concurrent_writes(origin: sl.Cluster, tmp_path: Path) -> None:
     def meanwhile(_topic: str, key: bytes, value: bytes) -> tuple[bytes, bytes]:
         send(origin, "later")
         origin.admin().alter_offsets("billing", {("orders", 0): origin.topic("orders").latest_offsets()[0]})
@@ -64,7 +64,7 @@ def test_a_snapshot_of_a_cluster_that_goes_on_is_settled(origin: sl.Cluster, tmp
         assert work(copy, "orders", 2) == [(1, b"waiting"), (2, b"new")]
 
 
-def test_leader_epochs_go_on_after_those_in_the_logs(tmp_path: Path) -> None:
+def test_restored_leader_epoch_exceeds_epochs_in_log(tmp_path: Path) -> None:
     with sl.Cluster(brokers=3) as cluster:
         cluster.create_topic("orders", replication_factor=3)
         leader = cluster.wait_leader("orders")
@@ -80,7 +80,7 @@ def test_leader_epochs_go_on_after_those_in_the_logs(tmp_path: Path) -> None:
         assert 0 < old.leader_epoch < new.leader_epoch
 
 
-def test_a_share_group_is_restored_as_of_a_moment(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_share_group_is_restored_to_point_in_time(origin: sl.Cluster, tmp_path: Path) -> None:
     send(origin, "finished")
     work(origin, "orders", 1)
     send(origin, "waiting")
@@ -110,7 +110,7 @@ def test_an_aborted_transaction_with_old_timestamps_stays_aborted(origin: sl.Clu
     assert values(sl.open_log(tmp_path / "data")) == ["committed"]
 
 
-def test_a_restore_names_the_topics_that_compaction_has_changed_since(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_restore_warns_about_topics_compacted_after_restore_point(origin: sl.Cluster, tmp_path: Path) -> None:
     moments = []
     for topic in ("changed", "whole"):
         origin.create_topic(topic, cleanup_policy="compact", segment_ms=60_000, min_cleanable_dirty_ratio=0.01)
@@ -127,7 +127,7 @@ def test_a_restore_names_the_topics_that_compaction_has_changed_since(origin: sl
         assert "topic whole" not in notes
 
 
-def test_verify_finds_what_no_crc_of_a_batch_covers(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_verify_detects_corruption_outside_batch_crcs(origin: sl.Cluster, tmp_path: Path) -> None:
     origin.create_topic("orders", segment_bytes=1 << 20)
     send(origin, *["x" * 300_000] * 5)
     backup = tmp_path / "backup"
@@ -137,38 +137,43 @@ def test_verify_finds_what_no_crc_of_a_batch_covers(origin: sl.Cluster, tmp_path
     manifest = backup / "snapshot.json"
     digit = manifest.read_text().index('"taken": ') + 12
     # The offset and the leader epoch of the last batch, an index, and the list.
-    for path, at in ((segment, last + 5), (segment, last + 15), (segment.with_suffix(".index"), 3), (manifest, digit)):
-        whole = path.read_bytes()
-        path.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :])
+    for path, position in (
+        (segment, last + 5),
+        (segment, last + 15),
+        (segment.with_suffix(".index"), 3),
+        (manifest, digit),
+    ):
+        original = path.read_bytes()
+        path.write_bytes(original[:position] + bytes([original[position] ^ 1]) + original[position + 1 :])
         assert f"{path}: " in run("verify", backup, check=False).stderr
-        path.write_bytes(whole)
+        path.write_bytes(original)
     (backup / "README").touch()
     run("verify", backup)
     (backup / "orders-0" / "00000000000000000099.log").touch()
     assert "99.log: the file was added" in run("restore", backup, tmp_path / "data", check=False).stderr
 
 
-def test_no_file_of_the_user_is_touched(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_snapshot_and_restore_never_modify_user_files(origin: sl.Cluster, tmp_path: Path) -> None:
     send(origin, "saved")
-    beside = ["backup.old/notes", "backup.part/notes", "data.unpacked/notes", "one.tar.zst.unpacked/notes"]
-    own = [*beside, "one.tar.zst.packed", "one.tar.zst.part", "mine.tar.zst", "mine/snapshot.json"]
-    for name in own:
+    neighbors = ["backup.old/notes", "backup.part/notes", "data.unpacked/notes", "one.tar.zst.unpacked/notes"]
+    user_files = [*neighbors, "one.tar.zst.packed", "one.tar.zst.part", "mine.tar.zst", "mine/snapshot.json"]
+    for name in user_files:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("mine")
     for name in ("backup", "one.tar.zst") * 2:
         origin.snapshot(tmp_path / name)
     run("verify", tmp_path / "one.tar.zst")
     run("restore", tmp_path / "one.tar.zst", tmp_path / "data")
-    own.append("backup/orders-0/notes")
-    (tmp_path / own[-1]).write_text("mine")
+    user_files.append("backup/orders-0/notes")
+    (tmp_path / user_files[-1]).write_text("mine")
     for name in ("mine.tar.zst", "mine", "backup"):
         with pytest.raises(sl.errors.KafkaStorageError, match="specify a new path"):
             origin.snapshot(tmp_path / name)
-    assert [(tmp_path / name).read_text() for name in own] == ["mine"] * len(own)
+    assert [(tmp_path / name).read_text() for name in user_files] == ["mine"] * len(user_files)
     assert not list(tmp_path.glob("**/.strandline-*"))
 
 
-def test_an_archive_of_tar_is_read(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_archive_created_by_tar_is_readable(origin: sl.Cluster, tmp_path: Path) -> None:
     send(origin, "saved")
     origin.snapshot(tmp_path / "backup")
     packed = subprocess.run(["tar", "-c", "-f", "-", "-C", tmp_path / "backup", "."], capture_output=True, check=True)
@@ -180,7 +185,7 @@ def test_an_archive_of_tar_is_read(origin: sl.Cluster, tmp_path: Path) -> None:
     assert scan.to_pyarrow().num_rows == 1
 
 
-def test_a_mask_changes_only_what_it_names(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_mask_changes_only_the_listed_fields(origin: sl.Cluster, tmp_path: Path) -> None:
     texts = ['{"total": 1.10, "id": 123456789012345678901234567890,  "card": %s}', '{"other": [1e999, "\\u00e9"]}']
     send(origin, texts[0] % 42, texts[1])
     send(origin, "a schema", topic="_schemas")
@@ -190,7 +195,7 @@ def test_a_mask_changes_only_what_it_names(origin: sl.Cluster, tmp_path: Path) -
     assert backup.topic("_schemas").scan().to_pyarrow()["key"].to_pylist() == [b"a"]
 
 
-def test_a_difference_names_its_parts(origin: sl.Cluster) -> None:
+def test_diff_reports_which_record_fields_differ(origin: sl.Cluster) -> None:
     def found(**options: object) -> list[tuple[object, ...]]:
         return list(here.diff(origin, **options).to_polars().select("offset", "name", "here", "there").rows())
 

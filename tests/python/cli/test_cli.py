@@ -129,7 +129,9 @@ def test_produced_lines_are_consumed(run: Run, topic: str) -> None:
     assert all(row["headers"] == ["from", "test"] for row in objects)
 
 
-def test_bytes_come_out_as_they_went_in(run: Run, topic: str, tmp_path: Path, bootstrap: str) -> None:
+def test_binary_values_round_trip_through_produce_and_consume(
+    run: Run, topic: str, tmp_path: Path, bootstrap: str
+) -> None:
     blob = tmp_path / "blob"
     blob.write_bytes(bytes(range(256)) * 10 + b"|end|last")
     run("produce", topic, str(blob), "-D", "|end|", "-p", "1")
@@ -153,12 +155,12 @@ def test_consume_starts_and_stops_at_the_given_offsets(run: Run, topic: str) -> 
     assert "it must be beginning" in run("consume", topic, "-o", "middle", fails=1)
 
 
-def test_an_empty_value_is_sent_as_null_with_the_option(run: Run, topic: str) -> None:
+def test_null_flag_sends_empty_value_as_null(run: Run, topic: str) -> None:
     run("produce", topic, "-Z", "-k", "key", stdin="value\n\n")
     assert run("consume", topic, "-e", "-Z", "-f", r"%k %v %S\n") == "key value 5\nkey NULL -1\n"
 
 
-def test_a_group_goes_on_where_it_stopped(run: Run, topic: str) -> None:
+def test_consume_with_group_resumes_from_committed_offset(run: Run, topic: str) -> None:
     group = f"g-{topic}"
     run("produce", topic, "-p", "0", stdin="one\ntwo\nthree\n")
     read = lambda *args: run("consume", topic, "-G", group, "-o", "beginning", "-q", *args).split()  # noqa: E731
@@ -194,7 +196,7 @@ def test_offsets_are_listed_and_records_deleted(run: Run, topic: str) -> None:
     assert run("consume", topic, "-e") == "three\n"
 
 
-def test_ctrl_c_ends_a_consumer_cleanly(run: Run, topic: str, bootstrap: str) -> None:
+def test_consume_exits_cleanly_on_ctrl_c(run: Run, topic: str, bootstrap: str) -> None:
     command = [BINARY, "consume", topic, "-b", bootstrap]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as consumer:
         assert consumer.stdout
@@ -206,7 +208,7 @@ def test_ctrl_c_ends_a_consumer_cleanly(run: Run, topic: str, bootstrap: str) ->
         assert consumer.stderr.read() == ""
 
 
-def test_a_closed_pipe_is_no_error(run: Run, topic: str, bootstrap: str) -> None:
+def test_consume_exits_cleanly_on_broken_pipe(run: Run, topic: str, bootstrap: str) -> None:
     run("produce", topic, stdin="a line\n" * 50_000)
     command = [BINARY, "consume", topic, "-b", bootstrap]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as consumer:
@@ -218,7 +220,7 @@ def test_a_closed_pipe_is_no_error(run: Run, topic: str, bootstrap: str) -> None
         assert consumer.stderr.read() == b""
 
 
-def test_errors_are_printed_as_a_sentence(run: Run, topic: str) -> None:
+def test_failed_commands_print_readable_errors(run: Run, topic: str) -> None:
     assert "did you mean max.block.ms?" in run("produce", topic, "-X", "max.blok.ms=1", fails=1)
     output = run("produce", topic, stdin=f"ok\n{'x' * 1_100_000}\n", fails=1)
     assert "record 2 " in output
@@ -289,13 +291,13 @@ def test_a_topic_is_scanned_in_each_format(run: Run, table: str, bootstrap: str)
 H = {"key": "h", "value": "1"}
 
 
-def test_a_scan_takes_the_older_flags_and_does_not_show_them(run: Run, table: str) -> None:
+def test_scan_accepts_legacy_flags_but_hides_them_from_help(run: Run, table: str) -> None:
     older = ("--key", "utf8", "--value", "json", "--isolation", "read_committed")
     assert run("scan", table, *older, "--format", "csv", "--columns", "key,n") == "key,n\nUA,1\nAA,2\nDL,3\n"
     assert {"--key", "--value", "--isolation"}.isdisjoint(run("scan", "--help").split())
 
 
-def test_a_scan_has_the_given_bounds(run: Run, table: str) -> None:
+def test_scan_respects_partition_start_and_end_options(run: Run, table: str) -> None:
     read = lambda *args: run("scan", table, "--format", "csv", "--columns", "key", *args).split()[1:]  # noqa: E731
     assert read() == ["UA", "AA", "DL"]
     assert read("-p", "1,0", "--start", "1") == ["AA"]
@@ -307,7 +309,7 @@ def test_a_scan_has_the_given_bounds(run: Run, table: str) -> None:
     assert read("--isolation-level", "read_committed", "--limit", "2") == ["UA", "AA"]
 
 
-def test_a_scan_shows_a_table_s_first_rows_and_says_so(run: Run, topic: str, bootstrap: str) -> None:
+def test_scan_table_output_is_limited_to_100_rows_with_notice(run: Run, topic: str, bootstrap: str) -> None:
     run("produce", topic, "-p", "0", stdin="".join(f"{n}\n" for n in range(101)))
     command = [BINARY, "scan", topic, "-b", bootstrap]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
@@ -327,7 +329,7 @@ def test_a_scan_is_written_as_parquet(bootstrap: str, table: str, tmp_path: Path
     assert done.stderr.startswith('strandline: there is no column "size"')
 
 
-def test_an_invalid_scan_is_refused_with_a_sentence(run: Run, table: str) -> None:
+def test_scan_reports_invalid_arguments_and_undecodable_keys(run: Run, table: str) -> None:
     assert "it must be table, json, csv, arrow or parquet" in run("scan", table, "--format", "xml", fails=2)
     assert '--start "soon": it must be earliest' in run("scan", table, "--start", "soon", fails=1)
     assert '--key-format is "words": it must be one of binary' in run("scan", table, "--key-format", "words", fails=1)
@@ -342,7 +344,7 @@ def test_an_invalid_scan_is_refused_with_a_sentence(run: Run, table: str) -> Non
     assert nulls == "offset,key\n0,\n1,\n0,\n"
 
 
-def test_a_scan_reads_the_files_of_a_broker_that_has_stopped(tmp_path: Path) -> None:
+def test_scan_reads_data_dir_only_after_broker_stops(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with subprocess.Popen(
         [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(data)], stdout=subprocess.PIPE, text=True
@@ -365,7 +367,7 @@ def test_a_scan_reads_the_files_of_a_broker_that_has_stopped(tmp_path: Path) -> 
     assert (done.returncode, done.stderr) == (1, f"strandline: topic trains not found in {data}\n")
 
 
-def test_the_options_of_kafkas_tools_are_accepted(run: Run, tmp_path: Path) -> None:
+def test_kafka_tool_style_options_are_accepted(run: Run, tmp_path: Path) -> None:
     name = f"habits-{uuid.uuid4().hex}"
     run("topics", "create", "--topic", name, "--partitions", "1")
     run("produce", "--topic", name, stdin="a\nb\n")
@@ -387,7 +389,7 @@ def test_the_options_of_kafkas_tools_are_accepted(run: Run, tmp_path: Path) -> N
     run("topics", "delete", "--topic", name)
 
 
-def test_an_unknown_option_gets_no_tip_to_escape_it(run: Run) -> None:
+def test_unknown_option_error_omits_double_dash_tip(run: Run) -> None:
     assert "-- --" not in run("consume", "orders", "--zookeeper", fails=2)
     assert "'--from-beginning'" in run("consume", "orders", "--from-begining", fails=2)
 

@@ -43,7 +43,7 @@ def partition(three: sl.Cluster, topic: str) -> Any:
     return described.partitions[0]
 
 
-def test_status_waits_for_a_cluster_that_does_not_listen_yet() -> None:
+def test_status_wait_retries_until_cluster_is_listening() -> None:
     with sl.Cluster() as cluster:
         cluster.brokers[0].stop()
         command = [BINARY, "cluster", "status", "--wait", "-b", cluster.bootstrap_servers]
@@ -54,7 +54,7 @@ def test_status_waits_for_a_cluster_that_does_not_listen_yet() -> None:
             assert waiting.wait(60) == 0
 
 
-def test_status_fails_while_full_disks_refuse_writes(three: sl.Cluster, run: Run) -> None:
+def test_status_fails_while_full_disks_block_writes(three: sl.Cluster, run: Run) -> None:
     def status() -> subprocess.CompletedProcess[str]:
         command = [BINARY, "cluster", "status", "-b", three.bootstrap_servers]
         return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -71,7 +71,7 @@ def test_status_fails_while_full_disks_refuse_writes(three: sl.Cluster, run: Run
     three.admin().delete_topics(["full"])
 
 
-def test_a_cut_link_is_named_and_an_internal_topic_has_one_row() -> None:
+def test_status_reports_broken_link_and_collapses_internal_topic() -> None:
     timeouts = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 500, "replica_lag_time_max_ms": 2000}
     with sl.Cluster(brokers=3, offsets_topic_num_partitions=12, **timeouts) as cluster:
 
@@ -98,7 +98,7 @@ def test_a_cut_link_is_named_and_an_internal_topic_has_one_row() -> None:
         assert len(json.loads(status("--json"))["troubles"]) == 12
 
 
-def test_a_cluster_shows_its_state(three: sl.Cluster, run: Run) -> None:
+def test_status_shows_brokers_quorum_and_partition_health(three: sl.Cluster, run: Run) -> None:
     three.create_topic("status", num_partitions=2, replication_factor=3, min_insync_replicas=2)
     three.wait_healthy()
     text = run("cluster", "status")
@@ -125,7 +125,7 @@ def test_a_cluster_shows_its_state(three: sl.Cluster, run: Run) -> None:
     three.admin().delete_topics(["status"])
 
 
-def test_partitions_are_moved(three: sl.Cluster, run: Run) -> None:
+def test_reassign_moves_partition_replicas(three: sl.Cluster, run: Run) -> None:
     three.create_topic("moved", replication_factor=1)
     with three.producer() as producer:
         for number in range(10):
@@ -142,25 +142,25 @@ def test_partitions_are_moved(three: sl.Cluster, run: Run) -> None:
     assert partition(three, "moved").replicas == others[::-1]
 
 
-def test_a_move_is_shown_and_cancelled(three: sl.Cluster, run: Run) -> None:
+def test_pending_reassignment_is_listed_and_can_be_cancelled(three: sl.Cluster, run: Run) -> None:
     three.create_topic("stuck", replication_factor=1)
-    here = partition(three, "stuck").replicas
-    away = next(broker for broker in three.brokers if broker.id not in here)
-    away.kill()
-    target = [*here, away.id]
+    original_replicas = partition(three, "stuck").replicas
+    offline_broker = next(broker for broker in three.brokers if broker.id not in original_replicas)
+    offline_broker.kill()
+    target = [*original_replicas, offline_broker.id]
     moving = json.loads(run("topics", "reassign", "stuck", "--replicas", ",".join(map(str, target)), "--json"))
     assert moving == {
         "topic": "stuck",
         "partition": 0,
         "replicas": target,
-        "adding": [away.id],
+        "adding": [offline_broker.id],
         "removing": [],
         "target": target,
     }
     assert "moving" in run("cluster", "status")
     assert run("topics", "reassign", "stuck", "--cancel") == ""
-    assert partition(three, "stuck").replicas == here
-    away.start()
+    assert partition(three, "stuck").replicas == original_replicas
+    offline_broker.start()
     three.wait_healthy()
 
 
@@ -179,34 +179,34 @@ def throttled(three: sl.Cluster, topic: str) -> dict[str, str]:
     return found
 
 
-def test_a_throttled_move_is_shown_cancelled_and_completed(three: sl.Cluster, run: Run) -> None:
+def test_throttled_reassignment_sets_and_clears_throttles(three: sl.Cluster, run: Run) -> None:
     three.create_topic("slow", replication_factor=1)
-    [here] = partition(three, "slow").replicas
-    there = next(broker.id for broker in three.brokers if broker.id != here)
+    [source] = partition(three, "slow").replicas
+    destination = next(broker.id for broker in three.brokers if broker.id != source)
     with three.producer() as producer:
         # Several times as much as one fetch returns.
         for _ in range(8):
             producer.send("slow", bytes(500_000))
-    move = ("topics", "reassign", "slow", "--replicas", str(there), "--throttle")
+    move = ("topics", "reassign", "slow", "--replicas", str(destination), "--throttle")
     assert len(run(*move, "1000").splitlines()) == 2
-    set_by_it = {
-        "leader.replication.throttled.replicas": f"0:{here}",
-        "follower.replication.throttled.replicas": f"0:{there}",
+    expected_throttles = {
+        "leader.replication.throttled.replicas": f"0:{source}",
+        "follower.replication.throttled.replicas": f"0:{destination}",
         "rates": "4",
     }
-    assert throttled(three, "slow") == set_by_it
+    assert throttled(three, "slow") == expected_throttles
     assert len(run("topics", "reassign", "slow", "--verify").splitlines()) == 2
-    assert throttled(three, "slow") == set_by_it
+    assert throttled(three, "slow") == expected_throttles
     assert run("topics", "reassign", "slow", "--cancel") == ""
     assert throttled(three, "slow") == {}
     run(*move, "1000")
     # The higher limit lets the move finish.
     assert run(*move, "100000000", "--wait") == ""
-    assert partition(three, "slow").replicas == [there]
+    assert partition(three, "slow").replicas == [destination]
     assert throttled(three, "slow") == {}
 
 
-def test_invalid_arguments_are_refused(three: sl.Cluster, run: Run) -> None:
+def test_reassign_rejects_invalid_arguments(three: sl.Cluster, run: Run) -> None:
     three.create_topic("refused", replication_factor=1)
     output = run("topics", "reassign", "refused", "--replicas", "0,7", fails=1)
     assert "broker 7, which is not registered" in output

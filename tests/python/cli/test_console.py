@@ -74,14 +74,14 @@ def fetch(url: str, body: bytes | None = None, **headers: str) -> tuple[int, str
     """Send a request, and return the status and the text of the answer."""
     request = urllib.request.Request(url, body, {"Content-Type": "application/json", **headers})
     try:
-        with urllib.request.urlopen(request) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(request) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
 
 
 @pytest.mark.peer
-def test_a_person_finds_a_record_by_its_key(page: Page, million: sl.Topic) -> None:
+def test_console_finds_record_by_key(page: Page, million: sl.Topic) -> None:
     page.open()
     page.click(million.name)
     page.write("Key", "N123456")
@@ -95,7 +95,7 @@ def test_a_person_finds_a_record_by_its_key(page: Page, million: sl.Topic) -> No
 
 
 @pytest.mark.peer
-def test_a_topic_of_a_million_records_is_read_in_pages(page: Page, million: sl.Topic) -> None:
+def test_console_paginates_a_million_records(page: Page, million: sl.Topic) -> None:
     page.open(f"#/topics/{million.name}")
     page.see("12 partitions", "1\u202f000\u202f000 records", "999\u202f950 more")
     newest = [row[3] for row in page.rows("Records")]
@@ -110,7 +110,7 @@ def test_a_topic_of_a_million_records_is_read_in_pages(page: Page, million: sl.T
 
 
 @pytest.mark.peer
-def test_a_person_finds_a_record_in_all_topics(browser: webdriver.Chrome) -> None:
+def test_console_searches_across_all_topics(browser: webdriver.Chrome) -> None:
     with sl.Cluster() as cluster, cluster.console() as console:
         with cluster.producer() as producer:
             producer.send("orders", f"4711 {MARKUP}").result()
@@ -129,7 +129,7 @@ def test_a_person_finds_a_record_in_all_topics(browser: webdriver.Chrome) -> Non
 
 
 @pytest.mark.peer
-def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) -> None:
+def test_console_shows_consumer_group_lag_over_time(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("followed", num_partitions=2, retention_ms=-1)
     with cluster.producer() as producer:
         for number in range(100):
@@ -155,7 +155,7 @@ def test_a_person_follows_the_lag_of_a_group(page: Page, cluster: sl.Cluster) ->
 
 
 @pytest.mark.peer
-def test_a_person_sees_the_jobs_of_a_queue(page: Page, cluster: sl.Cluster) -> None:
+def test_console_shows_queue_job_counts(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("queued", retention_ms=-1)
     with cluster.producer() as producer:
         for number in range(3):
@@ -193,7 +193,7 @@ def test_a_failed_job_is_shown_with_its_query_and_error_as_text(browser: webdriv
 
 
 @pytest.mark.peer
-def test_a_topic_shows_its_remote_part_and_its_table(browser: webdriver.Chrome, tmp_path: Path) -> None:
+def test_topic_page_shows_remote_size_and_iceberg_table(browser: webdriver.Chrome, tmp_path: Path) -> None:
     with sl.Cluster(**settings(tmp_path)) as cluster, cluster.console() as console:
         cluster.create_topic("tiered", config={**TIERED, "iceberg.mode": "key_value"})
         with cluster.producer() as producer:
@@ -220,7 +220,7 @@ def test_new_records_appear_in_the_live_view(page: Page, cluster: sl.Cluster) ->
 
 
 @pytest.mark.peer
-def test_hostile_text_stays_text(page: Page, cluster: sl.Cluster) -> None:
+def test_untrusted_text_is_escaped_in_pages_and_exports(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("hostile")
     value = json.dumps({MARKUP: [MARKUP]})
     with cluster.producer() as producer:
@@ -262,7 +262,7 @@ def test_hostile_text_stays_text(page: Page, cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.peer
-def test_an_export_has_every_partition_once(page: Page, cluster: sl.Cluster) -> None:
+def test_export_includes_every_partition_exactly_once(page: Page, cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("wide", num_partitions=150)
     with cluster.producer() as producer:
         for partition in range(150):
@@ -274,7 +274,7 @@ def test_an_export_has_every_partition_once(page: Page, cluster: sl.Cluster) -> 
 
 
 @pytest.mark.peer
-def test_a_console_only_reads_unless_changes_are_switched_on(page: Page, topic: sl.Topic) -> None:
+def test_console_is_read_only_by_default(page: Page, topic: sl.Topic) -> None:
     configs, control = f"{page.url}api/topics/{topic.name}/configs", f"{page.url}api/control"
     origin = page.url.rstrip("/")
     for url, body in ((configs, b'{"name": "retention.ms", "value": "1"}'), (control, b'{"kill": 0}')):
@@ -285,7 +285,7 @@ def test_a_console_only_reads_unless_changes_are_switched_on(page: Page, topic: 
     assert not page.browser.find_elements(By.CSS_SELECTOR, "form.edit")
 
 
-def test_letters_are_shown_and_found_where_json_escapes_them(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_search_matches_and_displays_json_escaped_characters(cluster: sl.Cluster, topic: sl.Topic) -> None:
     values = [json.dumps({"city": city}, ensure_ascii=escape) for city in ("Köln", "Bern") for escape in (True, False)]
     with cluster.producer() as producer, cluster.console() as console:
         for value in values:
@@ -298,7 +298,7 @@ def test_letters_are_shown_and_found_where_json_escapes_them(cluster: sl.Cluster
 
 
 @pytest.mark.peer
-def test_keys_and_values_with_schemas_are_json(browser: webdriver.Chrome) -> None:
+def test_keys_and_values_with_schemas_are_shown_as_json(browser: webdriver.Chrome) -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.console() as console, cluster.producer() as producer:
         registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
         key = AvroSerializer(registry, '"string"')("K\u00f6ln", SerializationContext("orders", MessageField.KEY))
@@ -325,7 +325,7 @@ def test_keys_and_values_with_schemas_are_json(browser: webdriver.Chrome) -> Non
         assert [json.loads(line)["value"] for line in exported][1] == '{"id":1}'
 
 
-def test_the_summary_counts_the_partitions_of_the_topics_that_it_counts() -> None:
+def test_summary_excludes_partitions_of_internal_topics() -> None:
     with sl.Cluster() as cluster, cluster.console() as console:
         cluster.create_topic("orders", num_partitions=4)
         cluster.admin().alter_offsets("billing", {("orders", 0): 0})
@@ -333,13 +333,13 @@ def test_the_summary_counts_the_partitions_of_the_topics_that_it_counts() -> Non
     assert (summary["topics"], summary["partitions"]) == (1, 4)
 
 
-def test_the_console_of_a_broker_does_not_need_its_advertised_address(tmp_path: Path) -> None:
+def test_embedded_console_works_when_advertised_address_is_unreachable(tmp_path: Path) -> None:
     # Neither socket listens: the advertised port refuses connections, and the broker can bind the reserved one.
     with socket.socket() as closed, socket.socket() as reserved:
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         closed.bind(("127.0.0.1", 0))
         reserved.bind(("127.0.0.1", 0))
-        inner, http = (f"127.0.0.1:{it.getsockname()[1]}" for it in (closed, reserved))
+        inner, http = (f"127.0.0.1:{sock.getsockname()[1]}" for sock in (closed, reserved))
         if sys.platform != "linux":
             reserved.close()
         configs = [
@@ -361,7 +361,7 @@ def test_the_console_of_a_broker_does_not_need_its_advertised_address(tmp_path: 
                 broker.terminate()
 
 
-def test_other_websites_are_refused(cluster: sl.Cluster) -> None:
+def test_cross_origin_requests_are_rejected(cluster: sl.Cluster) -> None:
     with cluster.console(allow_changes=True) as console:
         url = f"{console.url}api/control"
         assert fetch(url, b'{"kill": 0}', Origin="http://evil.example")[0] == 403
@@ -373,7 +373,7 @@ def test_other_websites_are_refused(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.peer
-def test_a_person_kills_a_broker_and_moves_the_clock(browser: webdriver.Chrome) -> None:
+def test_console_controls_brokers_network_and_clock(browser: webdriver.Chrome) -> None:
     with sl.Cluster(brokers=3, clock="manual") as cluster, cluster.console(allow_changes=True) as console:
         topic = cluster.create_topic("replicated", replication_factor=3)
         page = Page(browser, console.url)
@@ -400,7 +400,7 @@ def test_a_person_kills_a_broker_and_moves_the_clock(browser: webdriver.Chrome) 
 
 
 @pytest.mark.peer
-def test_the_command_shows_any_cluster(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
+def test_console_command_serves_a_running_cluster(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
     # The first page of the table has it, however many topics the other tests have left.
     cluster.create_topic("0-command")
     command = [BINARY, "console", cluster.bootstrap_servers]
@@ -419,7 +419,7 @@ def test_the_command_shows_any_cluster(browser: webdriver.Chrome, cluster: sl.Cl
 
 
 @pytest.mark.peer
-def test_a_notebook_shows_the_page(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
+def test_console_renders_in_notebook_iframe(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
     cluster.create_topic("0-notebook")
     with cluster.console() as console:
         cell = console._repr_html_().encode()
@@ -444,7 +444,7 @@ def test_a_notebook_shows_the_page(browser: webdriver.Chrome, cluster: sl.Cluste
 
 
 @pytest.mark.peer
-def test_a_person_sees_what_a_version_of_a_subject_has_changed(browser: webdriver.Chrome) -> None:
+def test_console_shows_diff_between_schema_versions(browser: webdriver.Chrome) -> None:
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer, cluster.console() as console:
         for frame in (pl.DataFrame({"id": [1]}), pl.DataFrame({"id": [1], "city": ["Oslo"]})):
             producer.send_table("orders", frame, value_format="protobuf")
@@ -462,8 +462,8 @@ def test_a_pipeline_without_new_rows_is_shown_as_running(monkeypatch: pytest.Mon
     with sl.Cluster(clock="manual") as cluster, cluster.console() as console:
 
         def states() -> dict[str, str | None]:
-            with urllib.request.urlopen(f"{console.url.rstrip('/')}/api/groups") as answer:
-                return {row["id"]: row.get("pipeline") for row in json.load(answer)["rows"]}
+            with urllib.request.urlopen(f"{console.url.rstrip('/')}/api/groups") as response:
+                return {row["id"]: row.get("pipeline") for row in json.load(response)["rows"]}
 
         with cluster.producer() as producer:
             producer.send("orders", {"n": 1})

@@ -75,7 +75,7 @@ def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator
             yield client
 
 
-def test_the_usual_variables_start_a_node_that_keeps_its_records(tmp_path: Path) -> None:
+def test_typical_kafka_variables_start_a_persistent_node(tmp_path: Path) -> None:
     for count in (1, 2):
         with running([USUAL], tmp_path) as client, client.producer() as producer:
             assert producer.send("t", "a").result().offset == count - 1
@@ -84,7 +84,7 @@ def test_the_usual_variables_start_a_node_that_keeps_its_records(tmp_path: Path)
     assert ("KAFKA_PORT has no effect" in log, "HEAP" in log) == (True, False)
 
 
-def test_the_compose_file_is_a_replicated_cluster(tmp_path: Path) -> None:
+def test_compose_file_starts_a_replicated_cluster(tmp_path: Path) -> None:
     services = yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"]
     with running([service["environment"] for service in services.values()], tmp_path) as client:
         with client.producer() as producer:
@@ -92,18 +92,18 @@ def test_the_compose_file_is_a_replicated_cluster(tmp_path: Path) -> None:
         assert client.topic("t").replication_factor == 3
 
 
-def test_nodes_agree_without_a_cluster_id_and_create_the_named_topics(tmp_path: Path) -> None:
+def test_nodes_form_cluster_without_cluster_id_and_create_listed_topics(tmp_path: Path) -> None:
     services = yaml.safe_load((PACKAGING / "compose.yaml").read_text())["services"].values()
-    more = {"CLUSTER_ID": "", "KAFKA_CREATE_TOPICS": "orders:4:3, prices:1:1:compact,odd:x"}
-    with running([service["environment"] | more for service in services], tmp_path) as client:
+    extra_variables = {"CLUSTER_ID": "", "KAFKA_CREATE_TOPICS": "orders:4:3, prices:1:1:compact,odd:x"}
+    with running([service["environment"] | extra_variables for service in services], tmp_path) as client:
         admin = client.admin()
         until("the topics exist", lambda: admin.list_topics() == ["orders", "prices"])
-        assert [len(one.replicas) for one in client.topic("orders").describe().partitions] == [3] * 4
+        assert [len(partition.replicas) for partition in client.topic("orders").describe().partitions] == [3] * 4
         assert admin.describe_configs(topic="prices")["cleanup.policy"].value == "compact"
     assert "skipping invalid KAFKA_CREATE_TOPICS entry odd:x" in (tmp_path / "log-1").read_text()
 
 
-def test_the_service_of_the_guide_has_its_topics_and_a_registry(tmp_path: Path) -> None:
+def test_docker_guide_service_creates_topics_and_serves_registry(tmp_path: Path) -> None:
     guide = (PACKAGING.parent / "docs/deployment/docker.md").read_text()
     [text] = re.findall(r"```yaml\n(services:.*?)```", guide, re.DOTALL)
     port = free_port()
@@ -114,7 +114,7 @@ def test_the_service_of_the_guide_has_its_topics_and_a_registry(tmp_path: Path) 
             assert json.load(response) == []
 
 
-def test_a_jaas_file_has_the_users_of_each_listener(tmp_path: Path) -> None:
+def test_jaas_file_defines_users_per_listener(tmp_path: Path) -> None:
     module = (
         'org.apache.kafka.common.security.plain.PlainLoginModule required username="{0}" password="{0}" user_{0}="{0}";'
     )
@@ -138,7 +138,7 @@ def test_a_jaas_file_has_the_users_of_each_listener(tmp_path: Path) -> None:
             ).admin().list_topics()
 
 
-def test_values_come_from_variables_and_files(tmp_path: Path) -> None:
+def test_config_providers_resolve_env_file_and_directory_values(tmp_path: Path) -> None:
     (tmp_path / "values").write_text("first = 1\n")
     (tmp_path / "last").write_text("3")
     partitions = f"${{file:{tmp_path}/values:first}}${{env:DIGIT}}${{directory:{tmp_path}:last}}"

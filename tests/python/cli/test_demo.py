@@ -40,18 +40,18 @@ def test_a_flight_is_json_keyed_by_carrier(archive: Path) -> None:
     assert [flight.carrier for flight in flights] == [b"UA", b"AA", b"UA"]
     names = HEAD.split(",")
     for flight, line in zip(flights, ROWS, strict=True):
-        known = json.loads(flight.value)
-        assert list(known) == names
-        assert ["NA" if value is None else str(value) for value in known.values()] == line.split(",")
+        fields = json.loads(flight.value)
+        assert list(fields) == names
+        assert ["NA" if value is None else str(value) for value in fields.values()] == line.split(",")
     assert json.loads(flights[0].value)["dep_delay"] == 2
     assert json.loads(flights[1].value)["tailnum"] is None
 
 
 def test_the_timestamp_is_the_scheduled_departure_in_new_york(archive: Path) -> None:
     for flight in demo.flights(archive):
-        known = json.loads(flight.value)
-        local = datetime(known["year"], known["month"], known["day"], tzinfo=ZoneInfo("America/New_York"))
-        local += timedelta(hours=known["hour"], minutes=known["minute"])
+        fields = json.loads(flight.value)
+        local = datetime(fields["year"], fields["month"], fields["day"], tzinfo=ZoneInfo("America/New_York"))
+        local += timedelta(hours=fields["hour"], minutes=fields["minute"])
         assert flight.departure == local.timestamp() * 1000
 
 
@@ -63,7 +63,7 @@ def produced(cluster: sl.Cluster, topic: sl.Topic, flights: list[demo.Flight]) -
         return list(consumer)
 
 
-def test_the_check_finds_what_is_missing_doubled_moved_or_changed(
+def test_check_detects_missing_duplicate_reordered_and_changed_flights(
     cluster: sl.Cluster, topic: sl.Topic, archive: Path
 ) -> None:
     flights = list(demo.flights(archive))
@@ -86,7 +86,7 @@ def test_the_check_finds_what_is_missing_doubled_moved_or_changed(
     assert later.faults
 
 
-def test_without_the_data_set_the_demo_says_how_to_install_it(
+def test_demo_prints_install_command_when_dataset_is_missing(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(demo.metadata, "files", lambda _: [])
@@ -110,7 +110,7 @@ def test_the_demo_prints_its_results(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.usefixtures("few")
-def test_a_scan_that_disagrees_sets_the_exit_code(
+def test_demo_fails_when_scan_results_differ(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     original = demo.scanned
@@ -122,7 +122,7 @@ def test_a_scan_that_disagrees_sets_the_exit_code(
 
 
 @pytest.mark.usefixtures("few")
-def test_a_view_that_disagrees_sets_the_exit_code(
+def test_demo_fails_when_view_results_differ(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     original = demo.viewed
@@ -132,7 +132,9 @@ def test_a_view_that_disagrees_sets_the_exit_code(
 
 
 @pytest.mark.usefixtures("few")
-def test_a_failed_check_sets_the_exit_code(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_demo_fails_when_a_flight_is_duplicated(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     def doubled(cluster: sl.Cluster, sent: list[demo.Flight], step: demo.Step, victim: demo.Victim) -> None:
         original(cluster, [*sent, sent[0]], step, victim)
 
@@ -192,7 +194,7 @@ def test_keep_leaves_the_broker_running_until_ctrl_c(archive: Path) -> None:
 
 
 @pytest.mark.long
-def test_the_whole_year_passes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_demo_passes_on_the_full_year_of_flights(capsys: pytest.CaptureFixture[str]) -> None:
     assert demo.main([]) == 0
     assert "336,776 flights arrived exactly once" in capsys.readouterr().out
 

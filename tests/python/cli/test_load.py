@@ -75,7 +75,9 @@ def load(command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.T
     ],
     ids=["plain", "bom", "utf16", "excel", "title", "tabs", "cr"],
 )
-def test_a_table_is_loaded_in_each_of_its_forms(load: Load, content: bytes, arguments: tuple[str, ...]) -> None:
+def test_load_handles_csv_encodings_delimiters_and_line_endings(
+    load: Load, content: bytes, arguments: tuple[str, ...]
+) -> None:
     assert load("table.csv", content, "--key", "id", *arguments) == OBJECTS
 
 
@@ -88,7 +90,7 @@ def test_a_table_is_loaded_in_each_of_its_forms(load: Load, content: bytes, argu
         ("table.csv", gzip.compress),
     ],
 )
-def test_a_packed_table_is_loaded(load: Load, name: str, pack: Callable[[bytes], bytes]) -> None:
+def test_load_decompresses_csv_files(load: Load, name: str, pack: Callable[[bytes], bytes]) -> None:
     assert load(name, pack(TABLE.encode()), "--key", "id") == OBJECTS
 
 
@@ -109,7 +111,7 @@ def test_json_objects_are_loaded_in_each_layout(load: Load, content: str) -> Non
     ]
 
 
-def test_units_and_totals_are_left_out_with_a_notice(
+def test_load_skips_unit_and_total_rows_with_notice(
     command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.Topic, tmp_path: Path
 ) -> None:
     (tmp_path / "a.csv").write_text("id,weight\nno,kg\n1,50.5\n2,60\n3\nTotal,110.5\n")
@@ -156,7 +158,7 @@ def test_json_lines_and_parquet_are_loaded(load: Load, topic: sl.Topic, tmp_path
         ("a.parquet", b"no", "a.parquet: "),
     ],
 )
-def test_a_file_that_cannot_be_read_sends_nothing(
+def test_load_sends_nothing_from_unreadable_file(
     command: Callable[..., subprocess.CompletedProcess[bytes]],
     topic: sl.Topic,
     tmp_path: Path,
@@ -182,7 +184,7 @@ def test_a_file_that_cannot_be_read_sends_nothing(
     ],
     ids=["windows", "utf16", "plain", "own separator", "whole"],
 )
-def test_lines_with_any_line_ending_are_produced(
+def test_produce_handles_any_line_ending(
     command: Callable[..., subprocess.CompletedProcess[bytes]],
     topic: sl.Topic,
     content: bytes,
@@ -211,7 +213,7 @@ def test_parquet_on_stdout_is_complete_or_unreadable(
 
 
 @pytest.mark.parametrize("name", ["t.csv", "t.jsonl", "t.parquet"])
-def test_the_key_column_may_be_left_out(load: Load, name: str) -> None:
+def test_no_keep_key_omits_key_column_from_value(load: Load, name: str) -> None:
     parquet = io.BytesIO()
     pq.write_table(pa.table({"a": [1], "id": ["x"], "b": [2]}), parquet)
     content = {"t.csv": b"a,id,b\n1,x,2\n", "t.jsonl": b'{"a": 1, "id": "x", "b": 2}', "t.parquet": parquet.getvalue()}
@@ -220,7 +222,7 @@ def test_the_key_column_may_be_left_out(load: Load, name: str) -> None:
     assert loaded == [("x", {"a": 1, "id": "x", "b": 2}), ("x", {"a": 1, "b": 2})]
 
 
-def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+def test_load_ignores_whitespace_around_quoted_cells(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     file = tmp_path / "people.csv"
     file.write_text('name,id\n "Lee, Ann" ,1\n\t"Bo ""B""\nBerg",2\n "Hi" she said,3\n"a, ""b""",4\n 5" nail, "5"')
     command = [sys.executable, "-m", "strandline", "load", topic.name, str(file), "-b", cluster.bootstrap_servers]
@@ -241,7 +243,7 @@ def test_blanks_around_a_quoted_cell_are_no_text(cluster: sl.Cluster, topic: sl.
         ("3,1,1\nSource: a, b, c, d\n", ("--skip-footer", "2"), "1 2", "^$"),
     ],
 )
-def test_a_last_row_is_left_out_only_if_it_is_a_total(
+def test_load_skips_last_row_only_if_it_is_a_total(
     command: Callable[..., subprocess.CompletedProcess[bytes]],
     topic: sl.Topic,
     end: str,
@@ -252,14 +254,16 @@ def test_a_last_row_is_left_out_only_if_it_is_a_total(
     text = f"name,length,share\n1,10,1.5\n2,20,2.25\n{end}"
     done = command("load", "-", "--format", "csv", *arguments, stdin=text.encode())
     assert re.search(notice, done.stderr.decode())
-    assert [str(it) for it in topic.to_polars(value_format="json")["name"]] == names.split()
+    assert [str(name) for name in topic.to_polars(value_format="json")["name"]] == names.split()
 
 
 Command = Callable[..., subprocess.CompletedProcess[bytes]]
 
 
 @pytest.mark.parametrize("form", ["csv", "jsonl", "parquet"])
-def test_a_column_can_be_the_timestamp(cluster: sl.Cluster, command: Command, topic: sl.Topic, form: str) -> None:
+def test_load_takes_record_timestamp_from_column(
+    cluster: sl.Cluster, command: Command, topic: sl.Topic, form: str
+) -> None:
     cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": 604_800_000})
     row = {"at": "1970-01-02", "rate": 0.144, "name": "gull"}
     parquet = io.BytesIO()
@@ -285,13 +289,13 @@ def test_a_column_can_be_the_timestamp(cluster: sl.Cluster, command: Command, to
 @pytest.mark.parametrize(
     ("name", "guess", "hint"), [("consume", "-n", b"--count N"), ("produce", "--file", b"load TOPIC FILE")]
 )
-def test_a_guessed_option_gets_a_hint(command: Command, name: str, guess: str, hint: bytes) -> None:
+def test_plausible_but_unknown_option_prints_hint(command: Command, name: str, guess: str, hint: bytes) -> None:
     done = command(name, guess, "5")
     assert done.returncode == 2
     assert hint in done.stderr
 
 
-def test_scan_decodes_a_selected_field_and_reports_a_short_range(command: Command) -> None:
+def test_scan_decodes_selected_field_and_warns_when_end_is_past_log(command: Command) -> None:
     command("produce", stdin=b'{"mass": 900}\n')
     done = command("scan", "--columns", "mass", "--format", "csv", "--end", "5")
     assert done.stdout.split() == [b"mass", b"900"]

@@ -57,9 +57,7 @@ def run(cluster: sl.Cluster, *arguments: object) -> subprocess.CompletedProcess[
 
 
 @pytest.mark.parametrize("writer", WRITERS)
-def test_a_file_is_loaded_as_pyarrow_reads_it(
-    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, writer: str
-) -> None:
+def test_parquet_load_matches_pyarrow(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, writer: str) -> None:
     WRITERS[writer](tmp_path / "t.parquet")
     with (
         pq.ParquetFile(tmp_path / "t.parquet") as file,
@@ -74,11 +72,13 @@ def test_a_file_is_loaded_as_pyarrow_reads_it(
 
 
 @pytest.mark.parametrize("is_plain", [False, True])
-def test_a_timestamp_of_spark_keeps_its_year_and_its_digits(
+def test_spark_timestamps_keep_full_range_and_precision(
     cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, is_plain: bool
 ) -> None:
     far = ["9999-12-31T23:59:59.999999", "2262-04-12T00:00:00", None, "2026-01-01T00:00:00.500"]
-    rows = [{"at": at, "deep": [{"at": at}], "fine": "2026-01-01T00:00:00.000000001"} for at in far]
+    rows = [
+        {"at": timestamp, "deep": [{"at": timestamp}], "fine": "2026-01-01T00:00:00.000000001"} for timestamp in far
+    ]
     kinds = {"at": pa.timestamp("us"), "deep": pa.list_(pa.struct({"at": pa.timestamp("us")}))}
     table = pa.Table.from_pylist(rows).cast(pa.schema(kinds | {"fine": pa.timestamp("ns")}))
     pq.write_table(table, tmp_path / "t.parquet", flavor="spark", use_dictionary=not is_plain, store_schema=is_plain)
@@ -87,7 +87,7 @@ def test_a_timestamp_of_spark_keeps_its_year_and_its_digits(
     assert (loaded["key"].to_list(), [json.loads(value) for value in loaded["value"]]) == (far, rows)
 
 
-def test_an_interval_is_loaded_as_duckdb_sends_it(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+def test_loaded_intervals_match_send_table_from_duckdb(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     spans = "('1 month 2 days 3.5 seconds'), (NULL), ('0 days'), ('1000 hours')"
     relation = duckdb.sql(f"SELECT s::INTERVAL AS span, MAP {{'k': [span]}} AS deep FROM (VALUES {spans}) t(s)")
     relation.write_parquet(str(tmp_path / "t.parquet"))
@@ -99,7 +99,7 @@ def test_an_interval_is_loaded_as_duckdb_sends_it(cluster: sl.Cluster, topic: sl
 
 
 @pytest.mark.parametrize("name", ["t.parquet", "t.feather"])
-def test_the_index_of_a_frame_is_loaded_as_pandas_reads_it(
+def test_dataframe_index_is_loaded_as_pandas_reads_it(
     cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, name: str
 ) -> None:
     def table(labels: range, name: str | None) -> pa.Table:
@@ -108,9 +108,9 @@ def test_the_index_of_a_frame_is_loaded_as_pandas_reads_it(
     # The first has several batches. The range of the last does not belong to its rows.
     tables = [table(range(1001, 10_000), "id"), table(range(9, 1, -3), "id"), table(range(5, 7), None)]
     tables += [table(range(2), "n"), table(range(5), "id")[2:]]
-    for one in tables:
-        with (pq.ParquetWriter if name == "t.parquet" else pa.ipc.new_file)(tmp_path / name, one.schema) as file:
-            file.write_table(one)
+    for source in tables:
+        with (pq.ParquetWriter if name == "t.parquet" else pa.ipc.new_file)(tmp_path / name, source.schema) as file:
+            file.write_table(source)
         assert run(cluster, "load", topic.name, tmp_path / name).returncode == 0
     frames = [frame.reset_index(drop=frame.index.name != "id") for frame in map(pa.Table.to_pandas, tables)]
     loaded = [json.loads(value) for value in topic.to_polars()["value"]]
@@ -136,18 +136,20 @@ def test_a_compressed_feather_file_is_loaded(cluster: sl.Cluster, topic: sl.Topi
     assert topic.to_polars(value_format="json")["n"].to_list() == [*range(1_000)]
 
 
-def test_a_damaged_row_group_sends_nothing(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
+def test_load_sends_nothing_if_a_row_group_is_corrupt(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> None:
     path = tmp_path / "t.parquet"
     pq.write_table(pa.table({"n": range(20_000)}), path, row_group_size=10_000, use_dictionary=False)
-    content, at = path.read_bytes(), pq.read_metadata(path).row_group(1).column(0).data_page_offset
-    path.write_bytes(content[:at] + bytes(8) + content[at + 8 :])
+    content, position = path.read_bytes(), pq.read_metadata(path).row_group(1).column(0).data_page_offset
+    path.write_bytes(content[:position] + bytes(8) + content[position + 8 :])
     done = run(cluster, "load", topic.name, path)
     assert (done.returncode, topic.record_count) == (1, 0)
     assert done.stderr.decode().startswith(f"strandline: {path}: ")
 
 
 @pytest.mark.parametrize("end", ["earliest", "latest"])
-def test_a_scan_is_written_as_pyarrow_writes_it(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, end: str) -> None:
+def test_scan_parquet_output_matches_write_parquet(
+    cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path, end: str
+) -> None:
     with cluster.producer() as producer:
         producer.send(topic, {"n": 1.5, "none": None, "empty": {}, "deep": [{"e": {}, "n": 1}]}, headers={"h": "v"})
         producer.send(topic, {"empty": None, "deep": [{"e": None}, None]}, key="k")

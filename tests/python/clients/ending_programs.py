@@ -85,7 +85,7 @@ def read() -> None:
     else:
         reader = client.consumer(**READER)
         reader.subscribe([TOPIC], on_revoke=store)
-        messages = reader if CLIENT == "consumer" else (it for _ in iter(int, 1) for it in reader.poll(2))
+        messages = reader if CLIENT == "consumer" else (polled for _ in iter(int, 1) for polled in reader.poll(2))
         offsets = (message.offset for message in messages)
     kept.append(reader)
     if END.startswith("atexit"):
@@ -105,7 +105,7 @@ def read() -> None:
             reader.unsubscribe()
 
 
-async def read_later() -> None:
+async def read_async() -> None:
     async def store_later(partitions: object) -> None:
         await asyncio.sleep(0)
         store(partitions)
@@ -146,7 +146,7 @@ def send() -> None:
             interrupt(producer.close)
 
 
-async def send_later() -> None:
+async def send_async() -> None:
     producer = sl.AsyncProducer(ADDRESS, linger_ms=60_000)
     async with producer if "block" in END else contextlib.nullcontext():
         kept.extend(producer.send(TOPIC, str(number)) for number in range(LAST + 1))
@@ -169,6 +169,6 @@ if __name__ == "__main__":
         child.start()
         child.join()
     elif CLIENT.startswith("async"):
-        asyncio.run(send_later() if CLIENT == "async producer" else read_later())
+        asyncio.run(send_async() if CLIENT == "async producer" else read_async())
     else:
         send() if CLIENT == "producer" else read()

@@ -41,7 +41,7 @@ def test_flush_waits_for_a_paused_broker_and_close_loses_nothing(cluster: sl.Clu
     assert read(cluster, COUNT) == list(range(COUNT))
 
 
-def test_the_memory_of_the_producer_is_limited_while_the_broker_does_not_read(cluster: sl.Cluster) -> None:
+def test_buffer_memory_is_enforced_while_broker_is_paused(cluster: sl.Cluster) -> None:
     with cluster.producer(WITHOUT_ACKS, buffer_memory=1 << 20, max_block_ms=2000) as producer:
         producer.send("t", VALUE).result(30)
         cluster.brokers[0].pause()
@@ -52,7 +52,7 @@ def test_the_memory_of_the_producer_is_limited_while_the_broker_does_not_read(cl
             cluster.brokers[0].resume()
 
 
-def test_tables_and_the_async_producer_lose_nothing_when_they_close_at_once(cluster: sl.Cluster) -> None:
+def test_send_table_and_async_producer_lose_nothing_on_immediate_close(cluster: sl.Cluster) -> None:
     async def send() -> None:
         async with cluster.async_producer(WITHOUT_ACKS) as producer:
             await asyncio.gather(*(producer.send("t", VALUE, key=str(number)) for number in range(COUNT)))

@@ -57,7 +57,7 @@ def test_several_topics_are_created_and_deleted(cluster: sl.Cluster) -> None:
         ({"name": "t0", "retention_ms": "soon"}, sl.errors.InvalidConfigError),
     ],
 )
-def test_invalid_arguments_are_refused(
+def test_create_topic_rejects_invalid_arguments(
     cluster: sl.Cluster, wrong: dict[str, object], error: type[sl.KafkaError]
 ) -> None:
     with pytest.raises(error):
@@ -80,7 +80,7 @@ def test_configs_are_described_and_changed(cluster: sl.Cluster, new_topic: Calla
     assert "num.partitions" in admin.describe_configs(broker=broker)
 
 
-def test_a_group_has_configs_of_its_own(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_group_configs_are_described_and_changed(cluster: sl.Cluster, topic: sl.Topic) -> None:
     admin = cluster.admin()
     name = f"group-{topic.name}"
     session = "consumer.session.timeout.ms"
@@ -113,7 +113,7 @@ def test_groups_are_listed_described_and_deleted(cluster: sl.Cluster, topic: sl.
         admin.delete_groups([group])
 
 
-def test_a_group_s_offsets_are_read_and_changed(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_group_offsets_are_read_changed_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 10)
     admin = cluster.admin()
     group, tp = f"group-{topic.name}", TopicPartition(topic.name, 0)
@@ -137,7 +137,7 @@ def test_offsets_of_partitions_are_looked_up(cluster: sl.Cluster, topic: sl.Topi
     assert admin.earliest_offsets([tp]) == {tp: 6}
 
 
-def test_the_cluster_describes_itself(cluster: sl.Cluster) -> None:
+def test_describe_cluster_returns_id_brokers_and_controller(cluster: sl.Cluster) -> None:
     described = cluster.admin().describe_cluster()
     assert described.cluster_id
     [broker] = described.brokers

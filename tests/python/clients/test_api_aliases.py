@@ -57,34 +57,36 @@ def aliases() -> Iterator[tuple[str, ast.FunctionDef, str, str]]:
     for owner, functions in CLASSES.items():
         for function in functions:
             for parameter in [*function.args.args, *function.args.kwonlyargs]:
-                preferred, where = PARAMETERS.get(parameter.arg, ("", ""))
-                if re.fullmatch(where, f"{owner}.{function.name}"):
+                preferred, function_pattern = PARAMETERS.get(parameter.arg, ("", ""))
+                if re.fullmatch(function_pattern, f"{owner}.{function.name}"):
                     yield owner, function, preferred, parameter.arg
 
 
 @pytest.fixture(scope="module")
 def owners(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
     """An object of each class that has such a parameter."""
-    folder = tmp_path_factory.mktemp("names")
-    with sl.Cluster(folder) as stopped, stopped.producer() as producer:
+    data_dir = tmp_path_factory.mktemp("names")
+    with sl.Cluster(data_dir) as stopped, stopped.producer() as producer:
         producer.send("t", "one")
     with sl.Cluster() as cluster:
-        topics = {"Topic": cluster.create_topic("t"), "DataDirTopic": sl.open_log(folder).topic("t")}
+        topics = {"Topic": cluster.create_topic("t"), "DataDirTopic": sl.open_log(data_dir).topic("t")}
         admins = {"Admin": cluster.admin(), "AsyncAdmin": cluster.async_admin()}
         yield {"Cluster": cluster, "_Connected": cluster, **topics, **admins}
 
 
-def test_each_other_name_in_the_stub_is_beside_the_preferred_one(owners: dict[str, Any]) -> None:
-    assert {other for *_, other in aliases()} == PARAMETERS.keys()
-    for owner, function, preferred, other in aliases():
-        assert other in [it.arg for it in function.args.kwonlyargs], (owner, function.name)
+def test_every_alias_in_stub_has_a_preferred_counterpart(owners: dict[str, Any]) -> None:
+    assert {alias for *_, alias in aliases()} == PARAMETERS.keys()
+    for owner, function, preferred, alias in aliases():
+        assert alias in [argument.arg for argument in function.args.kwonlyargs], (owner, function.name)
         required = function.args.args[1 : len(function.args.args) - len(function.args.defaults)]
-        given = {it.arg: ARGUMENTS[it.arg] for it in required} | dict.fromkeys((preferred, other), ARGUMENTS[preferred])
+        given = {argument.arg: ARGUMENTS[argument.arg] for argument in required} | dict.fromkeys(
+            (preferred, alias), ARGUMENTS[preferred]
+        )
         if function.name.endswith("queue"):
             given["group_id"] = "g"
         if function.name == "alter_configs":
             given["topic"] = "t"
-        with pytest.raises(TypeError, match=f"^{preferred} and {other} are aliases"):
+        with pytest.raises(TypeError, match=f"^{preferred} and {alias} are aliases"):
             getattr(owners[owner], function.name)(**given)
     for owner, functions in CLASSES.items():
         names = {function.name for function in functions}
@@ -105,7 +107,7 @@ def test_signatures_show_only_public_types() -> None:
     assert {name for name in shown if name.startswith("_")} <= {"_datetime", "_timedelta"}
 
 
-def test_the_preferred_names_do_the_work(tmp_path: Path) -> None:
+def test_preferred_names_work(tmp_path: Path) -> None:
     with sl.Cluster() as cluster, cluster.producer() as producer:
         admin, topic = cluster.admin(), cluster.create_topic("t", num_partitions=2)
         admin.create_partitions("t", num_partitions=3)
@@ -132,7 +134,7 @@ def test_the_preferred_names_do_the_work(tmp_path: Path) -> None:
         assert queue.process(lambda _: queue.stop()) == sl.Worked(done=1, failed=0)
 
 
-def test_the_other_names_do_the_same(tmp_path: Path) -> None:
+def test_aliases_behave_like_preferred_names(tmp_path: Path) -> None:
     """Other tests use only the preferred names."""
     formats: dict[str, Any] = {"key": "utf8", "value": "json", "isolation": "read_uncommitted", "columns": ["key", "n"]}
     first, rows = sl.TopicPartition("t", 0), [{"key": "k", "n": 1}]
@@ -160,7 +162,7 @@ def test_the_other_names_do_the_same(tmp_path: Path) -> None:
     assert sl.Queue.run is sl.Queue.process
 
 
-def test_a_pipeline_has_the_preferred_names(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_pipeline_accepts_preferred_names(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer:
         producer.send_table(topic, [{"at": 1_000, "n": 5}, {"at": 61_000, "n": 1}], key="n", keep_key=True)
     query, output = "SELECT window_start, max(n) AS n FROM t GROUP BY ALL", f"{topic.name}-out"
@@ -185,36 +187,40 @@ def test_a_pipeline_has_the_preferred_names(cluster: sl.Cluster, topic: sl.Topic
         (lambda _: sl.rows("t", value_format="json", value="json"), "value_format and value are aliases"),
     ],
 )
-def test_an_error_names_the_parameters(cluster: sl.Cluster, call: Callable[[Any], object], sentence: str) -> None:
+def test_type_errors_name_the_offending_parameter(
+    cluster: sl.Cluster, call: Callable[[Any], object], sentence: str
+) -> None:
     with pytest.raises(TypeError, match=f"^{sentence}"):
         call(cluster)
 
 
 @pytest.mark.parametrize("address", ["localhost:9092", "a:9092,b:9092", "SASL_SSL://a:9093"])
-def test_an_address_is_no_data_dir(address: str) -> None:
+def test_open_log_rejects_broker_address(address: str) -> None:
     with pytest.raises(ValueError, match=r"^data_dir is .*, which is an address: .*strandline\.connect"):
         sl.open_log(address)
 
 
-def test_moves_show_a_bar(cluster: sl.Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_balance_shows_progress_bar_only_when_requested(
+    cluster: sl.Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     cluster.admin().balance(progress=False)
     assert capsys.readouterr().err == ""
     cluster.admin().balance(progress=True)
     assert "moves" in capsys.readouterr().err
 
 
-def test_the_errors_have_one_base_and_keep_their_own() -> None:
+def test_errors_share_a_base_class_and_keep_their_other_bases() -> None:
     assert issubclass(sl.KafkaError, sl.StrandlineError)
     assert not issubclass(sl.KafkaError, RuntimeError)
     for error in (sl.PipelineError, ExplorationError):
-        assert [issubclass(error, it) for it in (sl.StrandlineError, RuntimeError, sl.KafkaError)] == [
+        assert [issubclass(error, base) for base in (sl.StrandlineError, RuntimeError, sl.KafkaError)] == [
             True,
             True,
             False,
         ]
 
 
-def test_the_address_of_a_broker_keeps_its_pickle_and_its_repr(cluster: sl.Cluster) -> None:
+def test_broker_info_keeps_legacy_pickle_and_repr(cluster: sl.Cluster) -> None:
     stored = b"\x80\x02cstrandline.types\nBroker\n(K\x01X\x01\x00\x00\x00hK\x02Nt\x81."
     assert pickle.loads(stored) == types.BrokerInfo(1, "h", 2)
     assert repr(types.BrokerInfo(1, "h", 2)) == "Broker(id=1, host='h', port=2, rack=None)"

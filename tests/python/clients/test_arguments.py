@@ -70,10 +70,10 @@ def parameters() -> Iterator[Parameter]:
     for owner, body in bodies.items():
         for node in body:
             if isinstance(node, ast.FunctionDef) and not re.fullmatch(EXEMPT, f"{owner}.{node.name}"):
-                for it in [*node.args.args, *node.args.kwonlyargs, *filter(None, [node.args.vararg])]:
-                    if it.annotation is not None:
-                        kind = ast.unparse(it.annotation).removesuffix(" | None")
-                        yield Parameter(owner, node.name, it.arg, kind, node)
+                for argument in [*node.args.args, *node.args.kwonlyargs, *filter(None, [node.args.vararg])]:
+                    if argument.annotation is not None:
+                        kind = ast.unparse(argument.annotation).removesuffix(" | None")
+                        yield Parameter(owner, node.name, argument.arg, kind, node)
 
 
 def failed(cluster: sl.Cluster) -> Any:
@@ -149,13 +149,18 @@ def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -
     """Call the function of a parameter with a value for it, and with valid values for the required parameters."""
     signature = parameter.node.args
     optional = zip(signature.kwonlyargs, signature.kw_defaults, strict=True)
-    required = [*signature.args[: len(signature.args) - len(signature.defaults)], *(it for it, d in optional if not d)]
+    required = [
+        *signature.args[: len(signature.args) - len(signature.defaults)],
+        *(argument for argument, default in optional if not default),
+    ]
     given = dict(NEEDED.get(parameter.function, {}))
-    for it in required:
-        if it.annotation is not None:
-            kind, others = ast.unparse(it.annotation), {**REQUIRED, "other": cluster, "source": cluster}
-            given[it.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[it.arg]
-    positional: list[object] = [cluster.bootstrap_servers] * any(it.arg == "bootstrap_servers" for it in signature.args)
+    for argument in required:
+        if argument.annotation is not None:
+            kind, others = ast.unparse(argument.annotation), {**REQUIRED, "other": cluster, "source": cluster}
+            given[argument.arg] = KINDS[kind][1](cluster.topic("t"))[0] if kind in KINDS else others[argument.arg]
+    positional: list[object] = [cluster.bootstrap_servers] * any(
+        argument.arg == "bootstrap_servers" for argument in signature.args
+    )
     if signature.vararg is not None:
         positional.append(value if signature.vararg.arg == parameter.name else "t")
     if signature.vararg is None or signature.vararg.arg != parameter.name:
@@ -175,14 +180,18 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "home"
 
 
-def test_the_stub_gives_each_parameter_the_type_of_its_kind() -> None:
-    others = {(it.name, it.kind) for it in parameters() if re.fullmatch(NAMES, it.name) and it.kind not in KINDS}
+def test_stub_annotates_common_parameters_with_shared_types() -> None:
+    others = {
+        (parameter.name, parameter.kind)
+        for parameter in parameters()
+        if re.fullmatch(NAMES, parameter.name) and parameter.kind not in KINDS
+    }
     assert others == {("partitions", "int"), ("topics", "dict[str, int] | Topics")}
 
 
-@pytest.mark.parametrize("parameter", [it for it in parameters() if it.kind in KINDS], ids=str)
-def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Parameter, home: Path) -> None:
-    takes, spellings = KINDS[parameter.kind]
+@pytest.mark.parametrize("parameter", [parameter for parameter in parameters() if parameter.kind in KINDS], ids=str)
+def test_parameter_accepts_every_form_and_is_named_in_errors(parameter: Parameter, home: Path) -> None:
+    expected_type, spellings = KINDS[parameter.kind]
     (home / "empty.properties").touch()
 
     async def main(cluster: sl.Cluster) -> None:
@@ -190,7 +199,9 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
         owner = OWNERS[parameter.owner](cluster)
         # In SQL, another object is a table with that name.
         wrong = ["one"] if parameter.function in ("sql", "view") and parameter.name == "partitions" else object()
-        with pytest.raises(TypeError, match=f"^(an item of )?{parameter.name} is (object|'one'): it must be {takes}"):
+        with pytest.raises(
+            TypeError, match=f"^(an item of )?{parameter.name} is (object|'one'): it must be {expected_type}"
+        ):
             call(parameter, cluster, owner, wrong)
         for value in spellings(topic):
             try:
@@ -216,18 +227,18 @@ def test_a_parameter_takes_each_spelling_and_is_named_in_its_error(parameter: Pa
         *[(pd.Timedelta("1min"), 60), (np.timedelta64(2 * 10**9, "ns"), 2)],
     ],
 )
-def test_durations(given: object, seconds: float) -> None:
+def test_duration_accepts_numbers_strings_and_timedeltas(given: object, seconds: float) -> None:
     assert convert.duration("it", given) == seconds
 
 
 @pytest.mark.parametrize("wrong", ["", "5", "soon", "s", "1M", "1 month", "1h30", "1..2s", "-1s", -1, True, None, [1]])
-def test_what_is_no_duration_is_refused(wrong: object) -> None:
+def test_invalid_duration_is_rejected(wrong: object) -> None:
     with pytest.raises(ValueError, match=r"^it is .*: it must be a duration") as raised:
         convert.duration("it", wrong)
     assert isinstance(pickle.loads(pickle.dumps(raised.value)), TypeError)
 
 
-def test_sizes() -> None:
+def test_size_accepts_numbers_and_strings_with_units() -> None:
     sizes = [5, "5", 2e9, "2GiB", "1.5 kB", "1mib", np.int64(7), "1G", "512M"]
     assert [convert.size("it", size) for size in sizes] == [
         5,
@@ -245,13 +256,13 @@ def test_sizes() -> None:
             convert.size("it", wrong)
 
 
-def test_a_config_has_the_unit_of_its_key(new_topic: Callable[..., sl.Topic]) -> None:
+def test_config_values_are_converted_to_the_unit_of_their_key(new_topic: Callable[..., sl.Topic]) -> None:
     configs = new_topic(retention_ms="1min", segment_ms=60_000, retention_bytes="2GiB").configs()
     values = [configs[key].value for key in ("retention.ms", "segment.ms", "retention.bytes")]
     assert values == ["60000", "60000", str(2 << 30)]
 
 
-def test_commands_and_whole_floats_spell_a_config_alike() -> None:
+def test_cli_units_and_integral_floats_give_same_config_values() -> None:
     with sl.Cluster() as cluster:
         configs = ["--config", "retention.ms=2d", "--config", "retention.bytes=2GiB", "-X", "request.timeout.ms=1min"]
         command = ["topics", "create", "a", "-b", cluster.bootstrap_servers, *configs]
@@ -269,7 +280,7 @@ def test_a_quota_takes_a_size() -> None:
     assert limits == {"producer_byte_rate": 1 << 20, "request_percentage": 0.5}
 
 
-def test_a_list_names_its_wrong_item_and_is_no_mapping(cluster: sl.Cluster) -> None:
+def test_list_argument_rejects_invalid_items_and_dicts(cluster: sl.Cluster) -> None:
     with cluster.consumer() as consumer:
         with pytest.raises(TypeError, match="an item of partitions is 't': it must be a partition"):
             consumer.assign(["t", 0])  # type: ignore[list-item]
@@ -277,7 +288,7 @@ def test_a_list_names_its_wrong_item_and_is_no_mapping(cluster: sl.Cluster) -> N
             consumer.assign({PAIR: 5})
 
 
-def test_functions_in_python_use_the_converters(cluster: sl.Cluster, topic: sl.Topic, home: Path) -> None:
+def test_pure_python_functions_use_the_converters(cluster: sl.Cluster, topic: sl.Topic, home: Path) -> None:
     with cluster.producer() as producer:
         producer.send(topic, {"a": 1})
     assert topic.scan("5 minutes", partitions=0).write_parquet("~/one.parquet") == 1
@@ -302,7 +313,7 @@ def test_settings_may_be_the_first_argument(cluster: sl.Cluster, topic: sl.Topic
         sl.Producer(cluster)  # type: ignore[arg-type]
 
 
-def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
+def test_existing_directory_named_tilde_is_not_expanded(home: Path) -> None:
     assert Path(convert.path("it", "~/data")) == home / "data"
     Path("~/data").mkdir(parents=True)
     assert Path(convert.path("it", "~/data")) == Path.cwd() / "~/data"
@@ -310,14 +321,14 @@ def test_a_folder_that_is_named_tilde_keeps_its_data(home: Path) -> None:
 
 @pytest.mark.usefixtures("home")
 @pytest.mark.parametrize("address", ["localhost:9092", "a:9092, b:9092", "[::1]:9092", "SSL://kafka.example:443"])
-def test_an_address_is_not_a_folder(address: str) -> None:
+def test_broker_address_is_rejected_as_data_dir(address: str) -> None:
     with pytest.raises(ValueError, match=r"data_dir is .* an address: .* use strandline\.connect\("):
         sl.Cluster(address)
     assert list(Path.cwd().iterdir()) == []
 
 
 @pytest.mark.usefixtures("home")
-def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
+def test_url_is_rejected_where_a_local_path_is_required(cluster: sl.Cluster) -> None:
     url, unknown = "s3://shop/events", "hdfs://shop/events"
     calls: list[Callable[[], object]] = [
         lambda: sl.Cluster(unknown),
@@ -354,10 +365,10 @@ def test_a_url_is_not_a_folder(cluster: sl.Cluster) -> None:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="the name of a folder has no colon there")
 @pytest.mark.usefixtures("home")
-def test_a_folder_may_have_a_colon() -> None:
-    for folder in ("run:1", "./run:9092", "run:9092", Path("other:9092")):
-        sl.Cluster(folder).close()
-        assert Path(folder).is_dir()
+def test_data_dir_name_may_contain_a_colon() -> None:
+    for data_dir in ("run:1", "./run:9092", "run:9092", Path("other:9092")):
+        sl.Cluster(data_dir).close()
+        assert Path(data_dir).is_dir()
 
 
 def test_creating_a_topic_returns_when_its_leader_serves_it() -> None:
@@ -367,7 +378,7 @@ def test_creating_a_topic_returns_when_its_leader_serves_it() -> None:
         assert fault.remaining == 0
 
 
-def test_set_up_can_run_twice() -> None:
+def test_exist_ok_makes_topic_creation_idempotent() -> None:
     with sl.Cluster() as cluster:
         admin = cluster.admin()
         assert [cluster.create_topic("a", count, exist_ok=True).partitions for count in (2, 3)] == [2, 2]

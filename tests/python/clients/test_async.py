@@ -38,20 +38,18 @@ def test_an_awaited_send_returns_the_records_offset(cluster: sl.Cluster, topic: 
     assert values(cluster, topic) == [b"v", b"w"]
 
 
-def test_many_sends_are_awaited_together_in_the_order_of_their_calls(
-    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], run: Run[Any]
-) -> None:
+def test_gathered_sends_keep_call_order(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], run: Run[Any]) -> None:
     topic = new_topic(partitions=3)
 
     async def main() -> list[sl.RecordMetadata]:
         async with cluster.async_producer(linger_ms=1) as producer:
             return await asyncio.gather(*[producer.send(topic.name, str(n), partition=n % 3) for n in range(9000)])
 
-    found = run(main())
-    assert [(known.partition, known.offset) for known in found] == [(n % 3, n // 3) for n in range(9000)]
+    results = run(main())
+    assert [(metadata.partition, metadata.offset) for metadata in results] == [(n % 3, n // 3) for n in range(9000)]
 
 
-def test_records_keep_their_order_while_the_topic_is_not_known_yet(cluster: sl.Cluster, run: Run[Any]) -> None:
+def test_records_keep_order_while_topic_metadata_is_pending(cluster: sl.Cluster, run: Run[Any]) -> None:
     async def main() -> list[int | None]:
         async with cluster.async_producer(max_in_flight_requests_per_connection=1) as producer:
             # These topics do not exist: their records wait in a queue until the broker has created them.
@@ -65,7 +63,7 @@ def test_records_keep_their_order_while_the_topic_is_not_known_yet(cluster: sl.C
     assert values(cluster, cluster.topic("async-new-1")) == [str(n).encode() for n in range(1, 2000, 2)]
 
 
-def test_the_queue_is_bounded(run: Run[Any]) -> None:
+def test_send_queue_is_bounded_by_buffer_memory(run: Run[Any]) -> None:
     async def main() -> None:
         with sl.connect("127.0.0.1:1") as client:
             producer = client.async_producer(buffer_memory=100_000, max_block_ms=200)
@@ -88,7 +86,7 @@ def test_the_queue_is_bounded(run: Run[Any]) -> None:
     run(main())
 
 
-def test_an_invalid_record_raises_in_the_call(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_invalid_record_raises_from_send_without_await(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
     async def main() -> None:
         async with cluster.async_producer() as producer:
             await producer.send(topic.name, b"v")
@@ -100,12 +98,12 @@ def test_an_invalid_record_raises_in_the_call(cluster: sl.Cluster, topic: sl.Top
     run(main())
 
 
-def test_a_send_outside_of_an_event_loop_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_outside_event_loop_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with pytest.raises(RuntimeError, match="no running event loop"):
         cluster.async_producer().send(topic.name, b"v")
 
 
-def test_a_delivery_is_a_future_to_asyncio(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_async_delivery_implements_future_protocol(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
     called: list[object] = []
 
     async def main() -> None:
@@ -136,10 +134,10 @@ def test_a_delivery_is_a_future_to_asyncio(cluster: sl.Cluster, topic: sl.Topic,
             await late.wait()
 
     run(main())
-    assert [type(one) for one in called] == [sl.AsyncDelivery]
+    assert [type(argument) for argument in called] == [sl.AsyncDelivery]
 
 
-def test_a_delivery_can_be_made_a_task(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_async_delivery_can_be_wrapped_in_a_task(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
     async def main() -> list[int | None]:
         async with cluster.async_producer() as producer:
             tasks = [asyncio.create_task(producer.send(topic.name, b"v")) for _ in range(10)]
@@ -173,12 +171,12 @@ def test_a_record_is_sent_even_if_its_wait_is_cancelled(cluster: sl.Cluster, top
 
 
 @pytest.mark.parametrize("together", ["gather", "gather with exceptions", "wait", "tasks"])
-def test_records_are_sent_even_if_a_common_wait_is_cancelled(
+def test_records_are_sent_even_if_a_combined_wait_is_cancelled(
     cluster: sl.Cluster, topic: sl.Topic, run: Run[Any], together: str
 ) -> None:
     async def wait(sent: list[sl.AsyncDelivery]) -> object:
         if together == "wait":
-            return await asyncio.wait([asyncio.create_task(one) for one in sent])
+            return await asyncio.wait([asyncio.create_task(delivery) for delivery in sent])
         if together == "tasks":
             return await asyncio.gather(*map(asyncio.create_task, sent))
         return await asyncio.gather(*sent, return_exceptions=together == "gather with exceptions")
@@ -200,7 +198,7 @@ def test_records_are_sent_even_if_a_common_wait_is_cancelled(
     run(main())
 
 
-def test_a_failure_is_raised_by_the_await(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_delivery_failure_is_raised_when_awaited(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
     async def main() -> None:
         producer = cluster.async_producer(linger_ms=60_000)
         await producer.partitions_for(topic.name)
@@ -255,7 +253,7 @@ def test_a_table_is_sent_in_a_thread(cluster: sl.Cluster, topic: sl.Topic, run: 
     assert values(cluster, topic) == [b'{"delay":1}', b'{"delay":null}']
 
 
-def test_the_admin_client_is_awaited(cluster: sl.Cluster, run: Run[Any]) -> None:
+def test_async_admin_operations_are_awaitable(cluster: sl.Cluster, run: Run[Any]) -> None:
     async def main() -> None:
         async with cluster.async_admin() as admin:
             topic = await admin.create_topic("async-admin", num_partitions=2, retention_ms=60_000)
@@ -289,23 +287,25 @@ def test_the_admin_client_is_awaited(cluster: sl.Cluster, run: Run[Any]) -> None
 def test_blocking_and_async_classes_have_the_same_methods() -> None:
     # These only raise an error that says what to write instead of confluent-kafka's call.
     advice = {sl.Producer: {"poll", "produce", "init_transactions"}}
-    for sync, later in (
+    for sync_class, async_class in (
         (sl.Producer, sl.AsyncProducer),
         (sl.Consumer, sl.AsyncConsumer),
         (sl.Admin, sl.AsyncAdmin),
     ):
-        names = {name for name in vars(sync) if not name.startswith("_")} - advice.get(sync, set())
-        assert names == {name for name in vars(later) if not name.startswith("_")}
+        names = {name for name in vars(sync_class) if not name.startswith("_")} - advice.get(sync_class, set())
+        assert names == {name for name in vars(async_class) if not name.startswith("_")}
         for name in names:
-            options = [inspect.signature(getattr(face, name)).parameters for face in (sync, later)]
-            assert list(map(str, options[0].values())) == list(map(str, options[1].values())), (later, name)
-    for maker in (sl.Cluster, sl.Client):
+            options = [
+                inspect.signature(getattr(client_class, name)).parameters for client_class in (sync_class, async_class)
+            ]
+            assert list(map(str, options[0].values())) == list(map(str, options[1].values())), (async_class, name)
+    for factory_class in (sl.Cluster, sl.Client):
         for kind in ("producer", "consumer", "admin"):
-            both = [inspect.signature(getattr(maker, name)) for name in (kind, f"async_{kind}")]
-            assert both[0] == both[1]
+            signatures = [inspect.signature(getattr(factory_class, name)) for name in (kind, f"async_{kind}")]
+            assert signatures[0] == signatures[1]
 
 
-def test_a_cluster_and_a_client_end_with_their_block(run: Run[Any]) -> None:
+def test_async_with_closes_cluster_and_client(run: Run[Any]) -> None:
     async def main() -> None:
         async with sl.Cluster() as cluster:
             async with sl.connect(cluster.bootstrap_servers) as client:
@@ -365,8 +365,8 @@ def test_a_closed_loop_gets_no_callbacks(cluster: sl.Cluster, topic: sl.Topic, r
 
     async def main() -> list[sl.AsyncDelivery]:
         sent = [producer.send(topic.name, b"v") for _ in range(10)]
-        for one in sent:
-            one.add_done_callback(lambda _: pytest.fail("its loop is closed"))
+        for delivery in sent:
+            delivery.add_done_callback(lambda _: pytest.fail("its loop is closed"))
         return sent
 
     sent = run(main())
@@ -375,8 +375,8 @@ def test_a_closed_loop_gets_no_callbacks(cluster: sl.Cluster, topic: sl.Topic, r
         await producer.close()
 
     run(close())
-    assert all(one.done() for one in sent)
-    assert [one.result().offset for one in sent] == list(range(10))
+    assert all(delivery.done() for delivery in sent)
+    assert [delivery.result().offset for delivery in sent] == list(range(10))
 
 
 def test_a_coroutine_that_is_not_awaited_causes_a_warning(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -385,18 +385,18 @@ def test_a_coroutine_that_is_not_awaited_causes_a_warning(cluster: sl.Cluster, t
         cluster.async_admin().delete_topic(topic.name)
         gc.collect()
     # The collector may also find sockets of earlier tests.
-    found = [str(one.message) for one in caught if one.category is RuntimeWarning]
+    found = [str(warning.message) for warning in caught if warning.category is RuntimeWarning]
     assert found == ["coroutine 'AsyncAdmin.delete_topic' was never awaited"]
     assert topic.record_count == 0
 
 
-def test_a_coroutine_is_awaited_once(cluster: sl.Cluster, run: Run[Any]) -> None:
+def test_coroutine_can_be_awaited_only_once(cluster: sl.Cluster, run: Run[Any]) -> None:
     async def main() -> None:
-        asking = cluster.async_admin().list_topics()
-        assert asyncio.iscoroutine(asking)
-        await asyncio.create_task(asking)
+        coroutine = cluster.async_admin().list_topics()
+        assert asyncio.iscoroutine(coroutine)
+        await asyncio.create_task(coroutine)
         with pytest.raises(RuntimeError, match="already awaited"):
-            await asking
+            await coroutine
         closed = cluster.async_admin().list_topics()
         closed.close()
         with pytest.raises(RuntimeError, match="already awaited"):
@@ -405,7 +405,7 @@ def test_a_coroutine_is_awaited_once(cluster: sl.Cluster, run: Run[Any]) -> None
     run(main())
 
 
-def test_a_cancelled_admin_call_ends_at_once(run: Run[Any]) -> None:
+def test_admin_call_is_cancelled_immediately(run: Run[Any]) -> None:
     async def main() -> None:
         with sl.connect("127.0.0.1:1") as client:
             task = asyncio.create_task(client.async_admin().list_topics())

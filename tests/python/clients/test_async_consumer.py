@@ -90,7 +90,9 @@ def test_a_cancelled_wait_loses_no_message(cluster: sl.Cluster, topic: sl.Topic,
     assert run(main()) == list(range(count))
 
 
-def test_what_a_cancelled_wait_fetched_is_not_committed(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_records_fetched_by_cancelled_poll_are_not_committed(
+    cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]
+) -> None:
     fill(cluster, topic, 10)
     group = f"group-{topic.name}"
 
@@ -222,7 +224,7 @@ def test_poll_raises_the_exception_of_a_callback(cluster: sl.Cluster, topic: sl.
     run(main())
 
 
-def test_a_missing_topic_is_reported_by_the_first_wait(cluster: sl.Cluster, run: Run[Any]) -> None:
+def test_missing_topic_is_reported_by_first_poll(cluster: sl.Cluster, run: Run[Any]) -> None:
     async def main() -> None:
         options = {"allow_auto_create_topics": False, "default_api_timeout_ms": 200}
         consumer = cluster.async_consumer("never-made", **options)
@@ -233,7 +235,7 @@ def test_a_missing_topic_is_reported_by_the_first_wait(cluster: sl.Cluster, run:
     run(main())
 
 
-def test_close_ends_a_wait_and_may_be_awaited_again(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
+def test_close_interrupts_poll_and_can_be_awaited_again(cluster: sl.Cluster, topic: sl.Topic, run: Run[Any]) -> None:
     async def main() -> None:
         consumer = cluster.async_consumer(topic.name, group_id=f"group-{topic.name}")
         while not consumer.assignment():

@@ -13,7 +13,7 @@ import strandline as sl
 
 # A call that waited for one of these timeouts would outlast the timeout of the test.
 HOUR = 3600
-PATIENT = dict.fromkeys(["default_api_timeout_ms", "max_block_ms", "delivery_timeout_ms"], HOUR * 1000)
+LONG_TIMEOUTS = dict.fromkeys(["default_api_timeout_ms", "max_block_ms", "delivery_timeout_ms"], HOUR * 1000)
 
 
 def transact(client: sl.Client) -> None:
@@ -76,11 +76,11 @@ WRONG = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl
         ("web", {}, "is an HTTP server, not a Kafka broker"),
     ],
 )
-def test_each_call_names_the_reason_before_its_timeout(
+def test_every_call_reports_connection_error_before_timeout(
     servers: dict[str, str], server: str, config: dict[str, str], sentence: str
 ) -> None:
     def error_of(name: str) -> str:
-        with sl.connect(servers[server], **config, **PATIENT) as client, pytest.raises(sl.KafkaError) as caught:
+        with sl.connect(servers[server], **config, **LONG_TIMEOUTS) as client, pytest.raises(sl.KafkaError) as caught:
             CALLS[name](client)
         return str(caught.value)
 

@@ -37,7 +37,7 @@ def test_iteration_returns_all_messages_in_order(cluster: sl.Cluster, topic: sl.
         assert numbers(list(consumer)) == list(range(5000))
 
 
-def test_iteration_without_an_end_waits_for_more(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_iteration_without_stop_at_end_waits_for_new_messages(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 3)
     seen = []
     with cluster.consumer(topic.name, **EARLY) as consumer:
@@ -50,7 +50,7 @@ def test_iteration_without_an_end_waits_for_more(cluster: sl.Cluster, topic: sl.
     assert numbers(seen) == list(range(6))
 
 
-def test_an_empty_topic_ends_at_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_iterating_empty_topic_stops_immediately(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.consumer(topic.name, stop_at_end=True, **EARLY) as consumer:
         assert list(consumer) == []
 
@@ -168,7 +168,7 @@ def test_a_paused_partition_returns_no_messages(cluster: sl.Cluster, new_topic: 
         assert {message.partition for message in take(consumer, 10)} == {0}
 
 
-def test_a_pattern_finds_its_topics(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_pattern_subscription_reads_matching_topics(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topics = [new_topic(), new_topic()]
     for topic in topics:
         fill(cluster, topic, 5)
@@ -253,7 +253,7 @@ def test_offsets_of_the_log_are_looked_up(cluster: sl.Cluster, topic: sl.Topic) 
         assert consumer.offsets_for_times({tp: 9_000_000}) == {tp: None}
 
 
-def test_without_a_start_offset_iteration_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_iteration_raises_without_committed_offset_or_reset_policy(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with (
         cluster.consumer(topic.name, group_id=topic.name, auto_offset_reset="none") as consumer,
         pytest.raises(sl.errors.NoOffsetForPartitionError),
@@ -270,11 +270,11 @@ def test_a_closed_consumer_raises_closed_error(cluster: sl.Cluster, topic: sl.To
             call()
 
 
-def test_invalid_arguments_are_refused_with_a_hint(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_invalid_arguments_are_rejected_with_a_hint(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.consumer(group_id="wrong-arguments") as consumer:
-        for most in (0, -1):
-            with pytest.raises(ValueError, match=f"max_records is {most}: it must be at least 1"):
-                consumer.poll(most)
+        for max_records in (0, -1):
+            with pytest.raises(ValueError, match=f"max_records is {max_records}: it must be at least 1"):
+                consumer.poll(max_records)
         with pytest.raises(ValueError, match="unclosed character class") as raised:
             consumer.subscribe(pattern="[")
         assert "^" not in str(raised.value).splitlines()[1]
@@ -282,7 +282,7 @@ def test_invalid_arguments_are_refused_with_a_hint(cluster: sl.Cluster, topic: s
             consumer.poll()
 
 
-def test_two_threads_cannot_poll_one_consumer_at_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_two_threads_cannot_poll_one_consumer_concurrently(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.consumer(topic.name) as consumer:
         begun = threading.Event()
         errors = set()
@@ -316,9 +316,7 @@ def test_messages_can_be_compared_and_outlive_their_consumer(cluster: sl.Cluster
 
 
 @pytest.mark.parametrize("reset", ["earliest", "none"])
-def test_a_position_is_not_used_in_a_topic_that_was_created_again(
-    cluster: sl.Cluster, topic: sl.Topic, reset: str
-) -> None:
+def test_position_is_discarded_when_topic_is_recreated(cluster: sl.Cluster, topic: sl.Topic, reset: str) -> None:
     def fill(values: str) -> None:
         with cluster.producer() as producer:
             for value in values:
@@ -327,7 +325,8 @@ def test_a_position_is_not_used_in_a_topic_that_was_created_again(
     def read(count: int) -> str:
         values: list[bytes] = []
         until(
-            "they arrive", lambda: values.extend(it.value for it in consumer.poll(timeout=0.1)) or len(values) >= count
+            "they arrive",
+            lambda: values.extend(message.value for message in consumer.poll(timeout=0.1)) or len(values) >= count,
         )
         return b"".join(values).decode()
 

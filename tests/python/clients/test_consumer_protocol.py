@@ -34,7 +34,12 @@ def test_two_consumers_share_the_partitions(cluster: sl.Cluster, numbers: sl.Top
     until("each has two partitions", lambda: counts(*consumers) == [2, 2])
     described = cluster.group(numbers.name).describe()
     assert (described.protocol, len(described.members)) == ("uniform", 2)
-    assert sorted(name.partition for one in described.members for name in one.assignment) == [0, 1, 2, 3]
+    assert sorted(name.partition for group_member in described.members for name in group_member.assignment) == [
+        0,
+        1,
+        2,
+        3,
+    ]
     consumers[0].close()
     until("the other has all partitions", lambda: counts(consumers[1]) == [4])
     consumers[1].close()

@@ -32,7 +32,7 @@ def test_missing_topics_and_groups_are_problems(cluster: sl.Cluster) -> None:
     assert diagnosis.findings[0].text == "Topic doctor-flihgts does not exist: did you mean doctor-flights?"
 
 
-def test_the_asynchronous_admin_client_has_it_too(cluster: sl.Cluster, run: Callable[..., Any]) -> None:
+def test_async_admin_supports_doctor(cluster: sl.Cluster, run: Callable[..., Any]) -> None:
     async def later() -> Diagnosis:
         return await cluster.async_admin().doctor(group_id="nobody")
 
@@ -61,7 +61,7 @@ def test_tls_and_the_login_are_checked() -> None:
             assert "guess" not in repr(diagnosis)
 
 
-def test_replicas_without_their_broker_are_found() -> None:
+def test_doctor_reports_offline_and_under_min_isr_partitions() -> None:
     with sl.Cluster(brokers=3) as cluster:
         alone = cluster.create_topic("alone", replication_factor=1)
         cluster.create_topic("strict", replication_factor=3, min_insync_replicas=3)
@@ -76,7 +76,7 @@ def test_replicas_without_their_broker_are_found() -> None:
     assert "strict-0" in texts["under-min-isr"]
 
 
-def test_a_cluster_that_is_not_there_is_a_problem() -> None:
+def test_doctor_reports_unreachable_cluster() -> None:
     with sl.Cluster() as cluster:
         address = cluster.bootstrap_servers
     with sl.connect(address) as client:

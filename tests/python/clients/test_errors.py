@@ -8,7 +8,7 @@ import pytest
 import strandline as sl
 
 
-def test_each_error_is_a_class_of_its_own() -> None:
+def test_each_error_code_has_its_own_class() -> None:
     classes = set(sl.errors._BY_CODE.values())
     assert len(classes) == len(sl.errors._BY_CODE) > 130
     for code, error in sl.errors._BY_CODE.items():
@@ -20,7 +20,7 @@ def test_each_error_is_a_class_of_its_own() -> None:
         assert getattr(sl.errors, error.__name__) is error
 
 
-def test_errors_inherit_from_the_matching_exceptions_of_python() -> None:
+def test_errors_inherit_from_matching_builtin_exceptions() -> None:
     assert issubclass(sl.errors.RequestTimedOutError, TimeoutError)
     assert issubclass(sl.errors.BufferExhaustedError, TimeoutError)
     assert issubclass(sl.errors.NetworkError, OSError)
@@ -34,7 +34,7 @@ def test_a_broker_error_has_its_own_class_and_message(cluster: sl.Cluster, topic
     assert (error.code, error.name, error.retriable) == (36, "TOPIC_ALREADY_EXISTS", False)
 
 
-def test_they_can_be_pickled() -> None:
+def test_errors_can_be_pickled() -> None:
     error = pickle.loads(pickle.dumps(sl.errors.NotLeaderOrFollowerError("broker 3 does not lead it")))
     assert isinstance(error, sl.errors.NotLeaderOrFollowerError)
     assert (error.retriable, str(error)) == (True, "broker 3 does not lead it")
@@ -79,7 +79,7 @@ def test_an_unreachable_cluster_is_a_network_error() -> None:
         ("topic.columns", "scan().columns"),
     ],
 )
-def test_a_line_from_another_tutorial_says_what_to_write(
+def test_calls_from_other_libraries_suggest_the_equivalent(
     cluster: sl.Cluster, topic: sl.Topic, line: str, advice: str
 ) -> None:
     with cluster.producer() as producer, cluster.consumer(topic.name) as consumer:

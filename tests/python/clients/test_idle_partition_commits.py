@@ -12,7 +12,10 @@ from support.waiting import until
 
 
 def committed(cluster: sl.Cluster, topic: sl.Topic) -> dict[int, int]:
-    return {name.partition: at.offset for name, at in cluster.admin().list_offsets(topic.name).items()}
+    return {
+        topic_partition.partition: committed_offset.offset
+        for topic_partition, committed_offset in cluster.admin().list_offsets(topic.name).items()
+    }
 
 
 @pytest.mark.parametrize("kind", ["stream", "stream without commits", "process"])
@@ -37,9 +40,7 @@ def test_a_partition_without_new_records_gets_a_commit(
         assert committed(cluster, topic) == {0: 0, 1: 1}
 
 
-def test_a_signal_handler_without_its_arguments_commits_no_unfinished_work(
-    cluster: sl.Cluster, topic: sl.Topic
-) -> None:
+def test_close_in_signal_handler_that_deletes_args_commits_no_extra_work(cluster: sl.Cluster, topic: sl.Topic) -> None:
     program = """
 import signal, sys, strandline as sl
 consumer = sl.connect(sys.argv[1]).consumer(sys.argv[2], group_id=sys.argv[2], start="earliest")
@@ -59,7 +60,7 @@ for job in consumer:
     assert committed(cluster, topic).get(0, 0) <= 1
 
 
-def test_the_producers_own_limit_does_not_blame_the_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_max_request_size_error_does_not_mention_topic_limit(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer(max_request_size=1000) as producer, pytest.raises(sl.errors.MessageTooLargeError) as error:
         producer.send(topic, bytes(2000)).result()
     assert ("max.request.size" in str(error.value), "max.message.bytes" in str(error.value)) == (True, False)

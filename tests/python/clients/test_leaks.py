@@ -197,11 +197,11 @@ def check(rounds: int, *ways: str) -> None:
     assert done.stderr == ""
 
 
-def test_nothing_leaks_over_rounds_of_all_kinds() -> None:
+def test_combined_workloads_do_not_leak() -> None:
     check(60, *WAYS.values())
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS.keys())
-def test_nothing_leaks_over_many_rounds(way: str) -> None:
+def test_single_workload_does_not_leak(way: str) -> None:
     check(120, way)

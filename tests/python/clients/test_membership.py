@@ -17,7 +17,7 @@ KINDS: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: next(iter(kind.values())))
-def test_a_consumer_that_was_not_polled_commits_nothing(
+def test_consumer_past_max_poll_interval_cannot_commit(
     cluster: sl.Cluster, topic: sl.Topic, kind: dict[str, Any]
 ) -> None:
     with cluster.producer() as producer:
@@ -38,24 +38,22 @@ def test_a_consumer_that_was_not_polled_commits_nothing(
             producer.transaction() as tx,
         ):
             tx.send_offsets(slow)
-        assert [place.offset for place in slow.committed_offsets().values()] == [4]
+        assert [committed.offset for committed in slow.committed_offsets().values()] == [4]
 
 
-def test_a_consumer_that_is_closed_during_a_rebalance_leaves(
-    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]
-) -> None:
+def test_consumer_closed_during_rebalance_leaves_group(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(partitions=2)
-    with cluster.consumer(topic.name, group_id=topic.name, heartbeat_interval_ms=50) as stays:
-        until("it has both partitions", lambda: stays.poll(timeout=0.01) or len(stays.assignment()) == 2)
-        with cluster.consumer(topic.name, group_id=topic.name) as goes:
+    with cluster.consumer(topic.name, group_id=topic.name, heartbeat_interval_ms=50) as staying:
+        until("it has both partitions", lambda: staying.poll(timeout=0.01) or len(staying.assignment()) == 2)
+        with cluster.consumer(topic.name, group_id=topic.name) as leaving:
             # It waits for the other consumer, which does not poll meanwhile.
-            goes.poll(timeout=0.1)
+            leaving.poll(timeout=0.1)
         assert len(cluster.group(topic.name).describe().members) == 1
-        until("it has both partitions again", lambda: stays.poll(timeout=0.01) or len(stays.assignment()) == 2)
+        until("it has both partitions again", lambda: staying.poll(timeout=0.01) or len(staying.assignment()) == 2)
 
 
 @pytest.mark.parametrize("kind", KINDS[1:], ids=lambda kind: next(iter(kind.values())))
-def test_moving_a_group_with_members_names_them_as_the_cause(
+def test_altering_offsets_of_active_group_reports_its_members_as_cause(
     cluster: sl.Cluster, topic: sl.Topic, kind: dict[str, Any]
 ) -> None:
     with cluster.consumer(topic.name, group_id=topic.name, **kind) as consumer:
@@ -65,7 +63,9 @@ def test_moving_a_group_with_members_names_them_as_the_cause(
 
 
 @pytest.mark.parametrize(("configs", "name"), [({}, "strandline"), ({"client_id": "billing"}, "billing")])
-def test_a_member_has_a_name(cluster: sl.Cluster, topic: sl.Topic, configs: dict[str, Any], name: str) -> None:
+def test_member_client_id_defaults_to_strandline(
+    cluster: sl.Cluster, topic: sl.Topic, configs: dict[str, Any], name: str
+) -> None:
     with cluster.consumer(topic.name, group_id=topic.name, **configs) as consumer:
         until("it has joined", lambda: consumer.poll(timeout=0.1) == [] and consumer.assignment())
         assert [member.client_id for member in cluster.group(topic.name).describe().members] == [name]

@@ -28,7 +28,7 @@ def partitions_by_key(topic: sl.Topic) -> dict[bytes | None, set[int]]:
 @pytest.mark.parametrize(
     "partitioner", ["consistent", "consistent_random", "murmur2", "murmur2_random", "fnv1a", "fnv1a_random", "random"]
 )
-def test_keys_go_where_librdkafka_puts_them(cluster: sl.Cluster, partitioner: str) -> None:
+def test_partitioner_matches_librdkafka(cluster: sl.Cluster, partitioner: str) -> None:
     rng = random.Random(1)
     keys = [None, b"", *(rng.randbytes(length) for length in range(1, 30))] * 20
     expected, sent, table = cluster.admin().create_topics(

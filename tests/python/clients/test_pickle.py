@@ -12,8 +12,8 @@ from strandline import explore, types
 
 Trip = Callable[[Any], Any]
 TRIPS: dict[str, Trip] = {
-    "pickle": lambda it: pickle.loads(pickle.dumps(it)),
-    "an old pickle": lambda it: pickle.loads(pickle.dumps(it, protocol=2)),
+    "pickle": lambda value: pickle.loads(pickle.dumps(value)),
+    "an old pickle": lambda value: pickle.loads(pickle.dumps(value, protocol=2)),
     "copy": copy.copy,
     "deepcopy": copy.deepcopy,
 }
@@ -24,7 +24,7 @@ def trip(request: pytest.FixtureRequest) -> Trip:
     return request.param  # type: ignore[no-any-return]
 
 
-def test_messages(cluster: sl.Cluster, topic: sl.Topic, trip: Trip) -> None:
+def test_messages_can_be_pickled_and_copied(cluster: sl.Cluster, topic: sl.Topic, trip: Trip) -> None:
     with cluster.producer() as producer:
         producer.send(topic.name, "x", key="k", headers=[("a", b"1"), ("a", None)], timestamp=5)
         producer.send(topic.name, None)
@@ -36,13 +36,13 @@ def test_messages(cluster: sl.Cluster, topic: sl.Topic, trip: Trip) -> None:
         assert (again.headers, again.leader_epoch) == (message.headers, message.leader_epoch)
 
 
-def test_a_message_can_be_made_for_a_test() -> None:
+def test_message_can_be_constructed_directly() -> None:
     message = sl.Message("flights", 0, 41, key="UA", value=b"EWR-IAH", headers={"source": b"nycflights13"})
     assert (message.key, message.value, message.headers) == (b"UA", b"EWR-IAH", [("source", b"nycflights13")])
     assert (message.timestamp, message.leader_epoch) == (-1, None)
 
 
-def test_deliveries_that_are_done(cluster: sl.Cluster, topic: sl.Topic, trip: Trip) -> None:
+def test_only_completed_deliveries_can_be_pickled(cluster: sl.Cluster, topic: sl.Topic, trip: Trip) -> None:
     with cluster.producer(linger_ms=50_000) as producer:
         sent, refused = producer.send(topic.name, "x"), None
         with pytest.raises(TypeError, match="not done"):
@@ -87,7 +87,7 @@ def test_pickled_clients_open_their_own_connections(cluster: sl.Cluster, topic: 
         assert trip(client.group("g")).group_id == "g"
 
 
-def test_clients_can_be_made_by_their_class(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_clients_can_be_constructed_directly(cluster: sl.Cluster, topic: sl.Topic) -> None:
     address = cluster.bootstrap_servers
     with sl.Producer(address, linger_ms=0) as producer:
         producer.send(topic.name, "x").result()

@@ -84,7 +84,7 @@ def far_from_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("far_from_utc")
-def test_a_time_is_the_same_moment_in_every_type(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_all_timestamp_types_convert_to_same_instant(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer:
         for moment in MOMENTS:
             assert producer.send(topic.name, b"v", timestamp=moment).result().timestamp == 1_357_034_400_000, moment
@@ -110,26 +110,26 @@ def test_a_time_is_the_same_moment_in_every_type(cluster: sl.Cluster, topic: sl.
     assert topic.scan(start=TEN).count() == len(MOMENTS) + 1
 
 
-def test_a_key_always_goes_to_its_partition(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_same_key_always_goes_to_same_partition(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(partitions=4)
     with cluster.producer() as producer:
         sent = [producer.send(topic.name, b"v", key=key) for key in ("UA", "AA", "B6") for _ in range(20)]
     partitions = [delivery.result().partition for delivery in sent]
-    assert all(len(set(partitions[at : at + 20])) == 1 for at in (0, 20, 40))
+    assert all(len(set(partitions[start : start + 20])) == 1 for start in (0, 20, 40))
 
 
-def test_a_missing_partition_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_rejects_nonexistent_partition(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer, pytest.raises(sl.KafkaError, match="no partition 7"):
         producer.send(topic.name, b"v", partition=7)
 
 
-def test_a_record_that_is_too_large_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_rejects_oversized_record(cluster: sl.Cluster, topic: sl.Topic) -> None:
     raised = pytest.raises(sl.errors.MessageTooLargeError, match=r"max\.request\.size allows 1048576")
     with cluster.producer() as producer, raised:
         producer.send(topic.name, bytes(2_000_000))
 
 
-def test_a_time_before_1970_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_rejects_negative_timestamp(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer() as producer, pytest.raises(ValueError, match="timestamp is -5: it must be at least 0"):
         producer.send(topic.name, b"v", timestamp=-5)
 
@@ -144,12 +144,14 @@ def test_a_time_before_1970_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> 
         ({"number": 5}, "a header's value is int"),
     ],
 )
-def test_wrong_headers_are_named(cluster: sl.Cluster, topic: sl.Topic, headers: Any, sentence: str) -> None:
+def test_invalid_headers_raise_descriptive_type_error(
+    cluster: sl.Cluster, topic: sl.Topic, headers: Any, sentence: str
+) -> None:
     with cluster.producer() as producer, pytest.raises(TypeError, match=sentence):
         producer.send(topic.name, b"v", headers=headers)
 
 
-def test_a_timeout_error_names_the_time(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_delivery_timeout_error_includes_duration(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with cluster.producer(linger_ms=60_000) as producer:
         sent = producer.send(topic.name, b"v")
         with pytest.raises(TimeoutError, match="the delivery is not done after 2ms"):
@@ -232,7 +234,7 @@ def test_deliveries_can_be_awaited(cluster: sl.Cluster, new_topic: Callable[...,
             return [first, *rest, await again]
 
     metadata = asyncio.run(send())
-    assert len({(known.partition, known.offset) for known in metadata}) == 5002
+    assert len({(record.partition, record.offset) for record in metadata}) == 5002
 
 
 def test_an_awaited_failure_is_raised(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -258,7 +260,7 @@ def test_partitions_for_returns_the_partitions(cluster: sl.Cluster, new_topic: C
         assert producer.partitions_for(topic.name) == [0, 1, 2, 3, 4]
 
 
-def test_a_topic_that_returns_smaller_and_grows_has_each_acknowledged_record(cluster: sl.Cluster) -> None:
+def test_no_acked_record_is_lost_when_topic_is_recreated_smaller_and_grown(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("returning", num_partitions=3)
     with cluster.producer() as producer:
         producer.send(topic.name, "deleted", partition=0).result()

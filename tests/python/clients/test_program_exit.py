@@ -75,7 +75,7 @@ def members(cluster: sl.Cluster, topic: sl.Topic) -> int:
 
 
 @pytest.mark.parametrize(("client", "end", "expected"), READERS)
-def test_a_reader_stores_commits_and_leaves(
+def test_exiting_reader_calls_on_revoke_commits_and_leaves_group(
     cluster: sl.Cluster, ten: sl.Topic, client: str, end: str, expected: int
 ) -> None:
     ended = run(cluster, client, end, ten)
@@ -90,7 +90,7 @@ def test_a_killed_reader_commits_nothing(cluster: sl.Cluster, ten: sl.Topic) -> 
 
 
 @pytest.mark.parametrize(("client", "end"), PRODUCERS)
-def test_a_producer_sends_all_records(cluster: sl.Cluster, topic: sl.Topic, client: str, end: str) -> None:
+def test_exiting_producer_sends_all_records(cluster: sl.Cluster, topic: sl.Topic, client: str, end: str) -> None:
     ended = run(cluster, client, end, topic)
     assert topic.record_count == 10, ended.stderr
 
@@ -105,7 +105,7 @@ ENDS_WITHOUT_A_BROKER = {
 
 
 @pytest.mark.parametrize("end", ENDS_WITHOUT_A_BROKER)
-def test_records_that_cannot_be_sent_at_the_end_are_reported(end: str) -> None:
+def test_records_that_cannot_be_sent_at_exit_are_reported(end: str) -> None:
     program = f"""
 import signal, threading
 import strandline as sl
@@ -120,7 +120,7 @@ sent = producer.send("orders", "second")
     assert ended.stderr.count("not written") == 1
 
 
-def test_a_dropped_consumer_leaves_its_last_message(
+def test_dropped_consumer_does_not_commit_its_last_message(
     cluster: sl.Cluster, ten: sl.Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     consumer = cluster.consumer(ten.name, group_id=ten.name, **EARLY)
@@ -140,7 +140,7 @@ def test_a_dropped_consumer_leaves_its_last_message(
     ],
     ids=["commit", "commit one", "pause", "seek"],
 )
-def test_an_error_keeps_what_the_program_has_said(
+def test_exception_preserves_explicit_commits_and_seeks(
     cluster: sl.Cluster, ten: sl.Topic, step: Callable[[sl.Consumer, list[sl.Message]], object], expected: int
 ) -> None:
     def work() -> None:
@@ -154,7 +154,7 @@ def test_an_error_keeps_what_the_program_has_said(
 
 
 @pytest.mark.parametrize(("last", "expected"), [(1, 0), (3, 4)])
-def test_a_poll_is_finished_only_if_its_loop_has_come_to_its_end(
+def test_polled_batch_is_committed_only_if_fully_iterated(
     cluster: sl.Cluster, ten: sl.Topic, last: int, expected: int
 ) -> None:
     with cluster.consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
@@ -176,7 +176,7 @@ def test_a_poll_is_finished_only_if_its_loop_has_come_to_its_end(
     ],
     ids=["plain", "enumerate", "islice", "poll"],
 )
-def test_an_exception_that_leaves_the_loop_counts_although_it_is_caught(
+def test_exception_caught_outside_loop_leaves_message_uncommitted(
     cluster: sl.Cluster, ten: sl.Topic, messages: Callable[..., Iterable[object]], expected: int, error: type[Exception]
 ) -> None:
     consumer, offsets = cluster.consumer(ten.name, group_id=ten.name, **EARLY), itertools.count()
@@ -189,7 +189,7 @@ def test_an_exception_that_leaves_the_loop_counts_although_it_is_caught(
 
 
 @pytest.mark.parametrize("kind", ["consumer", "stream"])
-def test_a_generator_that_is_dropped_leaves_its_message_in_work(cluster: sl.Cluster, ten: sl.Topic, kind: str) -> None:
+def test_dropped_generator_leaves_current_message_uncommitted(cluster: sl.Cluster, ten: sl.Topic, kind: str) -> None:
     def messages() -> Iterable[object]:
         stream = functools.partial(ten.stream, batch_rows=1)
         create = stream if kind == "stream" else functools.partial(cluster.consumer, ten.name)
@@ -204,7 +204,7 @@ def test_a_generator_that_is_dropped_leaves_its_message_in_work(cluster: sl.Clus
 
 
 @pytest.mark.parametrize(("is_one_job", "expected"), [(False, 0), (True, 4)])
-def test_a_close_that_an_executor_runs_for_its_caller_leaves_the_poll_in_work(
+def test_close_in_separate_executor_job_leaves_last_poll_uncommitted(
     cluster: sl.Cluster, ten: sl.Topic, is_one_job: bool, expected: int
 ) -> None:
     consumer = cluster.consumer(ten.name, group_id=ten.name, **EARLY)
@@ -215,7 +215,7 @@ def test_a_close_that_an_executor_runs_for_its_caller_leaves_the_poll_in_work(
     assert committed(cluster, ten) == expected
 
 
-def test_a_caught_exception_leaves_the_batch_of_a_stream_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+def test_caught_exception_leaves_stream_batch_uncommitted(cluster: sl.Cluster, ten: sl.Topic) -> None:
     stream = ten.stream(group_id=ten.name, start="earliest", batch_rows=1)
     with stream, contextlib.suppress(ConnectionError):
         for batch in stream:
@@ -224,7 +224,7 @@ def test_a_caught_exception_leaves_the_batch_of_a_stream_in_work(cluster: sl.Clu
     assert committed(cluster, ten) == 3
 
 
-def test_a_cancellation_that_is_caught_leaves_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+def test_caught_cancellation_leaves_current_message_uncommitted(cluster: sl.Cluster, ten: sl.Topic) -> None:
     async def work() -> None:
         async with cluster.async_consumer(ten.name, group_id=ten.name, **EARLY) as consumer:
             with contextlib.suppress(asyncio.CancelledError):
@@ -237,7 +237,7 @@ def test_a_cancellation_that_is_caught_leaves_the_message_in_work(cluster: sl.Cl
     assert committed(cluster, ten) == 3
 
 
-def test_a_commit_in_on_revoke_leaves_out_the_message_in_work(cluster: sl.Cluster, ten: sl.Topic) -> None:
+def test_commit_in_on_revoke_excludes_message_being_processed(cluster: sl.Cluster, ten: sl.Topic) -> None:
     def work() -> None:
         with cluster.consumer(group_id=ten.name, enable_auto_commit=False, **EARLY) as consumer:
             consumer.subscribe([ten.name], on_revoke=lambda _: consumer.commit())
@@ -288,7 +288,9 @@ for message in consumer:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_the_commands_end_in_order_at_a_signal(cluster: sl.Cluster, topic: sl.Topic, number: int) -> None:
+def test_produce_and_consume_commands_shut_down_cleanly_on_signal(
+    cluster: sl.Cluster, topic: sl.Topic, number: int
+) -> None:
     server = ["-b", cluster.bootstrap_servers]
     produce = [*COMMAND, "produce", "-P", "-t", topic.name, *server]
     consume = [*COMMAND, "consume", "-C", "-t", topic.name, "-G", topic.name, "-o", "beginning", "-u", *server]
@@ -330,7 +332,7 @@ def test_consume_commits_only_what_it_has_written(cluster: sl.Cluster, ten: sl.T
     ids=["beginning", "timestamp", "offset", "named"],
 )
 @pytest.mark.parametrize("kind", ["classic", "consumer", "asyncio without a group"])
-def test_a_seek_before_the_first_assignment_applies_to_it(
+def test_seek_before_first_assignment_takes_effect_once_assigned(
     cluster: sl.Cluster, ten: sl.Topic, seek: Callable[..., object], first: int, kind: str
 ) -> None:
     async def read_later() -> list[int]:

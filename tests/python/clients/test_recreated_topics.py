@@ -30,12 +30,12 @@ def recreate(cluster: sl.Cluster, name: str) -> None:
 
 def skipped(cluster: sl.Cluster, name: str) -> int:
     """Return how many records the next member of the group would leave out."""
-    return sum(it.offset for it in cluster.admin().list_offsets(name).values())
+    return sum(committed.offset for committed in cluster.admin().list_offsets(name).values())
 
 
 @pytest.mark.parametrize("count", [2, 5])
 @pytest.mark.parametrize("how", COMMITS)
-def test_a_consumer_commits_nothing_to_the_new_topic(
+def test_consumer_commits_no_stale_offsets_to_recreated_topic(
     cluster: sl.Cluster, topic: sl.Topic, how: str, count: int
 ) -> None:
     fill(cluster, topic.name)
@@ -46,7 +46,7 @@ def test_a_consumer_commits_nothing_to_the_new_topic(
         assert skipped(cluster, topic.name) == 0
 
 
-def test_a_lost_partition_does_not_hold_up_the_commit_of_other_topics(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_removed_partition_does_not_block_commits_for_other_topics(cluster: sl.Cluster, topic: sl.Topic) -> None:
     cluster.create_topic("shrinking", num_partitions=2)
     fill(cluster, "shrinking", partition=1)
     fill(cluster, topic.name)
@@ -57,7 +57,7 @@ def test_a_lost_partition_does_not_hold_up_the_commit_of_other_topics(cluster: s
         assert skipped(cluster, topic.name) == 5
 
 
-def test_the_records_of_the_new_topic_are_committed(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_offsets_read_from_recreated_topic_are_committed(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic.name)
     with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
         old = [next(consumer) for _ in range(5)]
@@ -68,7 +68,7 @@ def test_the_records_of_the_new_topic_are_committed(cluster: sl.Cluster, topic: 
 
 
 @pytest.mark.parametrize("how", ["number", "message"])
-def test_an_offset_for_the_new_topic_needs_no_poll(cluster: sl.Cluster, topic: sl.Topic, how: str) -> None:
+def test_explicit_commit_to_recreated_topic_works_without_poll(cluster: sl.Cluster, topic: sl.Topic, how: str) -> None:
     fill(cluster, topic.name)
     with cluster.consumer(topic.name, group_id=topic.name, **SETTINGS) as consumer:
         next(consumer)
@@ -78,7 +78,7 @@ def test_an_offset_for_the_new_topic_needs_no_poll(cluster: sl.Cluster, topic: s
         assert skipped(cluster, topic.name) == 1
 
 
-def test_a_deleted_topic_takes_the_offsets_of_an_open_transaction_along(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_deleting_topic_drops_offsets_pending_in_open_transaction(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic.name)
     consumer = cluster.consumer(topic.name, group_id=topic.name, enable_auto_commit=False, **SETTINGS)
     with consumer, cluster.producer(transactional_id=topic.name) as producer:
@@ -88,7 +88,9 @@ def test_a_deleted_topic_takes_the_offsets_of_an_open_transaction_along(cluster:
         assert not any(consumer.committed([(topic.name, 0)]).values())
 
 
-def test_a_transaction_commits_nothing_to_a_topic_that_is_known_to_be_new(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_transaction_commits_no_stale_offsets_after_recreation_is_detected(
+    cluster: sl.Cluster, topic: sl.Topic
+) -> None:
     fill(cluster, topic.name)
     consumer = cluster.consumer(topic.name, group_id=topic.name, enable_auto_commit=False, **SETTINGS)
     with consumer, cluster.producer(transactional_id=topic.name) as producer:
@@ -100,7 +102,7 @@ def test_a_transaction_commits_nothing_to_a_topic_that_is_known_to_be_new(cluste
         assert not any(consumer.committed([(topic.name, 0)]).values())
 
 
-def test_a_stream_neither_commits_to_the_new_topic_nor_reads_it(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_stream_neither_reads_nor_commits_to_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
     def has_ended() -> bool:
         with contextlib.suppress(sl.KafkaError):
             assert stream.poll(0.1) is None
@@ -117,7 +119,7 @@ def test_a_stream_neither_commits_to_the_new_topic_nor_reads_it(cluster: sl.Clus
     assert skipped(cluster, topic.name) == 0
 
 
-def test_the_message_of_another_cluster_is_committed_by_name(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_message_from_another_cluster_is_committed_by_topic_name(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with sl.Cluster() as mirror, cluster.consumer(group_id=topic.name, **SETTINGS) as consumer:
         fill(mirror, topic.name)
         with mirror.consumer(topic.name, **SETTINGS) as other:

@@ -32,7 +32,7 @@ def properties(config: dict[str, Any]) -> str:
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_the_dict_of_each_client_connects(secure: sl.Cluster, style: Any) -> None:
+def test_config_dict_in_every_client_style_connects(secure: sl.Cluster, style: Any) -> None:
     with sl.connect(**secure.client_config(style=style)) as client:
         assert client.admin().list_topics() == ["flights"]
     with sl.Consumer(**secure.client_config(style=style), auto_offset_reset="earliest") as consumer:
@@ -71,7 +71,7 @@ def test_one_dict_serves_all_clients(secure: sl.Cluster) -> None:
         assert "readers" in [group.group_id for group in client.admin().list_groups()]
 
 
-def test_settings_for_other_programs_are_named_and_have_no_effect(secure: sl.Cluster) -> None:
+def test_settings_for_other_libraries_are_ignored_with_warning(secure: sl.Cluster) -> None:
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", UserWarning)
         client = sl.connect(config={**secure.client_config(style="java"), **REGISTRY, **FOREIGN})
@@ -100,7 +100,7 @@ def test_settings_for_other_programs_are_named_and_have_no_effect(secure: sl.Clu
         ({"bootstrap.servers": None}, "bootstrap_servers is missing"),
     ],
 )
-def test_what_would_change_the_result_is_refused(settings: dict[str, Any], sentence: str) -> None:
+def test_misspelled_or_unsupported_settings_are_rejected(settings: dict[str, Any], sentence: str) -> None:
     with pytest.raises(sl.KafkaError, match=sentence):
         sl.connect(config={"bootstrap.servers": "127.0.0.1:1", **settings})
 
@@ -115,7 +115,7 @@ def test_what_would_change_the_result_is_refused(settings: dict[str, Any], sente
         (None, "604800000"),
     ],
 )
-def test_a_duration_may_have_any_form(value: Any, expected: str) -> None:
+def test_duration_config_accepts_int_string_and_timedelta(value: Any, expected: str) -> None:
     with sl.Cluster() as cluster:
         topic = cluster.create_topic("durations", retention_ms=value)
         assert topic.configs()["retention.ms"].value == expected
@@ -133,7 +133,7 @@ ssl.endpoint.identification.algorithm=
 """
 
 
-def test_a_file_serves_python_and_the_command_line(secure: sl.Cluster, tmp_path: Path) -> None:
+def test_properties_file_works_in_python_and_cli(secure: sl.Cluster, tmp_path: Path) -> None:
     file = tmp_path / "client.properties"
     own = {
         key: value for key, value in secure.client_config(style="java").items() if "truststore" in key or "boot" in key
@@ -164,7 +164,7 @@ def test_each_login_module_logs_in(secure: sl.Cluster, module: str, mechanism: s
         assert client.admin().list_topics() == ["flights"]
 
 
-def test_a_login_that_is_not_used_is_named() -> None:
+def test_unused_sasl_or_tls_settings_cause_warning() -> None:
     with pytest.warns(UserWarning, match=r"will not authenticate: security\.protocol is PLAINTEXT"):
         sl.connect("127.0.0.1:1", sasl_mechanism="PLAIN", sasl_username="app", sasl_password="secret")
     with pytest.warns(UserWarning, match=r"connections are not encrypted"):

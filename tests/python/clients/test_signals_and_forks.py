@@ -91,7 +91,7 @@ WAITS = {
 
 
 @pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS.keys())
-def test_ctrl_c_ends_a_wait(wait: str) -> None:
+def test_ctrl_c_interrupts_blocking_call(wait: str) -> None:
     code, output = interrupted(
         PREPARE
         + ASYNC
@@ -148,7 +148,7 @@ OPEN = {
 
 @pytest.mark.soak
 @pytest.mark.parametrize("left", OPEN.values(), ids=OPEN.keys())
-def test_an_exit_with_open_objects_is_quiet_and_leaves_no_folder(left: str) -> None:
+def test_exit_with_open_objects_is_quiet_and_removes_data_dir(left: str) -> None:
     for _ in range(TIMES):
         done = run(PREPARE + SENT + ASYNC + f"    {left}\n    print(cluster.data_dir)\n")
         assert (done.returncode, done.stderr) == (0, "")
@@ -185,7 +185,7 @@ def test_queued_records_do_not_block_the_exit_of_the_interpreter() -> None:
     assert (process.returncode, errors) == (0, "")
 
 
-def test_what_was_sent_is_written_before_the_interpreter_ends(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_sent_records_are_flushed_before_interpreter_exits(cluster: sl.Cluster, topic: sl.Topic) -> None:
     script = """
     import sys, strandline as sl
     producer = sl.connect(sys.argv[1]).producer(linger_ms=1000)
@@ -197,7 +197,7 @@ def test_what_was_sent_is_written_before_the_interpreter_ends(cluster: sl.Cluste
     assert topic.record_count == 1000
 
 
-def test_a_loop_that_is_closed_while_completions_are_on_the_way_is_left_alone() -> None:
+def test_closing_loop_with_pending_completions_is_safe() -> None:
     done = run(
         PREPARE
         + ASYNC
@@ -371,7 +371,7 @@ def test_multiprocessing_workers_create_their_own_clients(cluster: sl.Cluster, t
     assert (done.returncode, done.stdout) == (0, "[0, 1, 2, 3, 4, 5]\n"), done.stderr
 
 
-def test_the_gil_is_free_while_something_waits(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_blocking_poll_releases_the_gil(cluster: sl.Cluster, topic: sl.Topic) -> None:
     done = run(
         """
     import sys, threading, strandline as sl
@@ -393,7 +393,7 @@ def test_the_gil_is_free_while_something_waits(cluster: sl.Cluster, topic: sl.To
     assert (done.returncode, done.stdout) == (0, "True\n"), done.stderr
 
 
-def test_a_garbage_collection_during_connect_is_no_deadlock() -> None:
+def test_garbage_collection_during_connect_does_not_deadlock() -> None:
     """Each call is interrupted at another allocation. Freeing a `local` takes the same lock as starting a thread."""
     done = run("""
         import gc, threading, strandline as sl
@@ -422,7 +422,7 @@ def test_a_garbage_collection_during_connect_is_no_deadlock() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_the_garbage_collector_may_use_an_object_in_the_middle_of_its_call() -> None:
+def test_gc_callback_can_reenter_an_object_during_a_call() -> None:
     """A call that held a lock then would also block all threads, if the collector passed the GIL to one of them."""
     done = run("""
         import asyncio, contextlib, gc, strandline as sl

@@ -44,11 +44,11 @@ def sockets_of(cluster: sl.Cluster) -> Iterator[dict[str, socket.socket]]:
             with contextlib.suppress(OSError):
                 if not path.is_socket():
                     continue
-                own = stack.enter_context(socket.fromfd(int(path.name), socket.AF_INET, socket.SOCK_STREAM))
-                if own.getsockname() == address:
-                    found["listener" if own.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) else "accepted"] = own
-                elif own.getpeername() == address:
-                    found["client"] = own
+                sock = stack.enter_context(socket.fromfd(int(path.name), socket.AF_INET, socket.SOCK_STREAM))
+                if sock.getsockname() == address:
+                    found["listener" if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) else "accepted"] = sock
+                elif sock.getpeername() == address:
+                    found["client"] = sock
         yield found
 
 
@@ -75,7 +75,7 @@ def test_a_disconnecting_reader_raises_no_sigpipe(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", DISCONNECTING_READERS, tmp_path], check=True, timeout=60)
 
 
-def test_async_sends_that_outrun_the_broker_are_told_to_await() -> None:
+def test_async_buffer_exhaustion_error_suggests_awaiting_deliveries() -> None:
     async def flood(cluster: sl.Cluster) -> None:
         async with cluster.async_producer(buffer_memory=100_000) as producer:
             await asyncio.gather(*[producer.send("t", bytes(30_000)) for _ in range(1000)])

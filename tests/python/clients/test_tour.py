@@ -338,7 +338,7 @@ def test_the_tour_covers_every_documented_feature() -> None:
 
 
 @each_scenario
-def test_with_only_the_documented_permissions(
+def test_feature_works_with_only_documented_permissions(
     scenario: Scenario, request: pytest.FixtureRequest, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sl.Cluster(users={"app": "secret"}, acls=[]) as owner, sl.connect(**owner.client_config("app")) as client:
@@ -351,7 +351,9 @@ def test_with_only_the_documented_permissions(
 
 
 @each_scenario
-def test_under_a_topic_policy(scenario: Scenario, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+def test_feature_works_under_restrictive_topic_policy(
+    scenario: Scenario, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
     with restricted_cluster(few_configs) as address, sl.connect(address) as client:
         run(scenario, Site(client, client, scenario.__name__, request, tmp_path))
 
@@ -359,7 +361,7 @@ def test_under_a_topic_policy(scenario: Scenario, request: pytest.FixtureRequest
 @pytest.mark.long
 @pytest.mark.peer
 @each_scenario
-def test_on_the_oldest_kafka(
+def test_feature_works_on_oldest_kafka_or_reports_required_version(
     scenario: Scenario, request: pytest.FixtureRequest, tmp_path: Path, old_address: str
 ) -> None:
     major, minor = max(DOCUMENTED[feature].version for feature in SCENARIOS[scenario])

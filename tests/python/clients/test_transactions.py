@@ -35,7 +35,7 @@ def scanned(cluster: sl.Cluster, topic: str, **options: Any) -> list[bytes]:
     return sorted(table["value"].to_pylist())
 
 
-def test_records_appear_at_the_end_of_the_block(cluster: sl.Cluster) -> None:
+def test_records_become_visible_when_transaction_block_exits(cluster: sl.Cluster) -> None:
     cluster.create_topic("ends", num_partitions=2)
     with cluster.producer(transactional_id="ends") as producer:
         with producer.transaction():
@@ -73,7 +73,7 @@ def test_a_read_after_a_commit_finds_its_records(cluster: sl.Cluster) -> None:
             assert topic.scan().to_pyarrow().num_rows == 2 * count
 
 
-def test_a_program_that_starts_again_handles_each_message_once(cluster: sl.Cluster) -> None:
+def test_restarted_application_processes_each_message_exactly_once(cluster: sl.Cluster) -> None:
     with cluster.producer() as shop:
         for number in range(20):
             shop.send("orders", str(number), partition=0)
@@ -105,7 +105,7 @@ def test_a_program_that_starts_again_handles_each_message_once(cluster: sl.Clust
     assert committed(cluster, "invoices") == sorted((str(number).encode() for number in range(20)), key=str)
 
 
-def test_a_table_is_one_transaction(cluster: sl.Cluster) -> None:
+def test_send_table_is_atomic_within_transaction(cluster: sl.Cluster) -> None:
     cluster.create_topic("tables", num_partitions=2)
     table = pa.table({"value": [f"row {number}" for number in range(1000)]})
     with cluster.producer(transactional_id="tables", max_request_size=1000) as producer:
@@ -120,7 +120,7 @@ def test_a_table_is_one_transaction(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("bad", [{"value": "x" * 2000}, {"partition": 7}], ids=["large", "invalid"])
-def test_only_the_bad_row_of_a_transaction_is_blamed(cluster: sl.Cluster, bad: dict[str, Any]) -> None:
+def test_only_the_bad_row_has_a_non_collateral_error(cluster: sl.Cluster, bad: dict[str, Any]) -> None:
     good = {"value": "small", "partition": 0}
     with cluster.producer(transactional_id="blame", max_request_size=1000) as producer:
         with pytest.raises(errors.TransactionAbortableError), producer.transaction():
@@ -129,7 +129,7 @@ def test_only_the_bad_row_of_a_transaction_is_blamed(cluster: sl.Cluster, bad: d
         assert type(failed[-1][1]) is type(dict(failed)[1])
 
 
-def test_asyncio(cluster: sl.Cluster) -> None:
+def test_async_producer_commits_aborts_and_sends_offsets(cluster: sl.Cluster) -> None:
     async def main() -> tuple[int, dict[Any, Any]]:
         async with cluster.async_producer(transactional_id="async") as producer:
             async with producer.transaction():
@@ -152,7 +152,7 @@ def test_asyncio(cluster: sl.Cluster) -> None:
 
     offset, stored = asyncio.run(main())
     assert offset == 0
-    assert [place.offset for place in stored.values()] == [1]
+    assert [position.offset for position in stored.values()] == [1]
     assert committed(cluster, "async") == [b"first", b"second"]
 
 
@@ -175,7 +175,7 @@ def test_a_new_producer_fences_the_earlier_one(cluster: sl.Cluster, caplog: pyte
     assert committed(cluster, "one") == [b"kept"]
 
 
-def test_mistakes_are_explained(cluster: sl.Cluster) -> None:
+def test_transaction_api_misuse_raises_descriptive_errors(cluster: sl.Cluster) -> None:
     with (
         cluster.producer() as plain,
         pytest.raises(errors.InvalidRequestError, match=r"transactional\.id is not set"),
@@ -212,7 +212,7 @@ def test_open_transactions_are_found_and_aborted(cluster: sl.Cluster) -> None:
     def watch() -> None:
         with producer.transaction():
             producer.send("stuck", "never", partition=1).result(30)
-            assert [one.transactional_id for one in admin.list_transactions(["Ongoing"])] == ["stuck"]
+            assert [listing.transactional_id for listing in admin.list_transactions(["Ongoing"])] == ["stuck"]
             (described,) = admin.describe_transactions(["stuck"])
             assert (described.state, described.timeout, described.partitions) == ("Ongoing", 60.0, [("stuck", 1)])
             (row,) = run("describe", "stuck")

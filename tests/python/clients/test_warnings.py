@@ -103,7 +103,7 @@ def test_a_producer_logs_a_misspelt_topic_before_its_timeout(strict: sl.Cluster,
         log.wait_for("topic misspelt: UNKNOWN_TOPIC_OR_PARTITION")
 
 
-def test_an_unreachable_address_is_named(unreachable: str, log: Log) -> None:
+def test_unreachable_address_is_logged_once(unreachable: str, log: Log) -> None:
     match = re.escape(unreachable)
     with sl.Producer(unreachable, max_block_ms=2500) as producer, pytest.raises(sl.errors.KafkaError, match=match):
         producer.send("t", "x")
@@ -111,7 +111,7 @@ def test_an_unreachable_address_is_named(unreachable: str, log: Log) -> None:
     assert sum(unreachable in line for line in log.lines) == 1, "once is enough"
 
 
-def test_an_unreachable_advertised_address_is_named(unreachable: str, log: Log) -> None:
+def test_unreachable_advertised_address_is_logged_and_raised(unreachable: str, log: Log) -> None:
     address = f"127.0.0.1:{free_port()}"
     config = {"listeners": f"PLAINTEXT://{address}", "advertised.listeners": f"PLAINTEXT://{unreachable}"}
     expected = f"{re.escape(unreachable)}.*advertises this address"
@@ -122,7 +122,7 @@ def test_an_unreachable_advertised_address_is_named(unreachable: str, log: Log) 
             sent.result()
 
 
-def test_a_waiting_group_names_the_missing_members(strict: sl.Cluster, log: Log) -> None:
+def test_stalled_rebalance_logs_missing_members(strict: sl.Cluster, log: Log) -> None:
     strict.create_topic("shared", num_partitions=2)
     with strict.consumer("shared", group_id="g", client_id="sleeper") as first:
         while not first.assignment():
@@ -135,7 +135,7 @@ def test_a_waiting_group_names_the_missing_members(strict: sl.Cluster, log: Log)
             until("the rebalance has ended", lambda: first.poll(timeout=0.1) or not waiting.is_alive())
 
 
-def test_commit_and_close_wait_for_no_timeout_after_a_topic_was_deleted(strict: sl.Cluster) -> None:
+def test_commit_and_close_return_promptly_after_topic_deletion(strict: sl.Cluster) -> None:
     strict.create_topic("gone")
     with strict.producer() as producer:
         producer.send("gone", "1").result()
@@ -149,7 +149,7 @@ def test_commit_and_close_wait_for_no_timeout_after_a_topic_was_deleted(strict: 
     consumer.close(timeout=HOUR_MS / 1000)
 
 
-def test_a_rebalance_after_a_topic_was_deleted_delays_no_poll(strict: sl.Cluster) -> None:
+def test_rebalance_after_topic_deletion_does_not_block_poll(strict: sl.Cluster) -> None:
     strict.create_topic("kept", num_partitions=2)
     strict.create_topic("dropped")
     with strict.producer() as producer:
@@ -245,7 +245,7 @@ def test_send_table_logs_each_reason_and_is_rate_limited(
     log.wait_for("^topic .*MESSAGE_TOO_LARGE")
 
 
-def test_closing_the_client_logs_a_failed_delivery_that_was_kept(
+def test_closing_client_logs_failed_delivery_that_is_still_referenced(
     cluster: sl.Cluster, small: sl.Topic, log: Log
 ) -> None:
     with sl.connect(cluster.bootstrap_servers) as client:
@@ -302,7 +302,7 @@ def test_background_retries_are_logged(log: Log, api: str, error: str) -> None:
             fault.end()
 
 
-def test_offsets_of_a_misspelt_topic_are_an_error_before_the_timeout(strict: sl.Cluster) -> None:
+def test_offset_lookup_for_missing_topic_fails_fast(strict: sl.Cluster) -> None:
     with (
         sl.connect(strict.bootstrap_servers, default_api_timeout_ms=HOUR_MS) as client,
         pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="misspelt"),
@@ -310,7 +310,7 @@ def test_offsets_of_a_misspelt_topic_are_an_error_before_the_timeout(strict: sl.
         client.admin().latest_offsets([sl.TopicPartition("misspelt", 0)])
 
 
-def test_records_that_an_unclean_election_lost_are_named(three: sl.Cluster, log: Log) -> None:
+def test_consumer_logs_records_lost_in_unclean_election(three: sl.Cluster, log: Log) -> None:
     three.create_topic("t", replication_factor=2, unclean_leader_election_enable=True, min_insync_replicas=1)
     [topic] = three.admin().describe_topics(["t"])
     leader = topic.partitions[0].leader

@@ -70,11 +70,13 @@ def is_throttled(cluster: sl.Cluster) -> bool:
     configs = [admin.describe_configs(topic=name) for name in admin.list_topics(internal=True)]
     configs += [admin.describe_configs(broker=broker.id) for broker in cluster.brokers if broker.is_running]
     return any(
-        "replication.throttled" in key and "DYNAMIC" in one.source for each in configs for key, one in each.items()
+        "replication.throttled" in key and "DYNAMIC" in entry.source
+        for entries in configs
+        for key, entry in entries.items()
     )
 
 
-def test_a_new_broker_gets_its_share_once(trio: sl.Cluster) -> None:
+def test_balance_moves_replicas_to_new_broker_and_is_idempotent(trio: sl.Cluster) -> None:
     topic, admin, seen = filled(trio), trio.admin(), list[MoveProgress]()
     assert admin.balance().moves == []
     assert trio.add_broker().id == 3
@@ -87,7 +89,10 @@ def test_a_new_broker_gets_its_share_once(trio: sl.Cluster) -> None:
     assert copied == done.after[3].bytes > 6 * 10_000
     assert seen[-1] == (len(done.moves), len(done.moves), copied, copied, [])
     leaders = {0: 3, 1: 3, 2: 3, 3: 3}
-    until("preferred replicas lead", lambda: Counter(one.leader for one in topic.describe().partitions) == leaders)
+    until(
+        "preferred replicas lead",
+        lambda: Counter(partition.leader for partition in topic.describe().partitions) == leaders,
+    )
     until("the throttle is gone", lambda: not is_throttled(trio))
     assert admin.balance() == ([], done.after, done.after, [])
     assert topic.scan().count() == 60
@@ -107,7 +112,7 @@ def test_replicas_stay_in_different_racks() -> None:
         assert cluster.admin().drain(new, dry_run=True).notes[0].startswith("12 partitions will span fewer racks")
 
 
-def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
+def test_drain_and_unregister_commands_remove_a_voter(trio: sl.Cluster) -> None:
     topic = filled(trio)
     planned = run(trio, "drain", "2", "--dry-run")
     assert planned.split()[:5] == ["TOPIC", "PARTITION", "BEFORE", "AFTER", "BYTES"]
@@ -135,13 +140,13 @@ def test_the_commands_take_a_voter_out_of_the_cluster(trio: sl.Cluster) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(2 * TIMES))
-def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> None:
-    dice = random.Random(seed)
+def test_drain_matches_its_dry_run_while_other_nodes_are_down(seed: int) -> None:
+    rng = random.Random(seed)
     with sl.Cluster(brokers=6, config={"controller.quorum.auto.join.enable": True}) as cluster:
         topic, admin = filled(cluster, partitions=6, factor=3), cluster.admin()
         until("all nodes vote", lambda: len(quorum(cluster)[0]) == 6)
         # Of the two nodes that leave, one is down. So is one that stays.
-        *leaving, other = dice.sample(range(6), 3)
+        *leaving, other = rng.sample(range(6), 3)
         for node in (leaving[1], other):
             cluster.broker(node).stop()
         planned = admin.drain(leaving, dry_run=True)
@@ -159,7 +164,7 @@ def test_a_drain_ends_as_its_dry_run_says_whatever_else_is_down(seed: int) -> No
         assert first.id in replicas(cluster.create_topic("new", num_partitions=12, replication_factor=1))
 
 
-def test_a_drain_that_cannot_work_changes_nothing(trio: sl.Cluster) -> None:
+def test_impossible_drain_fails_without_changes(trio: sl.Cluster) -> None:
     admin = trio.admin()
     trio.create_topic("wide", replication_factor=3)
     with pytest.raises(errors.InvalidReplicationFactorError, match=r"wide-0 has 3 replicas, but only brokers \[0, 1\]"):
@@ -189,7 +194,7 @@ def test_moves_wait_for_a_dead_broker_until_it_is_drained(trio: sl.Cluster) -> N
 
     with pytest.raises(InterruptedError):
         admin.balance(throttle=CRAWL, progress=kill, timeout=200)
-    assert {tuple(one.adding) for one in admin.list_partition_reassignments().values()} == {(new.id,)}
+    assert {tuple(reassignment.adding) for reassignment in admin.list_partition_reassignments().values()} == {(new.id,)}
     with pytest.raises(errors.RequestTimedOutError, match="partitions are still moving after 200ms"):
         admin.balance(timeout=0.2)
     assert trio.remove_broker(new.id, throttle=10_000_000).after[new.id] == (0, 0, 0)
@@ -199,7 +204,7 @@ def test_moves_wait_for_a_dead_broker_until_it_is_drained(trio: sl.Cluster) -> N
     until("the throttle is gone", lambda: not is_throttled(trio))
 
 
-def test_plain_reassignments_start_end_and_are_cancelled(trio: sl.Cluster) -> None:
+def test_reassignments_can_be_started_listed_and_cancelled(trio: sl.Cluster) -> None:
     topic, first = filled(trio, partitions=1, factor=1), ("flights", 0)
 
     async def main() -> None:
@@ -234,7 +239,7 @@ def test_a_cordoned_broker_gets_no_new_replicas(trio: sl.Cluster) -> None:
     assert sorted(replicas(trio.create_topic("wide", replication_factor=3))) == [0, 2, from_start]
 
 
-def test_all_first_brokers_are_replaced_and_the_data_dir_opens_again(tmp_path: Path) -> None:
+def test_data_dir_reopens_after_all_original_brokers_are_replaced(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path / "data", brokers=2, users={"app": "secret"}) as cluster:
         filled(cluster, partitions=4)
         with pytest.raises(errors.InvalidRequestError, match="at least two brokers must remain"):
@@ -260,7 +265,7 @@ def test_all_first_brokers_are_replaced_and_the_data_dir_opens_again(tmp_path: P
 
 
 @pytest.mark.parametrize(("had", "wrong"), [(3, [1, 2]), (1, [3])])
-def test_a_data_dir_is_refused_with_other_brokers(tmp_path: Path, had: int, wrong: list[int]) -> None:
+def test_data_dir_is_rejected_with_wrong_broker_count(tmp_path: Path, had: int, wrong: list[int]) -> None:
     with sl.Cluster(tmp_path, brokers=had) as cluster:
         # The folder of its partition has the name of a broker's.
         cluster.create_topic("broker")
@@ -278,7 +283,7 @@ def test_a_data_dir_is_refused_with_other_brokers(tmp_path: Path, had: int, wron
 
 
 @pytest.mark.parametrize("is_denied", [False, True])
-def test_a_broker_with_hidden_topics_is_not_empty(is_denied: bool) -> None:
+def test_drain_and_unregister_fail_when_acls_hide_topics(is_denied: bool) -> None:
     acls = [Acl("User:op", "ALL", "CLUSTER", "kafka-cluster")]
     if is_denied:
         acls += [Acl("User:op", "ALL", "TOPIC", "*"), Acl("User:op", "ALL", "TOPIC", "flights", permission="DENY")]
@@ -297,7 +302,7 @@ def test_a_broker_with_hidden_topics_is_not_empty(is_denied: bool) -> None:
                 admin.unregister(1)
 
 
-def test_a_move_names_its_only_source_if_that_is_down() -> None:
+def test_move_reports_that_its_only_source_broker_is_down() -> None:
     def interrupt(progress: MoveProgress) -> None:
         if progress.waiting_for == [1]:
             raise InterruptedError
@@ -394,7 +399,7 @@ def test_three_brokers_grow_to_five_and_shrink_to_three_under_load() -> None:
             cluster.remove_broker(2)
             traffic.flows()
         assert traffic.errors == []
-        assert sorted(traffic.read, key=lambda one: one[0]) == sorted((n % 15, n) for n in range(traffic.sent))
+        assert sorted(traffic.read, key=lambda record: record[0]) == sorted((n % 15, n) for n in range(traffic.sent))
         assert topic.scan().count() == traffic.sent
         assert (replicas(topic), quorum(cluster)) == ({1: 15, 3: 15, 4: 15}, ([1, 3, 4], []))
         assert not is_throttled(cluster)

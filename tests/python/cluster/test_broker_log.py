@@ -79,7 +79,7 @@ def test_a_blocked_log_handler_does_not_block_the_broker(monkeypatch: pytest.Mon
             released.set()
 
 
-def test_a_failing_test_shows_the_lines(tmp_path: Path, pytester: pytest.Pytester) -> None:
+def test_failing_test_report_includes_broker_log(tmp_path: Path, pytester: pytest.Pytester) -> None:
     lose_partition(tmp_path)
     pytester.makepyfile(f"""
         import strandline as sl
@@ -92,7 +92,7 @@ def test_a_failing_test_shows_the_lines(tmp_path: Path, pytester: pytest.Pyteste
     result.stdout.fnmatch_lines(["*Captured log call*", "*strandline.broker*orders-0*"])
 
 
-def test_damage_is_logged_before_the_cluster_closes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_corruption_is_logged_before_cluster_closes(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
         for item in ("first", "second", "third"):
             producer.send("orders", item * 2000).result()

@@ -17,7 +17,7 @@ def values(cluster: sl.Cluster, topic: str) -> list[int]:
     return [int(message.value or b"") for message in consumer]
 
 
-def test_many_requests_that_wait_for_replicas_keep_their_order(three: sl.Cluster) -> None:
+def test_pipelined_produce_requests_keep_order_while_awaiting_replicas(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     leader, numbers = three.bootstrap_servers.split(",")[three.wait_leader("t")], range(1000)
     three.wait_healthy()
@@ -28,7 +28,7 @@ def test_many_requests_that_wait_for_replicas_keep_their_order(three: sl.Cluster
     assert values(three, "t") == list(numbers)
 
 
-def test_a_topic_is_on_three_brokers(three: sl.Cluster) -> None:
+def test_topic_is_replicated_to_three_brokers(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     with three.producer(acks="all") as producer:
         assert [producer.send("t", str(number)).result().offset for number in range(10)] == list(range(10))
@@ -60,7 +60,7 @@ def test_killing_any_broker_loses_nothing(three: sl.Cluster) -> None:
     assert values(three, "t") == list(range(sent))
 
 
-def test_a_rolling_restart_shows_no_error(three: sl.Cluster) -> None:
+def test_rolling_restart_causes_no_producer_errors(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     with three.producer(acks="all") as producer:
         for round_, broker in enumerate(three.brokers):
@@ -72,7 +72,7 @@ def test_a_rolling_restart_shows_no_error(three: sl.Cluster) -> None:
     assert values(three, "t") == list(range(30))
 
 
-def test_a_group_goes_on_when_its_coordinator_is_killed(three: sl.Cluster) -> None:
+def test_group_keeps_committed_offsets_when_coordinator_is_killed(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     with three.producer(acks="all") as producer:
         for number in range(20):
@@ -96,10 +96,10 @@ def test_a_group_goes_on_when_its_coordinator_is_killed(three: sl.Cluster) -> No
 
 def test_an_isolated_leader_is_replaced(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
-    alone = three.wait_leader("t")
+    isolated = three.wait_leader("t")
     with three.producer(acks="all", request_timeout_ms=2000) as producer:
         producer.send("t", "0").result()
-        three.network.partition({alone}, {0, 1, 2} - {alone})
+        three.network.partition({isolated}, {0, 1, 2} - {isolated})
         # Clients can still reach the isolated leader. It cannot acknowledge records, and the other brokers replace it.
         producer.send("t", "1").result(timeout=60)
         three.network.heal()
@@ -124,7 +124,7 @@ def test_a_broker_that_hangs_is_replaced(three: sl.Cluster) -> None:
     assert values(three, "t") == [0, 1]
 
 
-def test_records_behind_an_expired_one_are_written_once(three: sl.Cluster) -> None:
+def test_records_after_expired_delivery_are_written_exactly_once(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
     follower = three.brokers[(three.wait_leader("t") + 1) % 3]
     with three.producer(acks="all", linger_ms=0, request_timeout_ms=300, delivery_timeout_ms=900) as producer:
@@ -142,23 +142,23 @@ def test_records_behind_an_expired_one_are_written_once(three: sl.Cluster) -> No
     assert values(three, "t") == [0, 1, 2, 3]
 
 
-def test_links_are_slow_broken_and_cut_one_way(three: sl.Cluster) -> None:
+def test_replication_survives_slow_lossy_and_one_way_links(three: sl.Cluster) -> None:
     three.create_topic("t", replication_factor=3)
-    leads = three.wait_leader("t")
-    follows = (leads + 1) % 3
+    leader = three.wait_leader("t")
+    follower = (leader + 1) % 3
     with three.producer(acks="all") as producer:
         three.network.delay(0.02)
         producer.send("t", "0").result()
         three.network.heal()
         # The fetches of the follower arrive, but no response does. So it must leave the ISR, or writes would wait for
         # it.
-        three.network.block(leads, follows)
+        three.network.block(leader, follower)
         producer.send("t", "1").result()
         # A broker that is started while links are cut is affected too.
-        three.brokers[follows].kill()
+        three.brokers[follower].kill()
         three.network.drop(0.2)
         three.network.heal()
-        three.brokers[follows].start()
+        three.brokers[follower].start()
         three.wait_healthy()
         producer.send("t", "2").result()
     assert values(three, "t") == [0, 1, 2]
@@ -186,7 +186,7 @@ def test_data_survives_a_restart_of_the_cluster(tmp_path: Path, isolation: Isola
         assert values(cluster, "t") == [0]
 
 
-def test_invalid_arguments_are_refused(three: sl.Cluster) -> None:
+def test_invalid_cluster_and_fault_arguments_are_rejected(three: sl.Cluster) -> None:
     with pytest.raises(sl.KafkaError, match="must be from 1 to"):
         sl.Cluster(brokers=0)
     with pytest.raises(sl.KafkaError, match=r"node\.id is a per-broker setting"):
@@ -209,7 +209,7 @@ def test_invalid_arguments_are_refused(three: sl.Cluster) -> None:
         three.wait_healthy(timeout=0.5)
 
 
-def test_one_broker_may_be_killed_too(isolation: Isolation) -> None:
+def test_single_broker_survives_kill_and_restart(isolation: Isolation) -> None:
     with sl.Cluster(isolation=isolation) as cluster:
         cluster.create_topic("t")
         with cluster.producer() as producer:
@@ -222,7 +222,7 @@ def test_one_broker_may_be_killed_too(isolation: Isolation) -> None:
 
 
 @pytest.mark.parametrize("limit", ["replica.fetch.max.bytes", "replica.fetch.response.max.bytes"])
-def test_a_batch_that_does_not_fit_into_a_response_is_in_a_later_one(limit: str) -> None:
+def test_batches_exceeding_replica_fetch_limit_are_still_replicated(limit: str) -> None:
     with sl.Cluster(brokers=2, config={limit: 3_000, "replica.lag.time.max.ms": 600_000}) as cluster:
         cluster.create_topic("t", num_partitions=12, replication_factor=2)
         size = 4_000 if limit == "replica.fetch.max.bytes" else 2_000

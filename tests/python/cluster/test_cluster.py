@@ -25,7 +25,7 @@ def open_files() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
-def test_the_readme_s_first_lines_work() -> None:
+def test_readme_quickstart_works() -> None:
     with sl.Cluster() as cluster:
         cluster.create_topic("flights", num_partitions=4)
         with cluster.producer(acks="all") as producer:
@@ -45,28 +45,28 @@ def test_a_temporary_data_dir_is_deleted() -> None:
 
 
 def test_a_given_data_dir_is_kept(tmp_path: Path) -> None:
-    folder = tmp_path / "data"
-    with sl.Cluster(folder) as cluster:
+    data_dir = tmp_path / "data"
+    with sl.Cluster(data_dir) as cluster:
         cluster.create_topic("t", num_partitions=2)
         with cluster.producer() as producer:
             producer.send("t", b"kept", partition=1)
-        assert cluster.data_dir == folder
-    assert (folder / "t-1").is_dir()
+        assert cluster.data_dir == data_dir
+    assert (data_dir / "t-1").is_dir()
     with (
-        sl.Cluster(folder) as cluster,
+        sl.Cluster(data_dir) as cluster,
         cluster.consumer("t", auto_offset_reset="earliest", stop_at_end=True) as consumer,
     ):
         assert [(message.partition, message.value) for message in consumer] == [(1, b"kept")]
 
 
-def test_a_data_dir_in_use_is_refused(tmp_path: Path) -> None:
+def test_data_dir_in_use_is_rejected(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path) as cluster:
         with pytest.raises(sl.KafkaError, match=str(tmp_path)):
             sl.Cluster(tmp_path)
         cluster.create_topic("still-well")
 
 
-def test_it_listens_at_the_given_address() -> None:
+def test_cluster_listens_on_given_address() -> None:
     port = free_port()
     with sl.Cluster(listen=f"127.0.0.1:{port}") as cluster:
         assert cluster.bootstrap_servers == f"127.0.0.1:{port}"
@@ -74,7 +74,7 @@ def test_it_listens_at_the_given_address() -> None:
             sl.Cluster(listen=f"127.0.0.1:{port}")
 
 
-def test_broker_keys_are_keywords() -> None:
+def test_broker_configs_are_accepted_as_keywords_or_dict() -> None:
     with sl.Cluster(num_partitions=3, config={"log.retention.ms": 1000}) as cluster:
         with cluster.producer() as producer:
             assert producer.partitions_for("made-by-asking") == [0, 1, 2]
@@ -82,7 +82,7 @@ def test_broker_keys_are_keywords() -> None:
         assert topic.configs()["retention.ms"].value == "1000"
 
 
-def test_a_connected_client_has_the_same_methods(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_connected_client_has_same_methods_as_cluster(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with sl.connect([cluster.bootstrap_servers], client_id="test") as client:
         with client.producer() as producer:
             producer.send(topic.name, b"v")
@@ -111,7 +111,7 @@ def test_scanning_a_topic_of_a_closed_cluster_reports_the_cause() -> None:
         topic.scan()
 
 
-def test_closing_ends_a_consumer_that_waits() -> None:
+def test_closing_cluster_interrupts_blocked_consumer() -> None:
     cluster = sl.Cluster()
     consumer = cluster.consumer("t")
     ended: list[BaseException] = []
@@ -141,7 +141,7 @@ def test_a_producer_keeps_its_cluster_alive() -> None:
 
 
 @pytest.mark.soak
-def test_many_clusters_leave_nothing_behind() -> None:
+def test_repeated_clusters_leak_no_files_or_threads() -> None:
     def live() -> None:
         with sl.Cluster() as cluster:
             cluster.create_topic("t", num_partitions=2)

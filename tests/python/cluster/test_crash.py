@@ -29,13 +29,11 @@ def test_acknowledged_records_survive_kill_9_once_and_in_order(tmp_path: Path) -
 
 
 @pytest.mark.soak
-def test_with_a_bucket_they_survive_the_loss_of_the_machine(tmp_path: Path) -> None:
+def test_acknowledged_records_in_bucket_survive_machine_loss(tmp_path: Path) -> None:
     check_kills(tmp_path, 10, {"log.dirs": (tmp_path / "bucket").as_uri()})
 
 
-def test_a_second_broker_on_a_data_dir_is_refused_with_the_first_ones_pid(
-    tmp_path: Path, brokers: list[Serving]
-) -> None:
+def test_second_broker_on_same_data_dir_fails_with_owner_pid(tmp_path: Path, brokers: list[Serving]) -> None:
     broker = Serving(tmp_path)
     brokers.append(broker)
     command = [str(strandline_binary()), "serve", "--listen", "127.0.0.1:0", "--data-dir", str(broker.data_dir)]
@@ -54,11 +52,11 @@ def test_a_second_broker_on_a_data_dir_is_refused_with_the_first_ones_pid(
 
 
 def test_a_broker_that_was_stopped_cleanly_starts_without_recovery(tmp_path: Path, brokers: list[Serving]) -> None:
-    dice = random.Random(SEED)
+    rng = random.Random(SEED)
     broker = Serving(tmp_path)
     brokers.append(broker)
     create(broker, "tide")
-    load = Load(broker.bootstrap, "tide", dice)
+    load = Load(broker.bootstrap, "tide", rng)
     load.run_until(2000)
     load.producer.flush(PATIENCE)
     assert broker.stop() == 0

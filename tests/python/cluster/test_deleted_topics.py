@@ -12,7 +12,7 @@ from support.brokers import strandline_binary
 from support.waiting import until
 
 
-def test_a_broker_that_was_down_removes_the_records(tmp_path: Path) -> None:
+def test_restarted_broker_removes_topic_deleted_while_it_was_down(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, brokers=3, config={"log.segment.delete.delay.ms": 0}) as cluster:
         cluster.create_topic("customers", 1, 3)
         with cluster.producer() as producer:
@@ -24,7 +24,7 @@ def test_a_broker_that_was_down_removes_the_records(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_created_again", [False, True])
-def test_a_snapshot_leaves_it_out(tmp_path: Path, is_created_again: bool) -> None:
+def test_snapshot_omits_topic_deleted_while_it_runs(tmp_path: Path, is_created_again: bool) -> None:
     with sl.Cluster() as cluster, cluster.producer() as producer, ThreadPoolExecutor() as pool:
         for topic in ("orders", "scratch"):
             producer.send(topic, "1").result()
@@ -42,7 +42,7 @@ def test_a_snapshot_leaves_it_out(tmp_path: Path, is_created_again: bool) -> Non
     assert counts == ({"orders": 1, "scratch": 0} if is_created_again else {"orders": 1})
 
 
-def test_a_drain_takes_a_topic_with_a_new_id_for_another_one() -> None:
+def test_drain_treats_recreated_topic_as_a_new_topic() -> None:
     with sl.Cluster(brokers=3) as cluster:
         cluster.create_topic("scratch", num_partitions=6, replication_factor=2)
         with cluster.producer() as producer:
@@ -54,5 +54,5 @@ def test_a_drain_takes_a_topic_with_a_new_id_for_another_one() -> None:
             drain.stderr.readline()
             cluster.topic("scratch").delete()
             cluster.create_topic("scratch", num_partitions=6, replication_factor=1)
-            said = drain.communicate()[1]
-        assert drain.returncode == 0, said
+            stderr = drain.communicate()[1]
+        assert drain.returncode == 0, stderr

@@ -34,7 +34,7 @@ def test_replicas_in_sync_have_no_lag(three: sl.Cluster) -> None:
     assert (filled.latest_offset, filled.leader_epoch, filled.in_sync) == (10, 0, True)
 
 
-def test_a_follower_without_fetches_is_behind(three: sl.Cluster) -> None:
+def test_follower_that_receives_no_fetch_responses_shows_lag(three: sl.Cluster) -> None:
     topic = three.create_topic("t", replication_factor=3, min_insync_replicas=1)
     [partition] = topic.describe().partitions
     leader = partition.leader
@@ -54,7 +54,7 @@ def test_a_follower_without_fetches_is_behind(three: sl.Cluster) -> None:
     assert topic.describe().in_sync
 
 
-def test_a_broker_that_is_down_has_no_answers(three: sl.Cluster) -> None:
+def test_stopped_replica_has_unknown_log_end_and_lag(three: sl.Cluster) -> None:
     topic = three.create_topic("t", replication_factor=3)
     [partition] = topic.describe().partitions
     leader = partition.leader

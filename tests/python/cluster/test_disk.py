@@ -20,10 +20,10 @@ def values(cluster: sl.Cluster, topic: str) -> list[int]:
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, whose: str) -> None:
+def test_broker_shuts_down_on_disk_failure_without_data_loss(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
-    leads = three.wait_leader("t")
-    victim = three.brokers[leads if whose == "leader" else (leads + 1) % 3]
+    leader = three.wait_leader("t")
+    victim = three.brokers[leader if whose == "leader" else (leader + 1) % 3]
     with three.producer(acks="all") as producer:
         for number in range(20):
             producer.send("t", str(number)).result()
@@ -50,10 +50,10 @@ def test_a_broker_whose_disk_fails_ends_and_nothing_is_lost(three: sl.Cluster, w
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_broker_whose_disk_is_full_stays_up_and_others_take_the_records(three: sl.Cluster, whose: str) -> None:
+def test_broker_with_full_disk_stays_up_while_others_accept_writes(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
-    leads = three.wait_leader("t")
-    victim = three.brokers[leads if whose == "leader" else (leads + 1) % 3]
+    leader = three.wait_leader("t")
+    victim = three.brokers[leader if whose == "leader" else (leader + 1) % 3]
     with three.producer(acks="all") as producer:
         three.disk(victim.id).fill()
         for number in range(20):
@@ -87,7 +87,7 @@ def test_a_partial_write_is_truncated_and_the_log_stays_usable(three: sl.Cluster
     assert values(three, "t") == [0, 1, 2]
 
 
-def test_the_active_controllers_disk_may_fail(three: sl.Cluster) -> None:
+def test_cluster_survives_disk_failure_on_active_controller(three: sl.Cluster) -> None:
     command = [sys.executable, "-m", "strandline", "cluster", "status", "--json", "-b", three.bootstrap_servers]
     controller = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)["controller"]
     three.disk(controller).fail(files="__cluster_metadata-0/*")
@@ -100,10 +100,10 @@ def test_the_active_controllers_disk_may_fail(three: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower"])
-def test_a_broker_whose_disk_cannot_be_read_ends_and_nothing_is_lost(three: sl.Cluster, whose: str) -> None:
+def test_broker_shuts_down_on_read_failure_without_data_loss(three: sl.Cluster, whose: str) -> None:
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
-    leads = three.wait_leader("t")
-    victim = three.brokers[leads if whose == "leader" else (leads + 1) % 3]
+    leader = three.wait_leader("t")
+    victim = three.brokers[leader if whose == "leader" else (leader + 1) % 3]
     with three.producer(acks="all") as producer:
         for number in range(20):
             producer.send("t", str(number)).result()
@@ -126,58 +126,58 @@ def test_a_broker_whose_disk_cannot_be_read_ends_and_nothing_is_lost(three: sl.C
 
 def test_a_failed_read_of_a_single_broker_is_retried(isolation: Isolation) -> None:
     with sl.Cluster(isolation=isolation) as cluster:
-        [alone] = cluster.brokers
+        [broker] = cluster.brokers
         cluster.create_topic("t")
         with cluster.producer() as producer:
             producer.send("t", "0").result()
-            cluster.disk(alone.id).fail(files="t-0/*.log", times=3, reads=True, writes=False)
+            cluster.disk(broker.id).fail(files="t-0/*.log", times=3, reads=True, writes=False)
             assert values(cluster, "t") == [0]
             producer.send("t", "1").result()
-        assert alone.state == "running"
+        assert broker.state == "running"
         assert values(cluster, "t") == [0, 1]
 
 
-def test_a_single_broker_with_a_failed_disk_refuses_writes_and_stays_up(isolation: Isolation) -> None:
+def test_single_broker_with_failed_disk_rejects_writes_and_stays_up(isolation: Isolation) -> None:
     with sl.Cluster(isolation=isolation) as cluster:
-        [alone] = cluster.brokers
-        disk = cluster.disk(alone.id)
+        [broker] = cluster.brokers
+        disk = cluster.disk(broker.id)
         cluster.create_topic("t")
         with cluster.producer(retries=0, enable_idempotence=False) as producer:
             producer.send("t", "0").result()
-            for break_it in (disk.fill, disk.fail):
-                break_it()
+            for inject_fault in (disk.fill, disk.fail):
+                inject_fault()
                 with pytest.raises(sl.errors.KafkaStorageError):
                     producer.send("t", "lost").result()
-                assert alone.state == "running"
+                assert broker.state == "running"
                 assert values(cluster, "t") == [0]
                 disk.heal()
             producer.send("t", "1").result()
-        alone.kill()
-        alone.start()
+        broker.kill()
+        broker.start()
         assert values(cluster, "t") == [0, 1]
 
 
-def test_invalid_arguments_are_refused() -> None:
+def test_disk_fault_api_rejects_invalid_arguments() -> None:
     with sl.Cluster() as cluster:
-        [alone] = cluster.brokers
-        disk = cluster.disk(alone.id)
+        [broker] = cluster.brokers
+        disk = cluster.disk(broker.id)
         with pytest.raises(sl.KafkaError, match="there is no broker 7: the brokers are"):
             cluster.disk(7)
         with pytest.raises(ValueError, match="times is 0"):
             disk.fail(times=0)
         with pytest.raises(ValueError, match="are both False"):
             disk.fail(writes=False)
-        alone.stop()
+        broker.stop()
         with pytest.raises(RuntimeError, match="is not running"):
             disk.fail(times=1)
-        assert repr(disk) == f"<Disk of broker {alone.id}>"
+        assert repr(disk) == f"<Disk of broker {broker.id}>"
         disk.fail()
         with pytest.raises(sl.errors.KafkaStorageError, match="Input/output error"):
-            alone.start()
+            broker.start()
         disk.heal()
-        alone.start()
-        with pytest.raises(TimeoutError, match=f"broker {alone.id} is still running"):
-            alone.wait_down(timeout=0.01)
+        broker.start()
+        with pytest.raises(TimeoutError, match=f"broker {broker.id} is still running"):
+            broker.wait_down(timeout=0.01)
 
 
 FEW_FILES = """
@@ -194,7 +194,7 @@ with sl.Cluster() as first, sl.Cluster(brokers=3) as second:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no limit of open files")
-def test_the_brokers_of_a_process_share_its_limit_of_open_files() -> None:
+def test_brokers_in_one_process_share_the_open_file_limit() -> None:
     done = subprocess.run([sys.executable, "-c", FEW_FILES], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     assert "Too many open files" not in done.stderr

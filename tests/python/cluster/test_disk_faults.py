@@ -194,7 +194,7 @@ def test_a_single_fault_is_invisible_to_readers(
 
 
 @pytest.mark.parametrize("ledger", [{"log.scrub.interval.ms": 1}], indirect=True, ids=["scrub"])
-def test_the_scrub_repairs_two_followers_that_nobody_reads(ledger: Ledger) -> None:
+def test_scrubber_repairs_two_followers_without_any_reads(ledger: Ledger) -> None:
     _, first, second = ledger.replicas(TOPIC)
     FAULTS["record-bit"].inject(ledger.data_dir(first) / f"{TOPIC}-0")
     FAULTS["first-gone"].inject(ledger.data_dir(second) / f"{TOPIC}-0")
@@ -205,7 +205,7 @@ def test_the_scrub_repairs_two_followers_that_nobody_reads(ledger: Ledger) -> No
     ledger.check_disk(second)
 
 
-def test_salvage_leaves_a_replicated_partition_to_its_peers(ledger: Ledger) -> None:
+def test_drop_damaged_leaves_replicated_partition_for_broker_to_repair(ledger: Ledger) -> None:
     ledger.cluster.broker(0).stop()
     segment = FAULTS["record-bit"].inject(ledger.data_dir(0) / f"{TOPIC}-0")
     damaged = segment.read_bytes()

@@ -86,7 +86,7 @@ def deployment(tmp_path: Path) -> Iterator[Deployment]:
             node.kill()
 
 
-def test_the_probe_waits_for_the_isr_and_then_ignores_other_nodes(deployment: Deployment) -> None:
+def test_probe_waits_for_isr_but_does_not_depend_on_other_nodes(deployment: Deployment) -> None:
     catching_up = "node 2 is catching up: it is not in the ISR of orders-0 yet\n"
     deployment.leave_broker_2_behind()
     deployment.start(2)

@@ -24,7 +24,7 @@ def read(consumer: ck.Consumer, last: str) -> dict[str, int | None]:
     return epochs
 
 
-def test_a_consumer_notices_the_tail_that_a_single_broker_has_lost(tmp_path: Path) -> None:
+def test_consumer_detects_log_truncation_after_single_broker_crash(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path) as cluster:
         [broker] = cluster.brokers
         cluster.create_topic("readings", 1)

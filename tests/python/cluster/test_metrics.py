@@ -21,7 +21,7 @@ def fill(cluster: sl.Cluster, partitions: int = 1) -> None:
     cluster.admin().alter_offsets(GROUP, {(TOPIC, partition): 1 for partition in range(partitions)})
 
 
-def test_the_lag_of_a_group_is_in_the_table() -> None:
+def test_metrics_include_consumer_group_lag() -> None:
     with sl.Cluster(clock="manual") as cluster:
         fill(cluster)
         cluster.clock.advance("90s")
@@ -38,7 +38,7 @@ def test_the_lag_of_a_group_is_in_the_table() -> None:
     assert value("kafka_controller_kafkacontroller_offlinepartitionscount") == 0
 
 
-def test_every_broker_of_a_cluster_is_in_the_table(three: sl.Cluster) -> None:
+def test_metrics_cover_every_broker(three: sl.Cluster) -> None:
     fill(three, partitions=6)
     frame = three.metrics().to_polars()
     assert set(frame["broker"]) == {0, 1, 2}
@@ -53,7 +53,7 @@ def test_every_broker_of_a_cluster_is_in_the_table(three: sl.Cluster) -> None:
     assert all(0 < age < 60 for age in ages)
 
 
-def test_changes_of_the_isr_are_counted(three: sl.Cluster) -> None:
+def test_isr_shrinks_and_expansions_are_counted(three: sl.Cluster) -> None:
     three.create_topic(TOPIC, replication_factor=3)
     with three.producer(acks="all") as producer:
         # The record is on all replicas, and so the leader knows them.
@@ -70,7 +70,7 @@ def test_changes_of_the_isr_are_counted(three: sl.Cluster) -> None:
     until("the ISR has grown", lambda: total("isrexpands_total"))
 
 
-def test_libraries_take_the_table(cluster: sl.Cluster) -> None:
+def test_metrics_convert_to_pyarrow_pandas_polars_and_duckdb(cluster: sl.Cluster) -> None:
     metrics = cluster.metrics()
     table = metrics.to_pyarrow()
     assert table.column_names[:4] == ["name", "value", "broker", "type"]
@@ -88,7 +88,7 @@ def test_a_closed_cluster_has_no_metrics() -> None:
         cluster.metrics()
 
 
-def test_all_tables_of_results_behave_alike() -> None:
+def test_all_result_tables_share_the_same_interface() -> None:
     with sl.Cluster() as cluster, cluster.fork() as fork:
         cluster.brokers[0].record_requests()
         with cluster.producer() as producer:

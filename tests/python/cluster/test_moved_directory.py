@@ -50,7 +50,7 @@ def test_an_idle_cluster_stops_and_keeps_its_records(tmp_path: Path, options: di
     assert not data.exists()
 
 
-def test_waiting_readers_raise_the_cause(tmp_path: Path) -> None:
+def test_blocked_readers_raise_when_data_dir_is_moved(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with closing(Sharer(data)), ThreadPoolExecutor(4) as pool, sl.open_cluster(data) as client:
         topic = client.create_topic("orders")
@@ -64,7 +64,7 @@ def test_waiting_readers_raise_the_cause(tmp_path: Path) -> None:
                 read.result(60)
 
 
-def test_a_replacement_is_never_written_to(tmp_path: Path) -> None:
+def test_broker_never_writes_to_replaced_data_dir(tmp_path: Path) -> None:
     data = tmp_path / "data"
     sl.Cluster(data).close()
     shutil.copytree(data, tmp_path / "backup")

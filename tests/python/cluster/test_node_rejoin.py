@@ -43,18 +43,18 @@ def logged(broker: sl.Broker, text: str) -> int:
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_folder_without_a_topic_id_is_set_aside(tmp_path: Path, is_killed: bool) -> None:
+def test_partition_directory_without_topic_id_is_quarantined(tmp_path: Path, is_killed: bool) -> None:
     with processes(tmp_path) as cluster:
-        first, _, away = cluster.brokers
+        first, _, offline_broker = cluster.brokers
         create(cluster, [0, 1, 2])
         cluster.wait_in_sync("orders")
         write(cluster, b"old")
-        away.kill() if is_killed else away.stop()
+        offline_broker.kill() if is_killed else offline_broker.stop()
         cluster.admin().delete_topic("orders")
         create(cluster, [0, 2, 1])
         write(cluster, b"new", b"newer")
         (tmp_path / "broker-2" / "orders-0" / "partition.metadata").write_bytes(b"")
-        away.start()
+        offline_broker.start()
         cluster.wait_in_sync("orders")
         first.stop()
         assert cluster.wait_leader("orders", not_in={0}) == 2
@@ -80,7 +80,7 @@ def test_records_stay_if_no_replica_has_a_topic_id(tmp_path: Path, replicas: lis
 def test_markers_and_tombstones_stay_until_every_replica_has_them(tmp_path: Path) -> None:
     config = {"cleanup.policy": "compact", "delete.retention.ms": "0", "min.cleanable.dirty.ratio": "0"}
     with processes(tmp_path) as cluster:
-        leader, _, away = cluster.brokers
+        leader, _, offline_broker = cluster.brokers
         create(cluster, [0, 2, 1], {**config, "segment.ms": "1"})
         cluster.wait_in_sync("orders")
         with cluster.producer(transactional_id="writer") as writer, cluster.producer(acks="all") as plain:
@@ -92,14 +92,14 @@ def test_markers_and_tombstones_stay_until_every_replica_has_them(tmp_path: Path
             plain.send("orders", key="deleted", value="deleted").result(30)
             with writer.transaction() as transaction:
                 writer.send("orders", key="aborted", value="aborted").result(30)
-                away.stop()
+                offline_broker.stop()
                 transaction.abort()
             plain.send("orders", key="deleted", value=None).result(30)
             with writer.transaction():
                 writer.send("orders", key="committed", value="committed")
             count = logged(leader, "compacted a log") + 6
             until("the cleaner has run several times", lambda: compacts(count))
-            away.start()
+            offline_broker.start()
             cluster.wait_in_sync("orders")
             leader.stop()
             assert cluster.wait_leader("orders", not_in={0}) == 2
@@ -111,7 +111,7 @@ def test_markers_and_tombstones_stay_until_every_replica_has_them(tmp_path: Path
             until("the tombstone is removed", lambda: compacts(0) and not {None, b"deleted"} & set(read(cluster)))
 
 
-def test_a_voter_that_lost_committed_metadata_elects_no_stale_voter(tmp_path: Path) -> None:
+def test_voter_that_lost_committed_metadata_does_not_elect_stale_voter(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster, ThreadPoolExecutor(2) as pool:
         good, short, stale = cluster.brokers
         cluster.wait_healthy()
@@ -140,7 +140,7 @@ def test_a_voter_that_lost_committed_metadata_elects_no_stale_voter(tmp_path: Pa
         assert not logged(good, "below its committed offset")
 
 
-def test_bootstrap_servers_that_never_answer_do_not_stop_a_producer() -> None:
+def test_unresponsive_bootstrap_server_does_not_block_producer() -> None:
     with sl.Cluster() as cluster, ExitStack() as stack:
         cluster.create_topic("orders")
         silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))

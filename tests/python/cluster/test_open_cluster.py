@@ -54,7 +54,7 @@ def test_concurrent_callers_share_one_broker(tmp_path: Path) -> None:
     assert sl.open_log(tmp_path).topic("numbers").record_count == 8
 
 
-def test_an_exclusive_owner_is_replaced_only_by_reopening(tmp_path: Path, kernel: subprocess.Popen[str]) -> None:
+def test_client_must_reopen_after_owning_process_dies(tmp_path: Path, kernel: subprocess.Popen[str]) -> None:
     assert kernel.stdout is not None
     address = kernel.stdout.readline().strip()
     for exclusive in (sl.Cluster, sl.open_log):
@@ -104,7 +104,7 @@ def test_a_deleted_directory_starts_empty(tmp_path: Path) -> None:
         assert client.topics() == []
 
 
-def test_startup_names_the_topics_that_default_retention_deletes(tmp_path: Path) -> None:
+def test_startup_warns_about_topics_that_default_retention_will_delete(tmp_path: Path) -> None:
     def start(**configs: Any) -> sl.Cluster:
         return sl.Cluster(tmp_path, log_initial_task_delay_ms=3_600_000, **configs)
 

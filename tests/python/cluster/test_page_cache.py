@@ -53,7 +53,7 @@ def test_pages_beyond_the_budget_are_dropped(tmp_path: Path) -> None:
         assert unread.scan().to_pyarrow()["value"].to_pylist() == values
 
 
-def test_a_follower_keeps_its_last_pages_and_serves_all_records_as_the_leader(tmp_path: Path) -> None:
+def test_follower_caches_only_recent_pages_and_serves_all_after_failover(tmp_path: Path) -> None:
     if not can_drop_pages(tmp_path / "probe"):
         pytest.skip("this file system is in memory")
     values = [bytes([number]) * (MIB // 2) for number in range(82)]

@@ -53,7 +53,7 @@ def findings(client: sl.Cluster | sl.Client, code: str) -> str:
     return " ".join(finding.text for finding in client.admin().doctor().findings if finding.code == code)
 
 
-def test_the_last_survivor_serves_reads_unreplicated_partitions_and_doctor() -> None:
+def test_last_surviving_broker_serves_reads_and_unreplicated_writes() -> None:
     with sl.Cluster(brokers=3, config=SHORT) as cluster:
         cluster.create_topic("replicated", replication_factor=3)
         survivor = cluster.wait_leader("replicated")
@@ -85,7 +85,7 @@ def test_the_last_survivor_serves_reads_unreplicated_partitions_and_doctor() -> 
         consumer.close()
 
 
-def test_a_leader_that_was_frozen_rejects_the_writes_that_waited_for_it() -> None:
+def test_paused_leader_rejects_queued_writes_after_resuming() -> None:
     with sl.Cluster(brokers=3, isolation="process", config=SHORT) as cluster:
         cluster.create_topic("orders", replication_factor=3)
         old = cluster.wait_leader("orders")
@@ -106,7 +106,7 @@ def test_a_leader_that_was_frozen_rejects_the_writes_that_waited_for_it() -> Non
         cluster.heal()
 
 
-def test_a_wrong_clock_is_reported_and_expires_no_records(hardware: FaultyHardware) -> None:
+def test_clock_skew_is_reported_and_expires_no_records(hardware: FaultyHardware) -> None:
     config = {"broker.heartbeat.interval.ms": 200, "log.retention.check.interval.ms": 100}
     with sl.Cluster(brokers=3, isolation="process", config=config) as cluster, cluster.producer() as producer:
         skewed = cluster.broker(1)
@@ -146,7 +146,7 @@ def test_a_slow_disk_on_a_follower_is_reported(tmp_path: Path, hardware: FaultyH
             until("the node logs it", lambda: any("disk-slow" in line for line in follower.log))
 
 
-def test_a_wrong_clock_and_a_slow_disk_on_a_controller_are_reported(tmp_path: Path, hardware: FaultyHardware) -> None:
+def test_clock_skew_and_slow_disk_on_controller_are_reported(tmp_path: Path, hardware: FaultyHardware) -> None:
     class SingleRole(Ours):
         def defaults(self) -> dict[str, str]:
             return {"process.roles": "controller", "broker.heartbeat.interval.ms": "200"}

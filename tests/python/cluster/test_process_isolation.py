@@ -43,14 +43,14 @@ def test_each_broker_is_a_process() -> None:
         running = pids(cluster)
         assert len({os.getpid(), *running}) == 4
         assert repr(cluster.brokers[1]) == f"<Broker 1, running in process {running[1]}>"
-        folder = cluster.data_dir
-        assert sorted(path.name for path in folder.iterdir()) == ["broker-0", "broker-1", "broker-2"]
+        data_dir = cluster.data_dir
+        assert sorted(path.name for path in data_dir.iterdir()) == ["broker-0", "broker-1", "broker-2"]
         ports = [int(server.rsplit(":")[1]) for server in cluster.bootstrap_servers.split(",")]
     # After `close`, no broker process runs.
     for pid in running:
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
-    assert not folder.exists()
+    assert not data_dir.exists()
     for port in ports:
         with socket.socket() as taken:
             taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -59,7 +59,7 @@ def test_each_broker_is_a_process() -> None:
     assert [broker.exit_code for broker in cluster.brokers] == [0] * 3
 
 
-def test_pause_and_resume_are_signals() -> None:
+def test_pause_and_resume_stop_and_continue_the_process() -> None:
     with sl.Cluster(isolation="process") as cluster:
         [broker] = cluster.brokers
         [pid] = pids(cluster)
@@ -75,7 +75,7 @@ def state_of(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
 
 
-def test_a_broker_that_is_stopped_and_started_is_another_process_on_its_port() -> None:
+def test_restarted_broker_is_a_new_process_on_the_same_port() -> None:
     with sl.Cluster(isolation="process") as cluster:
         [broker] = cluster.brokers
         before, servers = broker.pid, cluster.bootstrap_servers
@@ -142,7 +142,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize(("end", "code"), ENDS.values(), ids=ENDS.keys())
-def test_brokers_end_with_their_parent(end: str, code: int) -> None:
+def test_brokers_exit_with_their_parent(end: str, code: int) -> None:
     script = textwrap.dedent(PARENT) + end
     # The parent runs in its own session, so that a fork can be killed with it.
     parent = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, start_new_session=True)

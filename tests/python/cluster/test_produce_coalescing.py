@@ -28,7 +28,7 @@ def numbered(topic: str, count: int, acks: int) -> list[bytes]:
 
 def requests(chance: random.Random) -> list[Request]:
     """Return mostly good requests, with repeats, gaps, broken batches, an unknown partition and late timestamps."""
-    now, sequences, sent, found = int(time.time() * 1000) - 10**6, dict[tuple[int, int], int](), [], []
+    now, sequences, sent, generated = int(time.time() * 1000) - 10**6, dict[tuple[int, int], int](), [], []
     faults = [{"crc": 1}, {"magic": 1}, {"attributes": 16}, {"sequence": 10**6}, {"producer_epoch": 0}]
     for _ in range(300):
         batches = []
@@ -39,23 +39,23 @@ def requests(chance: random.Random) -> list[Request]:
             if producer > 0:
                 fields |= {"producer_id": producer, "producer_epoch": 1}
                 fields["sequence"] = sequences.get((partition, producer), 0)
-            luck = chance.random()
-            if luck < 0.02 and sent:
+            roll = chance.random()
+            if roll < 0.02 and sent:
                 batches.append(chance.choice(sent[-8:]))
                 continue
-            if luck < 0.05:
+            if roll < 0.05:
                 fields |= chance.choice(faults)
             else:
                 sequences[partition, producer] = sequences.get((partition, producer), 0) + count
             records = [wire.record(offset, None, chance.randbytes(20)) for offset in range(count)]
             sent.append((partition, wire.batch(records, **fields)))
             batches.append(sent[-1])
-        found.append((chance.choices([7, 6], [30, 1])[0], chance.choices([-1, 1, 2], [60, 2, 1])[0], batches))
-    return found
+        generated.append((chance.choices([7, 6], [30, 1])[0], chance.choices([-1, 1, 2], [60, 2, 1])[0], batches))
+    return generated
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_burst_gives_the_responses_and_the_segments_of_single_requests(seed: int, tmp_path: Path) -> None:
+def test_burst_yields_same_responses_and_segments_as_single_requests(seed: int, tmp_path: Path) -> None:
     sent = requests(random.Random(seed))
     with sl.Cluster(data_dir=tmp_path) as cluster, wire.Connection(cluster.bootstrap_servers) as connection:
         for topic in ("single", "burst"):
@@ -75,7 +75,7 @@ def test_a_burst_gives_the_responses_and_the_segments_of_single_requests(seed: i
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it counts system calls in /proc")
-def test_a_burst_takes_few_writes() -> None:
+def test_burst_is_coalesced_into_few_write_syscalls() -> None:
     with sl.Cluster(isolation="process") as cluster, wire.Connection(cluster.bootstrap_servers) as connection:
         cluster.create_topic("t")
         counters = Path(f"/proc/{cluster.brokers[0].pid}/io")
@@ -90,7 +90,7 @@ def test_a_burst_takes_few_writes() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 1000])
-def test_a_burst_without_acks_is_appended_although_its_connection_ends(count: int) -> None:
+def test_acks_zero_burst_is_appended_even_if_connection_closes(count: int) -> None:
     with sl.Cluster() as cluster, wire.Connection(cluster.bootstrap_servers) as connection:
         topic = cluster.create_topic("t")
         connection.write(b"".join(wire.i32(len(request)) + request for request in numbered("t", count, 0)) + b"\0")

@@ -46,7 +46,7 @@ def processes(folder: Path, **config: object) -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def at_once(action: Callable[[sl.Broker], None], brokers: Iterable[sl.Broker]) -> None:
+def concurrently(action: Callable[[sl.Broker], None], brokers: Iterable[sl.Broker]) -> None:
     with ThreadPoolExecutor(3) as pool:
         list(pool.map(action, brokers))
 
@@ -58,7 +58,7 @@ def numbers(cluster: sl.Cluster, topic: str = "orders") -> list[int]:
 def active_controller(cluster: sl.Cluster) -> int:
     lines = "\n".join(line for broker in cluster.brokers for line in broker.log)
     elected = re.findall(r"this node is the active controller node=(\d+) epoch=(\d+)", lines)
-    return int(max(elected, key=lambda found: int(found[1]))[0])
+    return int(max(elected, key=lambda election: int(election[1]))[0])
 
 
 def test_batches_in_flight_are_written_once_after_a_clean_restart(tmp_path: Path) -> None:
@@ -76,15 +76,15 @@ def test_batches_in_flight_are_written_once_after_a_clean_restart(tmp_path: Path
         for number in (1, 2, 3):
             producer.produce("orders", b"%d" % number, on_delivery=lambda error, _: results.append(error))
             until("the leader has the batch", lambda count=number + 1: segment.stat().st_size >= count * size)
-        at_once(sl.Broker.stop, [broker for broker in cluster.brokers if broker.id != follower.id])
+        concurrently(sl.Broker.stop, [broker for broker in cluster.brokers if broker.id != follower.id])
         follower.kill()
-        at_once(sl.Broker.start, cluster.brokers)
+        concurrently(sl.Broker.start, cluster.brokers)
         producer.flush(60)
         assert results == [None] * 3
         assert numbers(cluster) == [0, 1, 2, 3]
 
 
-def test_batches_after_a_refused_one_are_not_appended_before_it() -> None:
+def test_batches_cannot_overtake_a_rejected_batch() -> None:
     with sl.Cluster(brokers=3) as cluster:
         cluster.create_topic("orders", replication_factor=3, min_insync_replicas=3)
         cluster.wait_healthy()
@@ -106,7 +106,7 @@ def test_batches_after_a_refused_one_are_not_appended_before_it() -> None:
         assert numbers(cluster) == [0, 1, 2]
 
 
-def test_no_lost_disk_or_log_takes_the_records_of_the_other_replicas(tmp_path: Path) -> None:
+def test_losing_one_replicas_disk_or_log_does_not_truncate_the_others(tmp_path: Path) -> None:
     def lose_the_disk(folder: Path) -> None:
         shutil.rmtree(folder)
 
@@ -128,9 +128,9 @@ def test_no_lost_disk_or_log_takes_the_records_of_the_other_replicas(tmp_path: P
                 producer.send("orders", str(count))
             # The broker that registers last would lead.
             victim = cluster.brokers[cluster.wait_leader("orders")]
-            at_once(end, cluster.brokers)
+            concurrently(end, cluster.brokers)
             lose(tmp_path / f"broker-{victim.id}")
-            at_once(sl.Broker.start, [broker for broker in cluster.brokers if broker.id != victim.id])
+            concurrently(sl.Broker.start, [broker for broker in cluster.brokers if broker.id != victim.id])
             victim.start()
             cluster.wait_healthy()
             assert numbers(cluster) == list(range(1, count + 1)), lose.__name__
@@ -157,7 +157,7 @@ def test_replicas_catch_up_if_the_log_starts_inside_a_batch() -> None:
         assert numbers(cluster) == list(range(50, 100))
 
 
-def test_the_last_broker_stops_although_it_cannot_store_the_state_of_a_queue(tmp_path: Path) -> None:
+def test_last_broker_stops_cleanly_when_queue_state_cannot_be_stored(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster:
         with cluster.producer() as producer:
             producer.send("orders", "1")
@@ -173,7 +173,7 @@ def test_the_last_broker_stops_although_it_cannot_store_the_state_of_a_queue(tmp
         queue.close()
 
 
-def test_the_cluster_goes_on_if_nothing_reaches_its_controller(tmp_path: Path) -> None:
+def test_cluster_stays_available_when_controller_receives_no_traffic(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster:
         deaf = active_controller(cluster)
         for other in {0, 1, 2} - {deaf}:
@@ -198,7 +198,7 @@ def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return switch
 
 
-def test_a_broker_answers_while_more_appends_wait_for_syncs_than_it_has_threads(tmp_path: Path, switch: Path) -> None:
+def test_broker_stays_responsive_when_blocked_syncs_outnumber_threads(tmp_path: Path, switch: Path) -> None:
     count = 2 * (os.cpu_count() or 1)
     with sl.Cluster(tmp_path / "data", isolation="process") as cluster, ExitStack() as stack:
         cluster.create_topic("synced", num_partitions=count, flush_messages=1)
@@ -218,7 +218,7 @@ def test_a_broker_answers_while_more_appends_wait_for_syncs_than_it_has_threads(
             switch.rmdir()
 
 
-def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path, switch: Path) -> None:
+def test_controller_fails_over_despite_slow_fsync(tmp_path: Path, switch: Path) -> None:
     with processes(tmp_path / "data") as cluster:
         cluster.create_topic("three", num_partitions=3, replication_factor=3)
         cluster.wait_healthy()
@@ -230,7 +230,7 @@ def test_a_controller_is_replaced_although_each_sync_takes_200_ms(tmp_path: Path
 
 
 @pytest.mark.parametrize(("is_active", "changes_metadata"), [(False, False), (True, True)])
-def test_a_broker_whose_disk_hangs_leads_nothing_until_it_works(
+def test_broker_with_hung_disk_is_fenced_until_disk_recovers(
     tmp_path: Path, switch: Path, is_active: bool, changes_metadata: bool
 ) -> None:
     with processes(tmp_path / "data") as cluster:
@@ -290,7 +290,7 @@ def test_a_batch_that_overtakes_retries_after_a_failover_gets_a_retriable_error(
 @pytest.mark.parametrize(
     ("elapsed", "errors"), [("119s", [NOT_ENOUGH_REPLICAS, NOT_ENOUGH_REPLICAS, 0]), ("120s", [0])]
 )
-def test_an_unknown_producer_retries_only_shortly_after_a_leader_change(
+def test_unknown_producer_gets_retriable_error_only_soon_after_election(
     tmp_path: Path, elapsed: str, errors: list[int]
 ) -> None:
     with sl.Cluster(tmp_path, clock="manual") as cluster:
@@ -311,7 +311,7 @@ def others(cluster: sl.Cluster, node: int) -> list[sl.Broker]:
     return [broker for broker in cluster.brokers if broker.id != node]
 
 
-def test_stopping_brokers_never_list_no_broker(tmp_path: Path) -> None:
+def test_metadata_never_lists_zero_brokers_during_shutdown(tmp_path: Path) -> None:
     def counts(connection: wire.Connection) -> set[int]:
         found = set()
         while True:
@@ -327,14 +327,16 @@ def test_stopping_brokers_never_list_no_broker(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster, ExitStack() as stack, ThreadPoolExecutor(3) as pool:
         # The delay keeps the brokers running for a while after they are fenced.
         cluster.network.delay(0.02)
-        connections = [stack.enter_context(wire.Connection(at)) for at in cluster.bootstrap_servers.split(",")]
+        connections = [
+            stack.enter_context(wire.Connection(address)) for address in cluster.bootstrap_servers.split(",")
+        ]
         seen = pool.map(counts, connections)
-        at_once(sl.Broker.stop, cluster.brokers)
+        concurrently(sl.Broker.stop, cluster.brokers)
         assert 0 not in set().union(*seen)
 
 
 @pytest.mark.parametrize("is_torn", [False, True])
-def test_a_log_that_lost_its_end_after_a_clean_stop_does_not_lead(tmp_path: Path, is_torn: bool) -> None:
+def test_replica_truncated_after_clean_stop_does_not_become_leader(tmp_path: Path, is_torn: bool) -> None:
     with processes(tmp_path) as cluster:
         assert [write(cluster, sequence) for sequence in (0, 1)] == [0, 1]
         victim = cluster.brokers[cluster.wait_leader("orders")]
@@ -345,7 +347,7 @@ def test_a_log_that_lost_its_end_after_a_clean_stop_does_not_lead(tmp_path: Path
         segment = tmp_path / f"broker-{victim.id}" / "orders-0" / f"{0:020}.log"
         size = segment.stat().st_size
         os.truncate(segment, size - 10 if is_torn else size // 2)
-        at_once(sl.Broker.start, [victim, first])
+        concurrently(sl.Broker.start, [victim, first])
         second.start()
         cluster.wait_healthy()
         assert numbers(cluster) == [0, 1]
@@ -374,7 +376,7 @@ def test_the_only_replica_keeps_a_torn_log_and_reports_it_once(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_former_leader_knows_the_retry_of_a_deleted_batch(tmp_path: Path, is_killed: bool) -> None:
+def test_former_leader_deduplicates_retry_of_deleted_batch(tmp_path: Path, is_killed: bool) -> None:
     with processes(tmp_path) as cluster:
         assert write(cluster, 0) == 0
         leader = cluster.brokers[cluster.wait_leader("orders")]
@@ -396,7 +398,7 @@ def test_a_former_leader_knows_the_retry_of_a_deleted_batch(tmp_path: Path, is_k
         assert write(cluster, 0) == 0
 
 
-def test_a_voter_without_its_metadata_log_joins_with_a_new_directory_id(tmp_path: Path) -> None:
+def test_voter_that_lost_metadata_log_rejoins_with_new_directory_id(tmp_path: Path) -> None:
     with processes(tmp_path) as cluster:
         write(cluster, 0)
         cluster.brokers[1].stop()
@@ -411,7 +413,7 @@ def test_a_voter_without_its_metadata_log_joins_with_a_new_directory_id(tmp_path
 
 
 @pytest.mark.parametrize("is_missing", [False, True])
-def test_a_single_node_without_intact_metadata_fails_with_working_advice(tmp_path: Path, is_missing: bool) -> None:
+def test_single_node_with_bad_metadata_log_fails_with_working_advice(tmp_path: Path, is_missing: bool) -> None:
     with sl.Cluster(data_dir=tmp_path) as cluster, cluster.producer() as producer:
         cluster.create_topic("orders")
         producer.send("orders", b"kept").result(30)
@@ -447,6 +449,6 @@ def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:
         # As in a copy of its data dir from the same run, which no node can notice.
         segment.with_name("committed-offset").unlink()
         os.truncate(segment, size)
-        at_once(sl.Broker.start, [restored, stale])
+        concurrently(sl.Broker.start, [restored, stale])
         witness.start()
         until("the loss is logged", lambda: logged(witness, "below its committed offset"))

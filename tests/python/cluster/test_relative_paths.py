@@ -24,7 +24,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     [{"data_dir": "shop"}, {"data_dir": "shop", "brokers": 2}, {"log_dirs": "shop"}, {"config": {"log.dir": "./shop"}}],
     ids=str,
 )
-def test_a_cluster_and_its_fork_keep_their_directories(project: Path, options: dict[str, Any]) -> None:
+def test_cluster_and_fork_directories_are_unaffected_by_chdir(project: Path, options: dict[str, Any]) -> None:
     with sl.Cluster(**options) as cluster, cluster.fork("copy") as fork:
         os.chdir("plots")
         cluster.producer().send("orders", "tea").result()
@@ -45,7 +45,7 @@ def test_a_cluster_outlives_the_working_directory(project: Path) -> None:
         assert cluster.data_dir == project / "shop"
 
 
-def test_open_log_and_its_pickled_scans_keep_their_directory() -> None:
+def test_open_log_and_pickled_scans_are_unaffected_by_chdir() -> None:
     with sl.Cluster("shop") as cluster:
         cluster.producer().send("orders", "tea").result()
     log = sl.open_log("shop")
@@ -57,7 +57,7 @@ def test_open_log_and_its_pickled_scans_keep_their_directory() -> None:
 
 
 @pytest.mark.parametrize("key", ["ssl_ca_location", "ssl_cafile", "ssl.truststore.location"])
-def test_a_client_keeps_its_ca_file(key: str) -> None:
+def test_relative_ca_file_is_unaffected_by_chdir(key: str) -> None:
     with sl.Cluster(tls=True) as cluster:
         Path("ca.pem").write_text(cluster.client_config()["ssl_truststore_certificates"])
         with sl.connect(cluster.bootstrap_servers, security_protocol="SSL", config={key: "ca.pem"}) as client:

@@ -63,7 +63,7 @@ def test_the_request_budget_does_not_block_replication() -> None:
         assert sorted(delivery.result().offset for delivery in deliveries) == list(range(12, 24))
 
 
-def test_an_idle_log_returns_its_preallocated_space() -> None:
+def test_idle_log_releases_preallocated_space() -> None:
     with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
         cluster.create_topic("pictures", 1, config={"segment.bytes": 64 << 20})
         # More than half a segment, so that the next one is preallocated too.

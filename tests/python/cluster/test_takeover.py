@@ -57,7 +57,7 @@ def test_clients_continue_at_the_same_address(tmp_path: Path, owner: Sharer, end
     assert sl.open_log(tmp_path).topic("events").record_count == 2
 
 
-def test_a_registry_lookup_takes_over(tmp_path: Path, owner: Sharer) -> None:
+def test_schema_registry_lookup_triggers_takeover(tmp_path: Path, owner: Sharer) -> None:
     with sl.open_cluster(tmp_path) as client, client.producer() as producer:
         owner.kill()
         producer.send("birds", Bird("gull"), value_format="avro", schema=Bird).result()
@@ -90,7 +90,7 @@ def test_a_directory_with_several_brokers_is_taken_over(tmp_path: Path) -> None:
         assert client.topic("events").record_count == 4
 
 
-def test_idle_and_closed_clients_take_nothing_over(tmp_path: Path, owner: Sharer) -> None:
+def test_idle_and_closed_clients_do_not_trigger_takeover(tmp_path: Path, owner: Sharer) -> None:
     with sl.open_cluster(tmp_path) as client, client.producer() as producer:
         producer.send("events", "tern").result()
         owner.exit()
@@ -99,7 +99,7 @@ def test_idle_and_closed_clients_take_nothing_over(tmp_path: Path, owner: Sharer
     assert lock_holder(tmp_path) == owner.process.pid
 
 
-def test_the_flush_at_exit_takes_over(tmp_path: Path, owner: Sharer) -> None:
+def test_flush_at_exit_triggers_takeover(tmp_path: Path, owner: Sharer) -> None:
     with closing(Sharer(tmp_path)) as guest:
         guest.run("(producer := client.producer(linger_ms=60_000)).partitions_for('events')")
         guest.run("send('tern')")

@@ -9,7 +9,7 @@ import strandline as sl
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
-def test_waiting_for_a_new_leader_and_for_replicas_in_sync(isolation: Literal["thread", "process"]) -> None:
+def test_wait_leader_and_wait_in_sync_track_a_failover(isolation: Literal["thread", "process"]) -> None:
     with sl.Cluster(
         brokers=3, isolation=isolation, broker_session_timeout_ms=2000, broker_heartbeat_interval_ms=500
     ) as cluster:
@@ -30,20 +30,20 @@ def test_waiting_for_a_new_leader_and_for_replicas_in_sync(isolation: Literal["t
         assert cluster.topic("t").describe().in_sync
 
 
-def test_the_waits_see_faults_that_the_cluster_has_not_noticed() -> None:
+def test_wait_helpers_detect_faults_before_the_cluster_does() -> None:
     with sl.Cluster(brokers=3) as cluster, ThreadPoolExecutor(1) as pool:
         cluster.create_topic("t", replication_factor=3)
         cluster.wait_healthy()
         leader = cluster.wait_leader("t")
-        one, other = (broker for broker in cluster.brokers if broker.id != leader)
+        first_follower, second_follower = (broker for broker in cluster.brokers if broker.id != leader)
 
         def is_out_of_sync() -> None:
             with pytest.raises(TimeoutError, match="not every replica"):
                 cluster.wait_in_sync("t", timeout=0.05)
 
-        cluster.network.block(one.id, leader)
+        cluster.network.block(first_follower.id, leader)
         is_out_of_sync()
-        with pytest.raises(TimeoutError, match=f"broker {one.id} is not in sync with t-0"):
+        with pytest.raises(TimeoutError, match=f"broker {first_follower.id} is not in sync with t-0"):
             cluster.wait_healthy(timeout=0.05)
         waiting = pool.submit(cluster.wait_healthy)
         cluster.network.partition({0}, {1}, {2})
@@ -51,15 +51,15 @@ def test_the_waits_see_faults_that_the_cluster_has_not_noticed() -> None:
             cluster.wait_healthy(timeout=0.05)
         cluster.network.heal()
         waiting.result()
-        one.pause()
+        first_follower.pause()
         is_out_of_sync()
         # Without a quorum, the two stay in the ISR.
-        other.kill()
-        one.kill()
+        second_follower.kill()
+        first_follower.kill()
         is_out_of_sync()
 
 
-def test_every_broker_knows_new_topics_and_lost_brokers() -> None:
+def test_topic_creation_and_broker_stop_are_visible_on_every_broker() -> None:
     with sl.Cluster(brokers=3) as cluster:
         for number in range(20):
             # There is no pause in between, and any of the three brokers may get the request.
@@ -71,16 +71,16 @@ def test_every_broker_knows_new_topics_and_lost_brokers() -> None:
             assert cluster.topic("t-0").describe().partitions[0].leader is None
 
 
-def test_waiting_for_a_topic_that_is_created_later() -> None:
+def test_wait_helpers_time_out_until_topic_exists() -> None:
     with sl.Cluster() as cluster:
         with pytest.raises(TimeoutError):
             cluster.wait_leader("t", timeout=0.01)
         with pytest.raises(TimeoutError):
             cluster.wait_in_sync("t", timeout=0.01)
         cluster.create_topic("t", num_partitions=2)
-        [alone] = cluster.brokers
-        assert cluster.wait_leader("t", 1) == alone.id
+        [broker] = cluster.brokers
+        assert cluster.wait_leader("t", 1) == broker.id
         cluster.wait_in_sync("t")
-        alone.stop()
+        broker.stop()
         with pytest.raises(TimeoutError):
             cluster.wait_leader("t", timeout=0.01)

@@ -47,7 +47,7 @@ def test_examples_are_found_in_rust_and_in_python() -> None:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_an_example_is_true(name: str) -> None:
+def test_docstring_example_prints_documented_output(name: str) -> None:
     example = doctest.DocTestParser().get_doctest(EXAMPLES[name], {}, name, None, None)
     output: list[str] = []
     result = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(example, out=output.append)

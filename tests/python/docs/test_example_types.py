@@ -74,7 +74,7 @@ def run(*command: str | Path, folder: Path) -> str:
     return "" if done.returncode == 0 else done.stdout + done.stderr
 
 
-def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
+def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
     # `make verify` checks the same libraries, so both use one cache.
     options = ["--strict", "--config-file", ROOT / "pyproject.toml", "--cache-dir", ROOT / ".mypy_cache"]
     reported = run("mypy", *options, ".", folder=checked(tmp_path))
@@ -82,7 +82,7 @@ def test_mypy_accepts_them_in_strict_mode(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_pyright_accepts_them_in_strict_mode(tmp_path: Path) -> None:
+def test_examples_pass_pyright_strict(tmp_path: Path) -> None:
     config = {"typeCheckingMode": "strict", "reportMissingTypeStubs": False, "reportMissingModuleSource": False}
     (checked(tmp_path) / "pyrightconfig.json").write_text(json.dumps(config))
     # pyarrow has no types, and pyright reports unknown types as errors. These stubs have only the types that the

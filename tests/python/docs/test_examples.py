@@ -153,7 +153,7 @@ def cases() -> Iterator[object]:
 
 
 @pytest.mark.parametrize("page", list(cases()))
-def test_the_examples_of_a_page_print_what_it_shows(
+def test_page_examples_print_documented_output(
     page: Path, terminals: Terminals, capsys: pytest.CaptureFixture[str], needs: Callable[[str], None]
 ) -> None:
     for peer in peers(page):

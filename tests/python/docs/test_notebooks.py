@@ -35,7 +35,7 @@ def ranges_of(partitions: list[int]) -> dict[int, tuple[int, int]]:
     return {partition: (0, count) for partition, count in sorted(Counter(partitions).items())}
 
 
-def of_tour() -> list[object]:
+def tour_outputs() -> list[object]:
     """Compute the outputs of the tour from the file of flights, without a broker."""
     with zipfile.ZipFile(demo.source()) as archive:
         source = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=80_000)
@@ -73,7 +73,7 @@ def of_tour() -> list[object]:
     ]
 
 
-def of_data_dir() -> list[object]:
+def data_dir_outputs() -> list[object]:
     """Compute the outputs of the notebook about a data dir from the formula of its readings."""
     first = int(dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc).timestamp()) - 1_700_000_000
     late = [[20 + n % 13 / 4 for n in range(first, 10_000) if n % 7 == sensor] for sensor in range(3)]
@@ -92,7 +92,7 @@ def of_data_dir() -> list[object]:
     ]
 
 
-def of_tests() -> list[object]:
+def testing_notebook_outputs() -> list[object]:
     return [
         "running",
         "'1 passed'",
@@ -104,7 +104,7 @@ def of_tests() -> list[object]:
     ]
 
 
-def of_pipeline() -> list[object]:
+def pipeline_outputs() -> list[object]:
     """Compute the outputs of the notebook about pipelines with polars alone."""
     with zipfile.ZipFile(demo.source()) as archive:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=7_000)
@@ -116,7 +116,7 @@ def of_pipeline() -> list[object]:
     return [flights.height, first, first, "Pipeline 'delays': COUNTS", (days.height, flights.height, 0)]
 
 
-def of_postgres() -> list[object]:
+def postgres_outputs() -> list[object]:
     first = {"Ada": 100, "Grace": 50, "Linus": 70}
     return [
         "Capture 'shop': COUNTS",
@@ -129,9 +129,13 @@ def of_postgres() -> list[object]:
 
 
 # The output of every cell that has one, because a notebook can run and still show wrong results.
-SHOWN = {"tour": of_tour, "replace_your_kafka_container": of_tests, "explore_a_data_dir": of_data_dir}
-SHOWN["pipeline"] = of_pipeline
-SHOWN["postgres"] = of_postgres
+SHOWN = {
+    "tour": tour_outputs,
+    "replace_your_kafka_container": testing_notebook_outputs,
+    "explore_a_data_dir": data_dir_outputs,
+}
+SHOWN["pipeline"] = pipeline_outputs
+SHOWN["postgres"] = postgres_outputs
 
 
 @functools.cache
@@ -152,7 +156,8 @@ def test_all_notebooks_are_known() -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [pytest.param(it, id=it.stem, marks=[pytest.mark.peer] * (it.stem == "postgres")) for it in NOTEBOOKS]
+    "path",
+    [pytest.param(path, id=path.stem, marks=[pytest.mark.peer] * (path.stem == "postgres")) for path in NOTEBOOKS],
 )
 def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path) -> None:
     with for_examples(path.read_text()):

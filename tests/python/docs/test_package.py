@@ -64,7 +64,7 @@ def test_a_missing_docstring_is_found() -> None:
     ]
 
 
-def test_each_name_that_the_bindings_call_exists() -> None:
+def test_every_python_name_called_from_rust_exists() -> None:
     names = strandline._strandline._called_names()
     assert ("strandline.scan", "Scan") in names
     assert [(module, name) for module, name in names if not hasattr(import_module(module), name)] == []
@@ -109,7 +109,7 @@ def test_the_version_has_three_numbers() -> None:
     assert re.fullmatch(r"\d+\.\d+\.\d+", strandline.__version__)
 
 
-def test_the_command_loads_the_extension_module_alone() -> None:
+def test_cli_does_not_import_the_whole_package() -> None:
     """Importing the whole package takes longer than starting a broker."""
     code = (
         "import sys, strandline_command; sys.argv = ['strandline', '--version']; code = strandline_command.main(); "
@@ -119,7 +119,7 @@ def test_the_command_loads_the_extension_module_alone() -> None:
     assert (done.returncode, done.stdout) == (0, f"strandline {strandline.__version__}\n"), done.stderr
 
 
-def test_no_submodule_replaces_a_definition_of_its_package() -> None:
+def test_no_submodule_shadows_a_package_attribute() -> None:
     """Importing a submodule assigns it to an attribute of the package."""
     for init in Path(strandline.__file__).parent.rglob("__init__.py"):
         defined = re.findall(r"^(?:def |class )?(\w+)(?:[(:]| =)", init.read_text(), re.MULTILINE)

@@ -53,7 +53,7 @@ def test_each_page_is_in_the_navigation_and_in_an_index() -> None:
     assert linked | {DOCS / "index.md"} == pages
 
 
-def test_each_line_of_an_example_fits_the_site_and_is_one_step() -> None:
+def test_examples_have_no_long_lines_or_tuple_assignments() -> None:
     """`make fix` breaks long lines, but neither texts, comments nor an assignment of several values."""
     for page in PAGES:
         for block in blocks(page):
@@ -66,7 +66,7 @@ def test_each_line_of_an_example_fits_the_site_and_is_one_step() -> None:
                     assert not isinstance(node.value, ast.Tuple), f"{name_of(page)}: {ast.unparse(node)}"
 
 
-def test_the_extra_in_readme_has_what_its_example_needs() -> None:
+def test_readme_install_extra_covers_its_example() -> None:
     [extra] = re.findall(r"pip install '\.\[(\w+)\]'", (ROOT / "README.md").read_text())
     [packages] = re.findall(rf"^{extra} = (.*)", (ROOT / "pyproject.toml").read_text(), re.MULTILINE)
     assert {"pandas", "pyarrow"} <= set(re.findall(r'"(\w+)', packages))

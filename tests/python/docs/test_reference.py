@@ -14,7 +14,7 @@ REFERENCE = DOCS / "reference" / "python"
 ERRORS = REFERENCE / "errors.md"
 
 
-def page_of_errors() -> str:
+def render_errors_page() -> str:
     """Return the page with a row for each exception: first those of Strandline, then those of Kafka."""
     errors = {*(getattr(sl.errors, name) for name in sl.errors.__all__), sl.PipelineError, ExplorationError}
     own = ["## Strandline errors", "", "| Exception | Inherits from | Description |", "|---|---|---|"]
@@ -33,8 +33,8 @@ def page_of_errors() -> str:
     return "\n".join([f"{introduction}<!-- errors:begin -->", *own, "", *kafka, "<!-- errors:end -->\n"])
 
 
-def test_each_error_is_on_the_page_of_errors() -> None:
-    text = page_of_errors()
+def test_errors_page_is_up_to_date() -> None:
+    text = render_errors_page()
     assert "| `TopicAlreadyExistsError` | 36 | no |" in text
     assert ERRORS.read_text() == text, "write it: PYTHONPATH=tests python tests/python/docs/test_reference.py"
 
@@ -48,4 +48,4 @@ def test_each_public_name_has_a_page() -> None:
 
 
 if __name__ == "__main__":
-    ERRORS.write_text(page_of_errors())
+    ERRORS.write_text(render_errors_page())

@@ -24,17 +24,17 @@ PARAMETER = re.compile(r"<b><code>([\w*]+)</code></b>(.*?)<div", re.DOTALL)
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The HTML of each page that is made from docstrings."""
-    folder = tmp_path_factory.mktemp("site")
+    site_dir = tmp_path_factory.mktemp("site")
     sources = [page for page in (DOCS / "reference/python").glob("*.md") if ":::" in page.read_text()]
-    (folder / "docs").mkdir()
+    (site_dir / "docs").mkdir()
     for page in sources:
-        shutil.copy(page, folder / "docs")
+        shutil.copy(page, site_dir / "docs")
     settings = (ROOT / "mkdocs.yml").read_text().partition("\nnav:")[0]
     for path in ("python", "packaging/reference.py"):
         settings = settings.replace(f"[{path}]", f"['{ROOT / path}']")
-    (folder / "mkdocs.yml").write_text(settings)
-    subprocess.run([sys.executable, "-m", "zensical", "build"], cwd=folder, check=True, capture_output=True)
-    return {page.stem: Path(folder, "site", page.stem, "index.html").read_text() for page in sources}
+    (site_dir / "mkdocs.yml").write_text(settings)
+    subprocess.run([sys.executable, "-m", "zensical", "build"], cwd=site_dir, check=True, capture_output=True)
+    return {page.stem: Path(site_dir, "site", page.stem, "index.html").read_text() for page in sources}
 
 
 def words(markup: str) -> str:
@@ -54,7 +54,7 @@ def shown_defaults(page: str) -> Iterator[tuple[str, str, str | None]]:
                 yield owner, name, default and default[1]
 
 
-def test_each_default_is_that_of_the_signature(pages: dict[str, str]) -> None:
+def test_documented_defaults_match_signatures(pages: dict[str, str]) -> None:
     checked = {}
     for page in pages.values():
         for owner, name, shown in shown_defaults(page):

@@ -71,7 +71,7 @@ def updated(text: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def test_the_stub_has_the_docstrings_of_the_extension_module() -> None:
+def test_stub_docstrings_match_extension_module() -> None:
     pairs = list(documented(ast.parse(STUB.read_text())))
     assert len(pairs) > 200
     missing = [node.name for node, doc in pairs if ast.get_docstring(node) != doc]

@@ -31,7 +31,7 @@ class Sale:
     tip: float | None = None
 
 
-def test_three_readers_get_the_declared_types_and_the_folders(files: Lake) -> None:
+def test_partitioned_export_is_readable_by_duckdb_polars_and_pyarrow(files: Lake) -> None:
     files.send([{"n": n, "day": f"2026-01-0{1 + n % 2}", "tip": 2, "other": "x"} for n in range(4)] + [None])
     assert files.run(schema=Sale, partition_by="day")[:3] == (5, 4, 0)
     assert [path.parent.name for path in files.paths()] == ["day=2026-01-01", "day=2026-01-02"]
@@ -42,7 +42,7 @@ def test_three_readers_get_the_declared_types_and_the_folders(files: Lake) -> No
     assert sorted(pd.read_parquet(files.target)["n"]) == [0, 1, 2, 3]
 
 
-def test_only_committed_records_are_rows(lake: Lake) -> None:
+def test_only_committed_records_are_exported(lake: Lake) -> None:
     with lake.cluster.producer(transactional_id=f"{lake.name}-shop") as producer:
         with pytest.raises(CrashError), producer.transaction():  # noqa: PT012
             producer.send(lake.topic, {"n": -1}).result()
@@ -56,7 +56,7 @@ def test_only_committed_records_are_rows(lake: Lake) -> None:
     assert lake.export().status().lag == 0
 
 
-def test_any_text_is_safe_as_the_name_of_a_folder(lake: Lake) -> None:
+def test_special_characters_in_partition_values_round_trip(lake: Lake) -> None:
     texts = [*TEXTS, "5 €", "दिल्ली"]
     lake.send({"n": n, "shop": text} for n, text in enumerate(texts))
     lake.run(schema={"n": pa.int64(), "shop": pa.string()}, partition_by="shop")
@@ -68,37 +68,37 @@ def test_any_text_is_safe_as_the_name_of_a_folder(lake: Lake) -> None:
         assert by_pyarrow.sort_by("n")["shop"].to_pylist() == texts
 
 
-def test_a_text_that_no_folder_can_have_does_not_fit(lake: Lake) -> None:
-    misfits = ["x" * 300, "__HIVE_DEFAULT_PARTITION__"] + [""] * (lake.format == "delta")
-    lake.send({"n": 1, "shop": text} for text in ["fine", *misfits])
+def test_partition_value_unusable_as_directory_name_is_rejected(lake: Lake) -> None:
+    invalid_values = ["x" * 300, "__HIVE_DEFAULT_PARTITION__"] + [""] * (lake.format == "delta")
+    lake.send({"n": 1, "shop": text} for text in ["fine", *invalid_values])
     status = lake.run(schema={"n": pa.int64(), "shop": pa.string()}, partition_by="shop", errors="reject")
-    assert (status.written, status.rejected) == (1, len(misfits))
+    assert (status.written, status.rejected) == (1, len(invalid_values))
 
 
-def test_days_and_hours_are_those_of_utc(lake: Lake) -> None:
+def test_day_and_hour_partitions_use_utc(lake: Lake) -> None:
     lake.send([{"n": 1, "at": "2026-03-01T00:30:00+02:00"}, {"n": 2}], timestamp=dt.datetime.now(dt.timezone.utc))
     schema = {"n": pa.int64(), "at": pa.timestamp("ms", "Europe/Berlin")}
     lake.run(schema=schema, partition_by=[sl.day("at"), sl.hour("at"), sl.day("timestamp")])
-    folders = [path.relative_to(lake.target).parts[:3] for path in lake.paths()]
-    assert folders[0][:2] == ("at_day=2026-02-28", "at_hour=2026-02-28-22")
-    assert folders[1][:2] == ("at_day=__HIVE_DEFAULT_PARTITION__", "at_hour=__HIVE_DEFAULT_PARTITION__")
-    assert folders[0][2].startswith("timestamp_day=20")
+    directories = [path.relative_to(lake.target).parts[:3] for path in lake.paths()]
+    assert directories[0][:2] == ("at_day=2026-02-28", "at_hour=2026-02-28-22")
+    assert directories[1][:2] == ("at_day=__HIVE_DEFAULT_PARTITION__", "at_hour=__HIVE_DEFAULT_PARTITION__")
+    assert directories[0][2].startswith("timestamp_day=20")
 
 
-def test_columns_choose_fields_and_parts_of_the_record(lake: Lake) -> None:
+def test_columns_option_selects_value_fields_and_record_metadata(lake: Lake) -> None:
     lake.send([{"n": 5, "offset": "own"}], key="k")
     schema = {"n": pa.int64(), "offset": pa.string()}
     lake.run(schema=schema, columns={"id": "key", "at": "offset", "own": "value.offset"})
     assert lake.rows().to_pylist() == [{"id": "k", "at": 0, "own": "own"}]
 
 
-def test_a_field_keeps_the_name_of_a_column_of_the_record(lake: Lake) -> None:
+def test_value_fields_may_be_named_like_record_columns(lake: Lake) -> None:
     lake.send([{"timestamp": 1, "key": 2, "error": 3, "value": 4}])
     lake.run(schema=dict.fromkeys(["timestamp", "key", "error", "value"], pa.int64()))
     assert lake.rows().to_pylist() == [{"timestamp": 1, "key": 2, "error": 3, "value": 4}]
 
 
-def test_nothing_is_inferred(lake: Lake) -> None:
+def test_export_never_infers_a_schema(lake: Lake) -> None:
     assert lake.run(schema=None).written == 0
     lake.send([1])
     for value_format in ("auto", "json", "debezium"):
@@ -123,7 +123,7 @@ def test_a_new_optional_field_in_the_registry_is_a_new_column(lake: Lake, value_
     assert lake.rows().sort_by("n").to_pydict() == {"n": [1, 2, 3], "tip": [None, 0.5, None]}
 
 
-def test_a_declared_schema_reads_avro_and_may_gain_fields_but_change_no_type(lake: Lake) -> None:
+def test_declared_schema_allows_new_avro_fields_but_not_type_changes(lake: Lake) -> None:
     written = pa.schema({"n": pa.int64(), "at": pa.struct({"x": pa.int64(), "y": pa.int64()})})
     lake.send([{"n": 1, "at": {"x": 1, "y": 2}}], value_format="avro", schema=written)
     with pytest.warns(UserWarning, match=r"missing from the inferred schema.* at\.y"):
@@ -135,19 +135,19 @@ def test_a_declared_schema_reads_avro_and_may_gain_fields_but_change_no_type(lak
     assert lake.rows().sort_by("n")["at"].to_pylist() == [{"x": 1, "y": None}, {"x": 3, "y": 4}]
 
 
-def test_a_record_that_does_not_fit_stops_it_or_is_rejected(lake: Lake) -> None:
+def test_record_not_matching_schema_fails_export_or_is_rejected(lake: Lake) -> None:
     lake.send([1, {"n": "two"}, b"\xff"], partition=0, key="k")
     with pytest.raises(sl.JobError, match=rf'the record at offset 1 of {lake.topic.name}-0, .* errors="reject"'):
         lake.run()
     assert lake.column() == []
     assert lake.run(errors="reject")[:3] == (3, 1, 2)
     rejected = lake.cluster.topic(f"{lake.name}-rejected").to_pyarrow(columns=["value"])["value"].to_pylist()
-    found = [(it["offset"], it["key"], it["value"]) for it in map(json.loads, rejected)]
+    found = [(record["offset"], record["key"], record["value"]) for record in map(json.loads, rejected)]
     assert found == [(1, "k", '{"n":"two"}'), (2, "k", "\\xff")]
 
 
 @pytest.mark.parametrize("misfit", [{"day": "2026-01-01"}, {"n": None, "day": "2026-01-01"}])
-def test_a_record_without_a_required_field_does_not_fit(lake: Lake, misfit: dict[str, Any]) -> None:
+def test_record_missing_required_field_fails_export_or_is_rejected(lake: Lake, misfit: dict[str, Any]) -> None:
     lake.send([misfit], partition=0)
     with pytest.raises(sl.JobError, match=r"offset 0 of .* no value for the field n, which the schema requires"):
         lake.run(schema=Sale)
@@ -157,14 +157,14 @@ def test_a_record_without_a_required_field_does_not_fit(lake: Lake, misfit: dict
 
 
 @pytest.mark.parametrize("columns", [None, ["offset", "value"], ["value.offset"], {"own": "value.offset"}])
-def test_a_field_of_arrow_that_is_not_nullable_is_required(files: Lake, columns: Any) -> None:
+def test_non_nullable_arrow_field_is_required(files: Lake, columns: Any) -> None:
     files.send([{"offset": 1}, {"n": 2}])
     schema = pa.schema([pa.field("offset", pa.int64(), nullable=False), pa.field("n", pa.int64())])
     assert files.run(schema=schema, columns=columns, errors="reject")[:3] == (2, 1, 1)
 
 
 @pytest.mark.parametrize("key", [None, "n"])
-def test_a_deletion_needs_no_required_field(table: Lake, key: str | None) -> None:
+def test_delete_event_may_omit_required_fields(table: Lake, key: str | None) -> None:
     created = {"before": None, "after": {"n": 1, "day": "2026-01-01"}, "op": "c", "source": {}}
     deleted = {"before": {"n": 1}, "after": None, "op": "d", "source": {}}
     incomplete = {**created, "after": {"n": 2}}
@@ -173,7 +173,7 @@ def test_a_deletion_needs_no_required_field(table: Lake, key: str | None) -> Non
     assert table.column() == ([] if key else [1, 1])
 
 
-def test_records_that_were_deleted_before_their_export_stop_it(lake: Lake) -> None:
+def test_export_fails_if_records_are_deleted_before_export(lake: Lake) -> None:
     lake.send([1, 2], partition=0)
     lake.run()
     lake.cluster.admin().delete_records({(lake.topic.name, 0): 2})
@@ -185,7 +185,7 @@ def test_records_that_were_deleted_before_their_export_stop_it(lake: Lake) -> No
         lake.run()
 
 
-def test_a_later_partition_is_exported_from_its_beginning(lake: Lake) -> None:
+def test_partition_added_later_is_exported_from_earliest_offset(lake: Lake) -> None:
     lake.send([1])
     lake.run(start="latest")
     lake.send([2])
@@ -195,7 +195,7 @@ def test_a_later_partition_is_exported_from_its_beginning(lake: Lake) -> None:
     assert lake.column() == [2, 3]
 
 
-def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_micro_batch_is_written_after_interval_or_when_full(lake: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     lake.send(range(4))
     with lake.export(every="1h").start() as live:
         until("it has seen the records", lambda: live.status().lag == 4)
@@ -212,7 +212,7 @@ def test_a_step_begins_after_every_or_when_it_is_full(lake: Lake, monkeypatch: p
     assert lake.column() == [0, 1, 2, 3, 4]
 
 
-def test_a_file_has_a_hidden_name_where_it_cannot_have_none(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_falls_back_to_hidden_temp_file_and_cleans_it_up(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(export_files, "_has_linked", lambda *_: False)
     files.target.mkdir()
     (files.target / f".{files.name}-0000000001.parquet.1.part").write_text("left by a kill")
@@ -237,7 +237,7 @@ def test_a_file_has_a_hidden_name_where_it_cannot_have_none(files: Lake, monkeyp
         ({"partition_by": sl.day("n")}, "declare it as a timestamp", {}),
     ],
 )
-def test_a_wrong_argument_is_named(
+def test_invalid_export_argument_raises_descriptive_error(
     files: Lake, options: dict[str, Any], sentence: str, corrected: dict[str, Any]
 ) -> None:
     files.send([1])
@@ -248,7 +248,7 @@ def test_a_wrong_argument_is_named(
     assert files.column() == [1]
 
 
-def test_a_wrong_target_is_named(lake: Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_target_raises_descriptive_error(lake: Lake, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
     lake.send([1])
@@ -263,19 +263,19 @@ def test_a_wrong_target_is_named(lake: Lake, tmp_path: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("target", ["lake/sales", "./sales", "s3://shop/sales"])
-def test_a_sink_to_a_folder_points_to_export(cluster: sl.Cluster, target: Any) -> None:
+def test_sink_to_directory_suggests_export(cluster: sl.Cluster, target: Any) -> None:
     with pytest.raises(ValueError, match=r"is not a database URL: use export\("):
         cluster.sink("s", "sales", target)  # type: ignore[call-arg]
 
 
 @pytest.mark.parametrize("kind", [pa.timestamp("ns"), pa.time64("us"), pa.list_(pa.timestamp("ns", "UTC"))])
-def test_delta_refuses_a_type_that_it_cannot_keep(table: Lake, kind: pa.DataType) -> None:
+def test_delta_rejects_unsupported_types(table: Lake, kind: pa.DataType) -> None:
     table.send([1])
     with pytest.raises(sl.JobError, match=r"column 'at' has the type .*, which Delta cannot store"):
         table.run(schema={"n": pa.int64(), "at": kind})
 
 
-def test_delta_keeps_each_value_of_the_other_types(table: Lake) -> None:
+def test_delta_round_trips_supported_types(table: Lake) -> None:
     row = {
         "big": 2**64 - 1,
         "small": 255,

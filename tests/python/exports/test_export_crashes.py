@@ -26,15 +26,17 @@ def sales(numbers: range) -> list[dict[str, int]]:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(TIMES))
-def test_crashes_before_and_after_each_commit_and_file(lake: Lake, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    chance = random.Random(seed)
+def test_export_is_exactly_once_despite_crashes_around_commits_and_writes(
+    lake: Lake, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng = random.Random(seed)
     crashes = []
 
     def crash_around(owner: type, name: str) -> None:
         original = getattr(owner, name)
 
         def maybe_crash() -> None:
-            if chance.random() < 0.08:
+            if rng.random() < 0.08:
                 crashes.append(name)
                 raise CrashError
 
@@ -50,7 +52,7 @@ def test_crashes_before_and_after_each_commit_and_file(lake: Lake, monkeypatch: 
     monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
     for turn in range(12):
         lake.send([*sales(range(6 * turn, 6 * turn + 6)), {"n": f"misfit {turn}"}])
-        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", chance.choice([1, 1 << 20]))
+        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", rng.choice([1, 1 << 20]))
         with suppress(CrashError):
             lake.run(**BY_SHOP, errors="reject")
     monkeypatch.undo()
@@ -61,7 +63,7 @@ def test_crashes_before_and_after_each_commit_and_file(lake: Lake, monkeypatch: 
 
 
 @pytest.mark.parametrize("has_rows", [False, True])
-def test_a_process_that_was_replaced_within_its_step_doubles_nothing(
+def test_export_fenced_during_micro_batch_writes_no_duplicates(
     lake: Lake, monkeypatch: pytest.MonkeyPatch, has_rows: bool
 ) -> None:
     target = DeltaTarget if lake.format == "delta" else ParquetTarget
@@ -83,7 +85,7 @@ def test_a_process_that_was_replaced_within_its_step_doubles_nothing(
     assert lake.column() == list(range(9))
 
 
-def test_a_reset_doubles_nothing(lake: Lake) -> None:
+def test_reset_causes_no_duplicates(lake: Lake) -> None:
     lake.send(sales(range(4)))
     lake.run(**BY_SHOP)
     lake.export(**BY_SHOP).reset()
@@ -98,7 +100,7 @@ def test_a_reset_doubles_nothing(lake: Lake) -> None:
     assert lake.column() == list(range(6))
 
 
-def test_clear_deletes_only_the_files_of_its_name(files: Lake) -> None:
+def test_clear_deletes_only_files_written_by_this_export(files: Lake) -> None:
     files.send(sales(range(3)))
     files.run(**BY_SHOP)
     others = [files.target / "shop=0" / f"{files.name}-2-0000000001.parquet", files.target / "mine.parquet"]
@@ -108,7 +110,7 @@ def test_clear_deletes_only_the_files_of_its_name(files: Lake) -> None:
     assert sorted(files.target.rglob("*")) == sorted([*others, others[0].parent])
 
 
-def test_a_state_from_a_backup_doubles_nothing(tmp_path: Path, lake: Lake) -> None:
+def test_checkpoint_restored_from_backup_causes_no_duplicates(tmp_path: Path, lake: Lake) -> None:
     with sl.Cluster() as cluster:
         lake = Lake(cluster, lake.target, lake.format)
         lake.send([0])
@@ -123,7 +125,7 @@ def test_a_state_from_a_backup_doubles_nothing(tmp_path: Path, lake: Lake) -> No
     assert lake.column() == [0, 1, 2]
 
 
-def test_settings_that_would_move_rows_to_other_files_need_a_reset(files: Lake, tmp_path: Path) -> None:
+def test_changing_partitioning_or_target_is_rejected_without_reset(files: Lake, tmp_path: Path) -> None:
     files.send(sales(range(3)))
     files.run(**BY_SHOP)
     with pytest.raises(sl.JobError, match=r"its partition_by changed from \['shop'\] to \[\]"):

@@ -28,7 +28,7 @@ REQUIRED_CITY = pa.schema([("n", pa.int64()), pa.field("city", pa.string(), null
         ({"n": 2, "city": "x" * 300}, BY_CITY, "Remove the column from partition_by", {"schema": WITH_CITY}),
     ],
 )
-def test_an_invalid_record(
+def test_advice_fixes_invalid_record(
     table: Lake, record: dict[str, Any], options: dict[str, Any], advice: str, corrected: dict[str, Any], rejects: bool
 ) -> None:
     table.send([{"n": 1, "city": "a"}, record])
@@ -37,21 +37,21 @@ def test_an_invalid_record(
     assert table.column() == ([1] if rejects else [1, record["n"]])
 
 
-def test_a_wrong_value_format(files: Lake) -> None:
+def test_advice_fixes_wrong_value_format(files: Lake) -> None:
     files.send([1], value_format="avro", schema={"n": pa.int64()})
     failure(files.export(value_format="json"), "value_format to match the record")
     files.run(value_format="avro")
     assert files.column() == [1]
 
 
-def test_values_without_fields(files: Lake) -> None:
+def test_advice_fixes_values_without_fields(files: Lake) -> None:
     files.send(["plain"])
     failure(files.export(schema=None), 'pass a value_format such as "text"')
     files.run(schema=None, value_format="text")
     assert files.column("value") == ["plain"]
 
 
-def test_a_misspelled_field(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+def test_advice_fixes_misspelled_field(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
     table.send([{"n": 1, "city": "a"}])
     table.run(schema={"n": pa.int64(), "ctiy": pa.string()}, key="n")
     assert "only the fields n, city. Check the name" in caplog.text
@@ -66,7 +66,9 @@ def test_a_misspelled_field(table: Lake, caplog: pytest.LogCaptureFixture) -> No
         (1, "2026-01-01T00:00:00.000000001Z", "2026-01-01T00:00:00.000000001Z"),
     ],
 )
-def test_nanoseconds_in_delta(table: Lake, alternative: int, value: str, expected: object) -> None:
+def test_advice_fixes_nanosecond_timestamps_in_delta(
+    table: Lake, alternative: int, value: str, expected: object
+) -> None:
     table.send([{"at": value}])
     message = failure(table.export(schema={"at": pa.timestamp("ns", "UTC")}), "declare it as")
     declaration = re.findall(r"pa\.\w+\([^)]*\)", message)[alternative]
@@ -75,7 +77,7 @@ def test_nanoseconds_in_delta(table: Lake, alternative: int, value: str, expecte
 
 
 @pytest.mark.parametrize("setting", ["key", "topic"])
-def test_a_changed_setting(table: Lake, setting: str) -> None:
+def test_advice_fixes_changed_key_or_topic(table: Lake, setting: str) -> None:
     table.send([1, 1])
     original = table.export()
     original.run(until="latest")
@@ -90,7 +92,7 @@ def test_a_changed_setting(table: Lake, setting: str) -> None:
     assert table.column() == [1]
 
 
-def test_a_changed_format(lake: Lake, tmp_path: Path) -> None:
+def test_advice_fixes_changed_format(lake: Lake, tmp_path: Path) -> None:
     lake.send([1])
     lake.run()
     other_format = "delta" if lake.format == "parquet" else "parquet"
@@ -104,7 +106,7 @@ def test_a_changed_format(lake: Lake, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("clears", [False, True])
-def test_a_table_with_other_partitioning(table: Lake, clears: bool) -> None:
+def test_advice_fixes_table_with_different_partitioning(table: Lake, clears: bool) -> None:
     schema = {"n": pa.int64(), "at": pa.timestamp("us"), "at_hour": pa.int64()}
     row = {"at": "2026-01-01T05:00:00", "at_hour": 5}
     table.send([{"n": 1, **row}])
@@ -120,7 +122,9 @@ def test_a_table_with_other_partitioning(table: Lake, clears: bool) -> None:
     assert table.column() == [1, 2]
 
 
-def test_a_target_with_other_rows(lake: Lake, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_advice_fixes_target_with_rows_from_another_export(
+    lake: Lake, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     for writer in (Lake(lake.cluster, lake.target, lake.format), lake):
         writer.send([1])
         writer.run()
@@ -130,7 +134,7 @@ def test_a_target_with_other_rows(lake: Lake, tmp_path: Path, caplog: pytest.Log
     assert lake.column() == [1]
 
 
-def test_the_status_after_a_topic_was_recreated(files: Lake) -> None:
+def test_status_advice_fixes_recreated_topic(files: Lake) -> None:
     files.send([1])
     files.run()
     files.topic.delete()
@@ -141,7 +145,7 @@ def test_the_status_after_a_topic_was_recreated(files: Lake) -> None:
 
 
 @pytest.mark.parametrize("state", [{"open": True}, {"format": "view-1"}, {"format": "export-99"}])
-def test_a_state_topic_with_other_records(files: Lake, state: dict[str, Any]) -> None:
+def test_advice_fixes_state_topic_with_foreign_records(files: Lake, state: dict[str, Any]) -> None:
     topic = files.cluster.create_topic(f"{files.name}-state", cleanup_policy="compact")
     with files.cluster.producer() as producer:
         producer.send(topic, state, key=files.name)
@@ -153,7 +157,7 @@ def test_a_state_topic_with_other_records(files: Lake, state: dict[str, Any]) ->
 
 
 @pytest.mark.parametrize("renames", [False, True])
-def test_a_state_topic_without_compaction(files: Lake, renames: bool) -> None:
+def test_advice_fixes_state_topic_without_compaction(files: Lake, renames: bool) -> None:
     topic = files.cluster.create_topic(f"{files.name}-state")
     files.send([1])
     failure(files.export(), "it must be compact.*rename the job")
@@ -165,7 +169,7 @@ def test_a_state_topic_without_compaction(files: Lake, renames: bool) -> None:
     assert files.column() == [1]
 
 
-def test_deleting_a_running_export(files: Lake) -> None:
+def test_running_export_can_be_deleted_only_after_stopping(files: Lake) -> None:
     files.send([1])
     with files.export().start() as run:
         run.catch_up(timeout=60)
@@ -176,7 +180,7 @@ def test_deleting_a_running_export(files: Lake) -> None:
     assert files.column() == [1]
 
 
-def test_a_missing_library(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_deltalake_error_suggests_pip_install(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     table.send([1])
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "deltalake", None)
@@ -186,7 +190,7 @@ def test_a_missing_library(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None
     assert table.column() == [1]
 
 
-def test_a_sink_to_a_directory(files: Lake) -> None:
+def test_sink_to_directory_suggests_working_export_call(files: Lake) -> None:
     files.send([1], value_format="avro", schema={"n": pa.int64()})
     with pytest.raises(ValueError, match="is not a database URL") as raised:
         files.cluster.sink(files.name, files.topic, str(files.target), table="t")

@@ -16,20 +16,20 @@ from support.waiting import until
 PRICES: dict[str, Any] = {"schema": {"id": pa.int64(), "price": pa.int64()}, "key": "id"}
 
 
-def test_a_table_equals_the_last_record_of_each_key(table: Lake) -> None:
-    chance = random.Random(3)
+def test_keyed_table_contains_latest_record_per_key(table: Lake) -> None:
+    rng = random.Random(3)
     expected = {}
     for _ in range(4):
         with table.cluster.producer() as producer:
             for _ in range(15):
-                id = chance.randrange(8)
-                expected[id] = None if chance.random() < 0.3 else {"id": id, "price": chance.randrange(99)}
-                producer.send(table.topic, expected[id], key=chance.choice([str(id), {"id": id}]), partition=id % 2)
+                id = rng.randrange(8)
+                expected[id] = None if rng.random() < 0.3 else {"id": id, "price": rng.randrange(99)}
+                producer.send(table.topic, expected[id], key=rng.choice([str(id), {"id": id}]), partition=id % 2)
         table.run(**PRICES)
         assert table.rows().sort_by("id").to_pylist() == [row for _, row in sorted(expected.items()) if row]
 
 
-def test_a_view_with_dates_in_its_key_becomes_a_table(tmp_path: Path) -> None:
+def test_view_with_date_key_is_merged_into_table(tmp_path: Path) -> None:
     query = 'SELECT shop AS "the Shop", day::DATE AS day, sum(n) AS total FROM latest.sales GROUP BY ALL'
     schema = {"the Shop": pa.string(), "day": pa.date32(), "total": pa.int64()}
     with sl.Cluster() as cluster:
@@ -47,7 +47,7 @@ def test_a_view_with_dates_in_its_key_becomes_a_table(tmp_path: Path) -> None:
     assert found == [{"the Shop": "b", "day": dt.date(2026, 1, 1), "total": 1}]
 
 
-def test_the_events_of_a_database_become_its_table(table: Lake) -> None:
+def test_debezium_events_are_merged_into_table(table: Lake) -> None:
     def event(op: str, id: int, price: int) -> dict[str, Any]:
         row = {"id": id, "price": price, "op": "own"}
         return {"before": row if op == "d" else None, "after": None if op == "d" else row, "op": op, "source": {}}
@@ -65,7 +65,7 @@ def test_the_events_of_a_database_become_its_table(table: Lake) -> None:
     assert table.rows().to_pylist() == [{"id": 1, "price": 50, "op": "own"}]
 
 
-def test_a_row_with_a_null_in_its_key_does_not_fit(table: Lake) -> None:
+def test_row_with_null_key_fails_export_or_is_rejected(table: Lake) -> None:
     with table.cluster.producer() as producer:
         producer.send_table(table.topic, [{"id": id, "price": 5} for id in range(3)], key="id", key_format="text")
     table.send([{"id": 7, "price": 6}])
@@ -75,7 +75,7 @@ def test_a_row_with_a_null_in_its_key_does_not_fit(table: Lake) -> None:
     assert table.rows().to_pylist() == [{"id": 7, "price": 6}]
 
 
-def test_a_merge_without_changes_and_a_new_column_are_saved(table: Lake) -> None:
+def test_no_op_merge_saves_offsets_and_later_merge_adds_column(table: Lake) -> None:
     table.send([{"id": 1, "price": 5}])
     table.run(**PRICES)
     table.send([None], key="7")
@@ -89,7 +89,7 @@ def test_a_merge_without_changes_and_a_new_column_are_saved(table: Lake) -> None
 @pytest.mark.parametrize(
     ("kind", "key_format"), [(pa.int64(), "int64"), (pa.int32(), "int32"), (pa.int64(), "text"), (pa.int64(), "avro")]
 )
-def test_the_error_for_a_tombstone_names_the_format_of_its_key(table: Lake, kind: pa.DataType, key_format: Any) -> None:
+def test_undecodable_tombstone_error_suggests_key_format(table: Lake, kind: pa.DataType, key_format: Any) -> None:
     table.send([{"id": 200, "price": 5}, {"id": 2, "price": 5}])
     table.run(**PRICES)
     deletion = pa.table({"id": pa.array([200], kind), "deleted": [True]})
@@ -107,7 +107,7 @@ def test_the_error_for_a_tombstone_names_the_format_of_its_key(table: Lake, kind
 
 
 @pytest.mark.parametrize("key", [None, "none", {"other": 1}])
-def test_no_format_is_advised_for_a_tombstone_that_lacks_the_key(table: Lake, key: Any) -> None:
+def test_tombstone_without_key_column_suggests_no_key_format(table: Lake, key: Any) -> None:
     table.send([None], key=key)
     with pytest.raises(sl.JobError, match=r"no value for id: its key must be a JSON object with.*reject"):
         table.run(**PRICES)
@@ -116,7 +116,7 @@ def test_no_format_is_advised_for_a_tombstone_that_lacks_the_key(table: Lake, ke
     assert table.column("id") == [1]
 
 
-def test_a_tombstone_that_compaction_has_removed_stops_it(tmp_path: Path) -> None:
+def test_export_fails_if_compaction_removed_unread_tombstone(tmp_path: Path) -> None:
     with sl.Cluster(clock="manual") as cluster:
         configs = {
             "cleanup.policy": "compact",

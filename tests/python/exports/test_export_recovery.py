@@ -54,7 +54,7 @@ def test_a_new_cluster_with_additional_records_does_not_duplicate_rows(lake: Lak
 @pytest.mark.parametrize(
     "change", [{"schema": {"n": pa.float64()}}, {"partition_by": sl.day("timestamp")}], ids=["type", "partitioning"]
 )
-def test_a_new_target_keeps_the_rows_of_expired_records(
+def test_switching_target_leaves_expired_rows_in_old_target(
     lake: Lake, tmp_path_factory: pytest.TempPathFactory, change: dict[str, Any]
 ) -> None:
     lake.send([1])
@@ -224,7 +224,9 @@ def test_the_suggested_types_work(table: Lake) -> None:
 
 
 @pytest.mark.parametrize("keep", [False, True])
-def test_a_field_that_the_source_lacks_is_reported(lake: Lake, caplog: pytest.LogCaptureFixture, keep: bool) -> None:
+def test_declared_field_missing_from_source_logs_warning(
+    lake: Lake, caplog: pytest.LogCaptureFixture, keep: bool
+) -> None:
     with lake.cluster.producer() as producer:
         producer.send_table(lake.topic, [{"city": "a", "n": 1}], key="city", keep=keep)
     lake.send([{"n": 2, "tip": None}])
@@ -307,7 +309,7 @@ def test_the_format_is_checked_after_a_run_that_resumed_without_new_rows(table: 
     assert table.column() == [1, 2]
 
 
-def test_clearing_another_exports_table_says_how_to_undo_it(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+def test_clearing_another_exports_table_logs_how_to_undo(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
     undo = rf"{re.escape(str(table.target))}.*restore\((\d+)\)"
     table.send([1])
     table.run()
@@ -323,7 +325,7 @@ def test_clearing_another_exports_table_says_how_to_undo_it(table: Lake, caplog:
 
 @pytest.mark.parametrize("has_empty_run", [False, True])
 @pytest.mark.parametrize("start", [None, "latest"])
-def test_a_reset_does_not_permit_another_key_for_existing_rows(table: Lake, start: Any, has_empty_run: bool) -> None:
+def test_reset_without_clear_does_not_allow_key_change(table: Lake, start: Any, has_empty_run: bool) -> None:
     table.send([1, 1])
     table.run()
     table.export().reset(start=start)

@@ -69,15 +69,17 @@ QUERIES = [
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(TIMES))
-def test_random_writes_query_changes_and_crashes(case: Replicated, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    chance = random.Random(seed)
+def test_export_matches_view_after_random_writes_changes_and_crashes(
+    case: Replicated, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng = random.Random(seed)
     methods = [(StateLog, "commit"), (DeltaStore, "merge"), (DeltaStore, "replace"), (TableRows, "_complete")]
     crashes = Crashes(monkeypatch, seed, *methods)
     case.sync()
     for _ in range(16):
-        if chance.random() < 0.35:
-            case.select, case.key = chance.choice(QUERIES)
-        case.change({chance.randrange(2, 8): chance.choice([None, None, 1, 2, 3, 4]) for _ in range(3)})
+        if rng.random() < 0.35:
+            case.select, case.key = rng.choice(QUERIES)
+        case.change({rng.randrange(2, 8): rng.choice([None, None, 1, 2, 3, 4]) for _ in range(3)})
         before = exported(case.path)
         expected = queried(case.cluster, case.source)
         allowed = [expected] if crashes.survives(case.export()) else [expected, before]
@@ -154,7 +156,7 @@ def test_catch_up_waits_for_a_type_change_that_writes_no_record(case: Replicated
         assert delta_rows(case.path)["n"].type == pa.int16()
 
 
-def test_invalid_options_name_their_fix(case: Replicated) -> None:
+def test_invalid_option_errors_suggest_a_fix(case: Replicated) -> None:
     failure(case.export(format="parquet"), 'append-only: pass format="delta"')
     failure(case.export(schema={"n": pa.int64()}, start="latest"), "remove schema=, start=")
     failure(case.export(key="n"), "remove key=")
@@ -245,7 +247,9 @@ def test_appending_to_a_replica_requires_a_reset(
     assert table.column() == expected
 
 
-def test_an_empty_target_allows_another_kind_of_source(case: Replicated, table: Lake, tmp_path: Path) -> None:
+def test_switching_between_topic_and_view_source_needs_empty_target(
+    case: Replicated, table: Lake, tmp_path: Path
+) -> None:
     table.send([9])
     table.run()
     failure(case.export(), "contains the export of a topic.*choose an empty target")
@@ -266,7 +270,7 @@ def test_a_topic_with_the_same_name_takes_precedence(case: Replicated) -> None:
     assert delta_rows(case.path).to_pylist() == [{"n": 9}]
 
 
-def test_it_never_overwrites_a_foreign_table(case: Replicated, tmp_path: Path) -> None:
+def test_export_never_overwrites_foreign_table(case: Replicated, tmp_path: Path) -> None:
     deltalake.write_deltalake(case.path, pa.table({"id": [9]}))
     failure(case.export(), "another writer's rows.*choose an empty target")
     with pytest.raises(sl.JobError, match="another writer's rows"):

@@ -24,26 +24,26 @@ def rests(duration: float, gap: float, count: int) -> list[float]:
     """Return the rest after each step of a job whose next record arrives `gap` after a step."""
     pace = MicroBatchPace()
     now = 0.0
-    found = []
+    pauses = []
     for _ in range(count):
         pace.note_micro_batch(now, now + duration)
-        found.append(pace.rest(now + duration))
-        now += duration + max(gap, found[-1])
-    return found
+        pauses.append(pace.rest(now + duration))
+        now += duration + max(gap, pauses[-1])
+    return pauses
 
 
-def test_records_with_gaps_never_wait() -> None:
+def test_infrequent_records_are_processed_without_pause() -> None:
     assert set(rests(duration=0.01, gap=0.11, count=1000)) == {0}
 
 
 @pytest.mark.parametrize(("duration", "rest"), [(0.002, 0.04), (0.01, 0.1), (5.0, 0.1)])
-def test_a_steady_stream_is_paced_by_the_cost_of_its_steps(duration: float, rest: float) -> None:
-    found = rests(duration, gap=0, count=100)
-    assert found[:10] == [0] * 10
-    assert found[-1] == pytest.approx(rest)
+def test_steady_stream_is_paced_by_micro_batch_duration(duration: float, rest: float) -> None:
+    pauses = rests(duration, gap=0, count=100)
+    assert pauses[:10] == [0] * 10
+    assert pauses[-1] == pytest.approx(rest)
 
 
-def test_a_backlog_leaves_no_debt() -> None:
+def test_long_backlog_does_not_lengthen_next_pause() -> None:
     pace = MicroBatchPace()
     for second in range(100):
         pace.note_micro_batch(second, second + 1)
@@ -57,7 +57,7 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def test_a_committed_record_ends_a_wait(cluster: sl.Cluster) -> None:
+def test_committed_record_wakes_waiter(cluster: sl.Cluster) -> None:
     is_waiting = threading.Event()
     with (
         closing(Arrivals(cluster, lambda _: is_waiting.set())) as arrivals,
@@ -72,7 +72,7 @@ def test_a_committed_record_ends_a_wait(cluster: sl.Cluster) -> None:
         waiter.join()
 
 
-def test_records_that_the_job_has_read_end_no_wait(cluster: sl.Cluster) -> None:
+def test_already_read_records_do_not_wake_waiter(cluster: sl.Cluster) -> None:
     checks = []
 
     def send_at_the_third_check(_: float) -> None:
@@ -88,7 +88,7 @@ def test_records_that_the_job_has_read_end_no_wait(cluster: sl.Cluster) -> None:
         assert len(checks) >= 3
 
 
-def test_a_stop_ends_a_wait_without_polling(cluster: sl.Cluster) -> None:
+def test_stop_wakes_waiter_without_polling(cluster: sl.Cluster) -> None:
     stopped: Future[bool] = Future()
     is_waiting = threading.Event()
 

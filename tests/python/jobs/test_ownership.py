@@ -57,7 +57,9 @@ def test_a_job_that_starts_from_its_group_advances_it(cluster: sl.Cluster, tmp_p
 
 
 @pytest.mark.parametrize("kind", ["export", "pipeline"])
-def test_another_kind_is_rejected_before_it_fences(cluster: sl.Cluster, tmp_path: Path, kind: str) -> None:
+def test_job_of_another_kind_is_rejected_before_fencing_running_job(
+    cluster: sl.Cluster, tmp_path: Path, kind: str
+) -> None:
     other = job(cluster, kind, tmp_path)
     with job(cluster, "view", tmp_path).start() as run:
         for call in (other.run, other.reset):
@@ -86,7 +88,7 @@ def test_a_users_state_topic_is_not_a_job(cluster: sl.Cluster, tmp_path: Path, v
     assert topic.latest_offsets() == [1]
 
 
-def test_group_offsets_do_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
+def test_group_offsets_do_not_make_view_the_owner_of_a_topic(cluster: sl.Cluster) -> None:
     cluster.create_topic("billing", cleanup_policy="compact")
     cluster.producer().send("billing", {"due": 5}, key={"id": 1}).result()
     cluster.admin().alter_offsets("billing", {("billing", 0): 1})
@@ -106,7 +108,7 @@ def test_a_view_rejects_a_topic_that_was_filled_while_it_waited_for_an_input(clu
     assert cluster.topic("billing").record_count == 1
 
 
-def test_a_rejected_run_or_a_reset_does_not_give_a_view_a_topic(cluster: sl.Cluster) -> None:
+def test_rejected_run_or_reset_does_not_make_view_the_owner_of_a_topic(cluster: sl.Cluster) -> None:
     cluster.create_topic("billing")
     view = cluster.view("billing", COUNT)
     with pytest.raises(sl.JobError, match="it must be compact"):
@@ -137,13 +139,13 @@ def test_an_output_that_was_recreated_for_other_data_is_not_deleted(
     assert set(cluster.topics()) == {"orders", output}
 
 
-def test_an_output_is_not_deleted_under_a_running_reader(cluster: sl.Cluster) -> None:
+def test_output_is_not_deleted_while_another_job_reads_it(cluster: sl.Cluster) -> None:
     cluster.view("count", COUNT).run(until="latest")
     with cluster.view("copy", "FROM views.count").start(), pytest.raises(sl.JobError, match='job "copy" is reading'):
         cluster.delete_job("count", outputs=True)
 
 
-def test_deletion_spares_an_output_with_earlier_records(cluster: sl.Cluster) -> None:
+def test_job_deletion_keeps_output_with_preexisting_records(cluster: sl.Cluster) -> None:
     cluster.producer().send("alerts", {"n": 0}).result()
     pipeline = cluster.pipeline("p", dict.fromkeys(["alerts", "own"], "SELECT n FROM orders"), inputs="orders")
     pipeline.run(until="latest")

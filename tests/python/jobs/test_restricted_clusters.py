@@ -31,7 +31,7 @@ def client_without(operation: str, topic: str) -> Iterator[sl.Client]:
         yield client
 
 
-def test_only_the_rejected_tuning_is_omitted(caplog: pytest.LogCaptureFixture) -> None:
+def test_only_optional_configs_rejected_by_policy_are_omitted(caplog: pytest.LogCaptureFixture) -> None:
     with restricted_cluster(large_segments) as address, sl.connect(address) as client:
         sell(client)
         client.view("counts", COUNTS, key="item").run(until="latest")
@@ -86,7 +86,7 @@ def test_the_first_run_of_a_view_reports_that_it_cannot_restart(caplog: pytest.L
     assert "view 'counts' lacks READ permission on topic counts" in caplog.text
 
 
-def test_a_late_row_names_the_denied_watermark_topic(caplog: pytest.LogCaptureFixture) -> None:
+def test_late_row_warns_about_unreadable_watermark_topic(caplog: pytest.LogCaptureFixture) -> None:
     with client_without("ALL", "sales-watermarks") as client:
         sell(client, second=60)
         pipeline = client.pipeline("p", COUNTS, inputs=sl.rows("sales", time="ts"), window="1s", output="out")

@@ -41,7 +41,7 @@ def get(url: str) -> tuple[int, str]:
         return error.code, error.read().decode()
 
 
-def test_a_job_fails_alone_and_is_restarted(tmp_path: Path) -> None:
+def test_failing_job_is_restarted_without_affecting_others(tmp_path: Path) -> None:
     def value(metric: str, **labels: str) -> float:
         parts = [metric + "{", *(f'{label}="{text}"' for label, text in labels.items())]
         lines = get(f"{base}/metrics")[1].splitlines()
@@ -73,7 +73,7 @@ def test_a_job_fails_alone_and_is_restarted(tmp_path: Path) -> None:
         assert [job["state"] for job in cluster.jobs()] == ["stopped", "stopped"]
 
 
-def test_until_runs_every_job_and_lists_a_first_failure() -> None:
+def test_until_with_keep_going_runs_all_jobs_and_reports_failure() -> None:
     with sl.Cluster() as cluster:
         cluster.producer().send("orders", {"n": 1}).result()
         missing = cluster.view("a", "SELECT count(*) FROM missing")

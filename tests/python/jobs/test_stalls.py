@@ -43,7 +43,7 @@ def await_error(cluster: sl.Cluster, job: str, text: str) -> None:
     until(f"job {job} reports {text}", lambda: text in (listed(cluster)[job]["error"] or ""))
 
 
-def test_polling_does_not_hide_an_obstacle() -> None:
+def test_watchdog_reports_obstacle_despite_polling_progress() -> None:
     watchdog = Watchdog()
     watchdog.start(0)
     for now, expected in [
@@ -117,7 +117,9 @@ def test_a_hanging_function_is_reported_everywhere(cluster: sl.Cluster, monkeypa
 
 
 @pytest.mark.parametrize("format", ["parquet", "delta"])
-def test_a_silent_object_store_is_named(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, format: str) -> None:
+def test_unresponsive_object_store_is_reported(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, format: str
+) -> None:
     monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)
     lake = Lake(cluster, "s3://shop/lake", format)
     with memory_s3() as s3, lake.export(storage_options=s3.options(), every=0.02).start() as run:
@@ -171,7 +173,7 @@ def test_an_export_that_keeps_retrying_stalls_with_a_plain_error(
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="requires a pseudo-terminal")
-def test_a_missing_view_is_listed_within_the_width_of_the_terminal(
+def test_missing_view_error_is_truncated_to_terminal_width(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("strandline._jobs.watchdog.BLOCKED_AFTER", 0.5)

@@ -48,7 +48,7 @@ def command(cluster: sl.Cluster, *arguments: str) -> subprocess.CompletedProcess
     return subprocess.run(words, capture_output=True, text=True, check=False)
 
 
-def test_every_surface_shows_a_failed_job(cluster: sl.Cluster) -> None:
+def test_failed_job_is_shown_by_api_cli_console_and_doctor(cluster: sl.Cluster) -> None:
     fail_total(cluster)
     [job] = cluster.jobs().to_pyarrow().to_pylist()
     assert (job["state"], job["inputs"], job["outputs"], job["lag"]) == ("failed", ["sales"], ["total"], 1)
@@ -108,7 +108,7 @@ def test_a_job_reports_an_upstream_job_that_failed_earlier(
         run.catch_up(timeout=60)
 
 
-def test_a_watched_query_warns(cluster: sl.Cluster) -> None:
+def test_sql_watch_warns_about_stale_view(cluster: sl.Cluster) -> None:
     fail_total(cluster)
     words = [sys.executable, "-m", "strandline", "sql", "--watch", "FROM views.total", "-b", cluster.bootstrap_servers]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
@@ -179,7 +179,7 @@ def test_a_blocked_job_reports_its_current_lag(cluster: sl.Cluster) -> None:
         run.catch_up()
 
 
-def test_catch_up_follows_a_chain_and_hurries_an_export(
+def test_catch_up_waits_for_upstream_jobs_and_skips_export_interval(
     cluster: sl.Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     export = cluster.export("lake", "out", tmp_path, schema={"amount": pa.string()}, every="1h")

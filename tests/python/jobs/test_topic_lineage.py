@@ -28,19 +28,19 @@ MOVED = Lineage.parse("D", {"mirror.origin": "A,B,C", "mirror.failovers": "A:10/
         ("A/another copy", [10, 20, 0]),
     ],
 )
-def test_only_failovers_after_a_saved_position_set_it_back(saved_id: str, positions: list[int]) -> None:
+def test_position_is_rewound_only_by_later_failovers(saved_id: str, positions: list[int]) -> None:
     assert MOVED.continues(saved_id)
     assert [MOVED.rewound(saved_id, partition, 99) for partition in range(3)] == positions
     assert MOVED.rewound(saved_id, 0, 7) == 7
 
 
-def test_a_topic_of_another_origin_is_not_continued() -> None:
+def test_job_does_not_resume_on_topic_with_different_origin() -> None:
     assert not MOVED.continues("X")
     assert not MOVED.continues("X/Y")
     assert not Lineage.parse("E", {}).continues("A/D")
 
 
-def test_a_copy_of_the_last_release_has_its_source_as_its_origin() -> None:
+def test_copy_from_previous_release_uses_its_source_as_origin() -> None:
     assert Lineage.parse("B", {"mirror.source": "cluster/A"}).saved_id == "A/B"
 
 
@@ -56,7 +56,7 @@ def test_an_ordinary_topic_of_the_same_name_on_the_target_stops_a_job() -> None:
             run(new)
 
 
-def test_a_pipeline_that_may_not_read_the_origin_of_its_input_names_the_permission() -> None:
+def test_pipeline_reports_permission_needed_to_read_input_origin() -> None:
     with sl.Cluster() as old, sl.Cluster() as new:
         send(old, [100, 1500])
         run(old)
@@ -100,7 +100,7 @@ def test_an_export_loses_no_row_if_the_old_site_writes_first(
         assert sorted(export.delivered(new)) == [*range(20), *range(100, 110)]
 
 
-def test_a_chain_keeps_its_watermarks_over_two_moves() -> None:
+def test_chained_pipelines_keep_watermarks_across_two_migrations() -> None:
     def chain(cluster: sl.Cluster) -> list[int]:
         pipeline(cluster).run(until="latest")
         inputs = {"events": sl.rows("out", time="ts", schema={"ts": pa.int64()})}
@@ -119,7 +119,7 @@ def test_a_chain_keeps_its_watermarks_over_two_moves() -> None:
         assert chain(third) == [100, 1100]
 
 
-def test_the_earlier_names_stay() -> None:
+def test_legacy_class_names_remain_available() -> None:
     assert sl.LivePipeline is sl.Run
     assert issubclass(sl.PipelineError, sl.JobError)
     assert issubclass(sl.MirrorError, sl.JobError)

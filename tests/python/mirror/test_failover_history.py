@@ -25,7 +25,7 @@ def source_id(copy: sl.Cluster) -> str:
     return str(copy.topic("orders").configs()["mirror.source"].value).rpartition("/")[2]
 
 
-def test_the_history_grows_with_each_move_and_stays_in_forks_and_snapshots(
+def test_history_grows_with_each_failover_and_survives_fork_and_snapshot(
     old: sl.Cluster, new: sl.Cluster, tmp_path: Path
 ) -> None:
     old.create_topic("orders", 2)
@@ -59,7 +59,7 @@ def test_the_history_grows_with_each_move_and_stays_in_forks_and_snapshots(
             assert history(restored) == expected
 
 
-def test_a_copy_of_an_earlier_release_passes_its_source_on_as_the_origin(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_copy_from_earlier_release_propagates_its_source_as_origin(old: sl.Cluster, new: sl.Cluster) -> None:
     old.create_topic("orders", config={"mirror.source": "kafka/first", "mirror.state": "stopped"})
     with old.fork() as fork:
         assert history(fork) == ("first", None)
@@ -67,7 +67,7 @@ def test_a_copy_of_an_earlier_release_passes_its_source_on_as_the_origin(old: sl
     assert history(new) == (f"first,{source_id(new)}", None)
 
 
-def test_a_failover_has_the_exact_ends_while_a_mirror_and_a_producer_are_writing(old: sl.Cluster) -> None:
+def test_failover_records_exact_end_offsets_under_concurrent_writes(old: sl.Cluster) -> None:
     old.create_topic("orders", 3)
     has_failed_over = threading.Event()
     first_writes: dict[int, int] = {}
@@ -111,7 +111,7 @@ def test_a_failover_has_the_exact_ends_while_a_mirror_and_a_producer_are_writing
         assert mirror.status().failovers == {"orders": [first_writes[partition] for partition in range(3)]}
 
 
-def test_a_failover_that_was_interrupted_takes_no_records_and_is_continued(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_interrupted_failover_rejects_writes_and_can_be_resumed(old: sl.Cluster, new: sl.Cluster) -> None:
     mirror = new.mirror(old)
     send(old, "orders", "ab")
     with mirror.start() as live:

@@ -27,7 +27,7 @@ def commit(cluster: sl.Cluster, group: str, offset: int | CommittedOffset) -> No
     cluster.admin().alter_offsets(group, {("orders", 0): offset})
 
 
-def test_groups_are_copied_up_to_the_end_and_not_set_back(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_group_offsets_are_capped_at_log_end_and_never_rewound(old: sl.Cluster, new: sl.Cluster) -> None:
     send(old, "orders", "abcde")
     for group, offset in {"billing": CommittedOffset(2, "mine", 0), "ahead": 99, "moved": 1, "active": 1}.items():
         commit(old, group, offset)
@@ -45,7 +45,7 @@ def test_groups_are_copied_up_to_the_end_and_not_set_back(old: sl.Cluster, new: 
     assert (committed(new, "moved"), committed(new, "active")) == (4, 1)
 
 
-def test_an_open_transaction_holds_up_groups_and_a_promotion_but_no_failover(
+def test_open_transaction_blocks_groups_and_promotion_but_not_failover(
     old: sl.Cluster, new: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     mirror = new.mirror(old)
@@ -112,7 +112,7 @@ def test_only_a_promotion_makes_a_mirror_topic_writable(old: sl.Cluster, new: sl
         new.admin().alter_configs(topic="orders", set={"mirror.state": "mirroring"})
 
 
-def test_records_that_arrive_during_a_promotion_are_named(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_records_written_to_source_during_promotion_are_reported(old: sl.Cluster, new: sl.Cluster) -> None:
     send(old, "orders", "a")
     held = new.brokers[0].hold_requests("IncrementalAlterConfigs", times=1)
     (late := threading.Thread(target=lambda: (held.wait(60), send(old, "orders", "bc"), held.end()))).start()
@@ -145,7 +145,7 @@ def test_schemas_keep_their_ids_and_are_promoted_with_the_last_topic(old: sl.Clu
         taken.mirror(old, schemas=False).run(until="latest")
 
 
-def test_a_missing_permission_or_cluster_is_named(new: sl.Cluster) -> None:
+def test_missing_permission_or_unusable_source_is_reported(new: sl.Cluster) -> None:
     acls = [Acl("User:app", "DESCRIBE_CONFIGS", "TOPIC", "unread"), Acl("User:app", "DESCRIBE", "TOPIC", "unread")]
     with sl.Cluster(users={"app": "secret"}, acls=acls) as old, sl.connect(**old.client_config()) as source:
         for topic, operation in {"unread": "Read", "unseen": "Read and DescribeConfigs"}.items():
@@ -162,8 +162,8 @@ def test_a_missing_permission_or_cluster_is_named(new: sl.Cluster) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(5 * TIMES if IS_SOAK else 1))
-def test_faults_on_both_sides_and_kills_of_two_processes_change_nothing(seed: int, tmp_path: Path) -> None:
-    chance, port = random.Random(seed), free_port()
+def test_mirror_stays_exact_despite_broker_faults_and_process_kills(seed: int, tmp_path: Path) -> None:
+    rng, port = random.Random(seed), free_port()
     options = {
         "default_replication_factor": 3,
         "offsets_topic_num_partitions": 1,
@@ -181,7 +181,7 @@ def test_faults_on_both_sides_and_kills_of_two_processes_change_nothing(seed: in
             return process
 
         def restart(cluster: sl.Cluster) -> None:
-            (broker := cluster.brokers[cluster.wait_leader("orders", chance.randrange(3))]).kill()
+            (broker := cluster.brokers[cluster.wait_leader("orders", rng.randrange(3))]).kill()
             broker.start()
             cluster.wait_healthy(120)
 
@@ -200,10 +200,10 @@ def test_faults_on_both_sides_and_kills_of_two_processes_change_nothing(seed: in
         ]
         try:
             with old.producer(transactional_id="shop") as producer:
-                for fault in chance.sample(faults, len(faults)):
+                for fault in rng.sample(faults, len(faults)):
                     for number in range(6):
                         with producer.transaction() as transaction:
-                            producer.send("orders", str(number), partition=chance.randrange(3)).result()
+                            producer.send("orders", str(number), partition=rng.randrange(3)).result()
                             if number % 3 == 0:
                                 transaction.abort()
                     fault()

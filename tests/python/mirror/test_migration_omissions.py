@@ -16,7 +16,7 @@ def configs(cluster: sl.Cluster, *names: str) -> list[str | None]:
     return [found[name].value for name in names]
 
 
-def test_each_config_of_a_topic_follows_or_is_named(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_each_topic_config_is_copied_or_reported(old: sl.Cluster, new: sl.Cluster) -> None:
     own = {"segment.bytes": "1048576", "compression.type": "zstd", "min.cleanable.dirty.ratio": "0.1"}
     old.create_topic("orders", config=own | {"min.insync.replicas": "2", "segment.ms": "1000"})
     mirror = new.mirror(old, config={"segment.ms": 5000})
@@ -38,7 +38,7 @@ def test_each_config_of_a_topic_follows_or_is_named(old: sl.Cluster, new: sl.Clu
     ]
 
 
-def test_acls_and_quotas_are_named_and_copied_on_request(new: sl.Cluster) -> None:
+def test_acls_and_quotas_are_reported_or_copied_on_request(new: sl.Cluster) -> None:
     reading, writing = (Acl("User:app", operation, "TOPIC", "orders") for operation in ("READ", "WRITE"))
     own = Acl("User:mirror", "READ", "GROUP", "*")
     with (
@@ -65,7 +65,7 @@ def test_acls_and_quotas_are_named_and_copied_on_request(new: sl.Cluster) -> Non
             until("the quotas follow", lambda: guarded.admin().describe_quotas() == old.admin().describe_quotas())
 
 
-def test_groups_that_the_source_hides_are_named(new: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_groups_hidden_by_source_acls_are_reported(new: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
     acls = [Acl("User:app", operation, "TOPIC", "*") for operation in ("READ", "DESCRIBE_CONFIGS")]
     acls.append(Acl("User:app", "DESCRIBE", "GROUP", "billing"))
     with sl.Cluster(users={"app": "secret"}, acls=acls, **SMALL) as old, sl.connect(**old.client_config()) as source:
@@ -82,7 +82,7 @@ def test_groups_that_the_source_hides_are_named(new: sl.Cluster, caplog: pytest.
         assert not [sentence for sentence in mirror.status().left_out if "groups" in sentence]
 
 
-def test_a_run_fails_if_the_target_has_all_topics_from_elsewhere(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_run_fails_if_all_target_topics_have_a_different_origin(old: sl.Cluster, new: sl.Cluster) -> None:
     send(old, "orders", "a")
     mirror = new.mirror(old)
     mirror.run(until="latest")
@@ -102,7 +102,7 @@ def test_a_run_fails_if_the_target_has_all_topics_from_elsewhere(old: sl.Cluster
         mirror.run()
 
 
-def test_a_topic_that_the_source_has_deleted_holds_up_no_other(
+def test_topic_deleted_on_source_does_not_block_other_promotions(
     old: sl.Cluster, new: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     with old.producer() as producer:

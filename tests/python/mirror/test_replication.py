@@ -36,7 +36,7 @@ def test_markers_and_aborted_records_become_gaps(old: sl.Cluster, new: sl.Cluste
     assert_equal(new, old)
 
 
-def test_a_copy_that_begins_inside_an_aborted_transaction_leaves_it_out(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_mirror_starting_inside_aborted_transaction_omits_it(old: sl.Cluster, new: sl.Cluster) -> None:
     old.create_topic("orders", retention_ms=-1)
     with old.producer(transactional_id="one") as producer, producer.transaction() as transaction:
         for time in (1000, 2000):
@@ -48,7 +48,7 @@ def test_a_copy_that_begins_inside_an_aborted_transaction_leaves_it_out(old: sl.
     assert (values(new, "orders"), ranges(new, "orders")) == ([(3, b"a")], ([1], [4]))
 
 
-def test_limits_and_timestamps_of_the_target_do_not_apply(new: sl.Cluster) -> None:
+def test_target_size_limits_and_timestamp_rules_do_not_apply(new: sl.Cluster) -> None:
     with sl.Cluster(log_retention_ms=-1) as old:
         old.create_topic("large", max_message_bytes=3 << 20)
         old.create_topic("stamped", message_timestamp_type="LogAppendTime")
@@ -60,7 +60,7 @@ def test_limits_and_timestamps_of_the_target_do_not_apply(new: sl.Cluster) -> No
         assert new.topic("large").configs()["retention.ms"].value == "-1"
 
 
-def test_topics_partitions_configs_and_the_log_start_follow(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_topics_partitions_configs_and_log_start_are_mirrored(old: sl.Cluster, new: sl.Cluster) -> None:
     send(old, "orders", "abc")
     with new.mirror(old, config={"retention.bytes": 10**9}).start():
         old.admin().create_partitions("orders", 2)
@@ -75,7 +75,7 @@ def test_topics_partitions_configs_and_the_log_start_follow(old: sl.Cluster, new
 
 
 @pytest.mark.parametrize("options", [{}, {"ignore": ["offset"]}, {"by": "key"}], ids=["offsets", "order", "keys"])
-def test_a_diff_compares_what_is_left_if_records_are_deleted_while_it_reads(
+def test_diff_compares_remaining_records_after_concurrent_deletion(
     old: sl.Cluster, new: sl.Cluster, options: dict[str, Any]
 ) -> None:
     now = datetime.now(UTC)
@@ -105,22 +105,22 @@ def test_start_applies_to_the_topics_that_a_run_creates(old: sl.Cluster, new: sl
     assert (values(new, "orders"), values(new, "clicks")) == ([(2, b"2"), (3, b"3")], [(2, b"c")])
 
 
-def moved_to(data: Path, offset: int) -> None:
+def rewrite_base_offset(data: Path, offset: int) -> None:
     """Give the only batch of `orders` in a stopped broker another base offset, which its CRC leaves out."""
-    folder = data / "orders-0"
-    batch = (folder / f"{0:020}.log").read_bytes()
-    for file in [*folder.glob("0*"), *folder.glob("manifest.*")]:
+    partition_dir = data / "orders-0"
+    batch = (partition_dir / f"{0:020}.log").read_bytes()
+    for file in [*partition_dir.glob("0*"), *partition_dir.glob("manifest.*")]:
         file.unlink()
-    (folder / "leader-epoch-checkpoint").unlink()
-    (folder / f"{offset:020}.log").write_bytes(struct.pack(">q", offset) + batch[8:])
+    (partition_dir / "leader-epoch-checkpoint").unlink()
+    (partition_dir / f"{offset:020}.log").write_bytes(struct.pack(">q", offset) + batch[8:])
 
 
-def test_all_replicas_begin_at_the_sources_start_inside_a_batch(tmp_path: Path) -> None:
+def test_all_replicas_adopt_source_log_start_inside_a_batch(tmp_path: Path) -> None:
     start = 3_000_000_001
     with sl.Cluster(tmp_path / "old") as old, old.producer(enable_idempotence=False, linger_ms=1000) as producer:
         for item in "abc":
             producer.send("orders", item)
-    moved_to(tmp_path / "old", start - 1)
+    rewrite_base_offset(tmp_path / "old", start - 1)
     with sl.Cluster(tmp_path / "old") as old, sl.Cluster(brokers=3, default_replication_factor=3) as new:
         old.admin().delete_records({("orders", 0): start})
         new.mirror(old).run(until="latest")
@@ -139,7 +139,7 @@ def test_all_replicas_begin_at_the_sources_start_inside_a_batch(tmp_path: Path) 
     run("verify", tmp_path / "copy")
 
 
-def test_a_tiered_copy_continues_at_a_start_that_has_passed_its_end(
+def test_tiered_mirror_resumes_when_source_log_start_passes_its_end(
     old: sl.Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sl.Cluster(**settings(tmp_path)) as new:
@@ -158,7 +158,7 @@ def test_a_tiered_copy_continues_at_a_start_that_has_passed_its_end(
         assert (values(new, "orders"), ranges(new, "orders")) == ([(4, b"e")], ([4], [5]))
 
 
-def test_a_topic_that_is_not_the_copys_source_fails_and_others_go_on(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_topic_with_mismatched_source_fails_while_others_continue(old: sl.Cluster, new: sl.Cluster) -> None:
     mirror = new.mirror(old)
     send(old, "orders", "a")
     mirror.run(until="latest")
@@ -181,7 +181,7 @@ def test_a_topic_that_is_not_the_copys_source_fails_and_others_go_on(old: sl.Clu
     assert_equal(new, old)
 
 
-def test_a_single_broker_that_has_lost_its_tail_fails_the_copy(new: sl.Cluster, tmp_path: Path) -> None:
+def test_mirror_fails_if_single_broker_source_lost_copied_records(new: sl.Cluster, tmp_path: Path) -> None:
     segment = tmp_path / "orders-0" / f"{0:020}.log"
     with sl.Cluster(tmp_path) as old:
         send(old, "orders", "ab")
@@ -198,7 +198,7 @@ def test_a_single_broker_that_has_lost_its_tail_fails_the_copy(new: sl.Cluster, 
     assert [value for _, value in values(new, "orders")] == [b"a", b"b", b"c", b"d"]
 
 
-def test_an_unclean_election_fails_the_copy_although_the_source_has_grown(new: sl.Cluster) -> None:
+def test_mirror_fails_after_unclean_election_even_if_source_has_grown(new: sl.Cluster) -> None:
     with sl.Cluster(brokers=3, offsets_topic_num_partitions=1) as old:
         old.create_topic("orders", replication_factor=2, unclean_leader_election_enable=True)
         [[partition]] = [topic.partitions for topic in old.admin().describe_topics("orders")]
@@ -233,7 +233,7 @@ def test_a_compacted_copy_fails_if_it_may_have_missed_tombstones(days: float) ->
             assert values(new, "prices")[-2:] == values(old, "prices")[-2:]
 
 
-def test_a_thousand_idle_partitions_have_one_fetch_at_a_time(old: sl.Cluster, new: sl.Cluster) -> None:
+def test_thousand_idle_partitions_share_one_fetch_request(old: sl.Cluster, new: sl.Cluster) -> None:
     old.create_topic("orders", 1000)
     with new.mirror(old, groups=False).start() as live:
         send(old, "orders", "a", partition=999)
@@ -243,7 +243,7 @@ def test_a_thousand_idle_partitions_have_one_fetch_at_a_time(old: sl.Cluster, ne
         def fetches() -> list[sl.Request]:
             return [request for request in old.brokers[0].requests() if request.api == "Fetch"]
 
-        until("there were three fetches", lambda: len({it.number for it in fetches()}) >= 3)
+        until("there were three fetches", lambda: len({fetch.number for fetch in fetches()}) >= 3)
         seen = fetches()
         assert len({request.connection for request in seen}) == 1
-        assert sum(it.number == seen[-1].number for it in seen) == 1000
+        assert sum(fetch.number == seen[-1].number for fetch in seen) == 1000
