@@ -1,9 +1,10 @@
-"""The rules for peers and skipped tests, the order of the test files, and how long each test took.
+"""Shared pytest hooks: peer and skip rules, test file ordering, and duration tracking.
 
-A test that starts a peer must have the marker `peer`, so that `make test` needs only Rust and Python. With `CI=true` on
-Linux no test may be skipped, so that a missing peer or a forgotten variable cannot switch a test off unnoticed.
+A test that starts a peer (third-party software) must be marked `peer`, so that `make test` needs only Rust and Python.
+With `CI=true` on Linux, a skipped test fails, so that a missing peer or a forgotten variable cannot silently disable a
+test.
 
-The durations are in `test-durations.tsv` in the target folder, the slowest first.
+Durations are written to `test-durations.tsv` in the target directory, slowest first.
 """
 
 import gc
@@ -25,17 +26,17 @@ from support.peers import NOT_PERMITTED, guard
 
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
-# No test may find the AWS profiles of the developer who runs it.
+# Hide the developer's own AWS profiles from the tests.
 os.environ.update(AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
 
 # Debug builds append every unexpected panic in a task or request to this file, even from a child process.
 PANIC_LOG = Path(tempfile.gettempdir(), f"panics-{uuid.uuid4()}.log")
 os.environ["STRANDLINE_PANIC_LOG"] = str(PANIC_LOG)
 
-# The scripts of the wheels run these tests, with the wheel for another system.
+# The wheel build scripts run these tests, against a wheel built for another platform.
 collect_ignore = ["wheels"]
 
-# The files that take longest, in the order in which they start. One worker runs those in a row, which share brokers.
+# The slowest test files, in start order. Files in the same tuple share brokers, so they run on the same worker.
 FIRST = (
     ("soak/test_churn.py",),
     ("peers/cluster/test_cluster_tools.py", "peers/cluster/test_three_brokers.py", "peers/cluster/test_drain.py"),
@@ -89,19 +90,19 @@ RANKS = {f"tests/{file}": rank for rank, files in enumerate(FIRST) for file in f
 
 
 def pytest_configure() -> None:
-    """Refuse to run if `FIRST` lists a file that was moved, because that file would silently start late."""
+    """Fail if `FIRST` lists a file that was moved, because that file would silently start late."""
     if missing := [file for file in RANKS if not (ROOT / file).exists()]:
         raise pytest.UsageError(f"FIRST in tests/conftest.py lists files that do not exist: {', '.join(missing)}")
 
 
 def pytest_sessionstart() -> None:
-    """Let the tests of Ctrl-C work in a background job, which a shell starts with SIGINT ignored."""
+    """Restore the SIGINT handler for the Ctrl-C tests, because shells start background jobs with SIGINT ignored."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Pause the garbage collector, which would search the imported modules again and again."""
+    """Disable the garbage collector during collection, to avoid repeatedly scanning the imported modules."""
     gc.disable()
     try:
         return (yield)
@@ -111,7 +112,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
-    """Let only tests with the marker `peer` start a peer."""
+    """Allow only tests marked `peer` to start a peer."""
     with guard(is_peer=item.get_closest_marker("peer") is not None):
         return (yield)
 
@@ -127,13 +128,13 @@ def _skip_if_missing(item: pytest.Item) -> Generator[None, None, None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
-    """Skip a test if the peer of one of its fixtures is not installed."""
+    """Skip a test if one of its fixtures needs a peer that is not installed."""
     return (yield from _skip_if_missing(item))
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
-    """Skip a test if it finds that its peer is not installed."""
+    """Skip a test if its body needs a peer that is not installed."""
     return (yield from _skip_if_missing(item))
 
 
@@ -173,17 +174,18 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start with the longest files, because otherwise a worker would have one left when the others are done."""
+    """Run the slowest files first, so that no worker is still running a slow file after the others have finished."""
     for item in items:
         if item.get_closest_marker("peer"):
-            # The libraries of peers warn on their own account. A test's own markers come later, and so win.
+            # Third-party libraries emit their own warnings. A test's own markers are applied later, so they override
+            # this filter.
             item.add_marker(pytest.mark.filterwarnings("default"), append=False)
     items.sort(key=lambda item: RANKS.get(item.nodeid.partition("::")[0], len(FIRST)))
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """Keep files that share brokers together, and the order of the files, if whole files are distributed."""
+    """Preserve the file order under `--dist loadfile`, and schedule files that share brokers on the same worker."""
     if config.getvalue("dist") != "loadfile":
         return None
     from xdist.scheduler import LoadFileScheduling
@@ -199,7 +201,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Add the tests of this run to those of earlier runs."""
+    """Merge this run's test durations into those recorded by earlier runs."""
     durations: dict[str, float] = defaultdict(float)
     for report in (report for reports in terminalreporter.stats.values() for report in reports):
         if isinstance(report, pytest.TestReport):

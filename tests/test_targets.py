@@ -1,7 +1,8 @@
-"""Every test belongs to a target of the Makefile.
+"""Every test is run by some Makefile target.
 
-Three rules hold this. The expressions of the targets select every test of every file. No marker `skipif` reads an
-environment variable. With `CI=true` any skipped test fails (`conftest.py`), which covers all other ways to skip.
+Three rules enforce this. The targets' marker expressions together select every test in every file. No `skipif` marker
+reads an environment variable. With `CI=true`, any skipped test fails (see `conftest.py`), which covers all other ways
+of skipping.
 """
 
 import ast
@@ -20,12 +21,12 @@ TESTS = ROOT / "tests"
 
 
 def files() -> list[Path]:
-    """Return the test files, except those that the scripts of the wheels run."""
+    """Return the test files, except those that the wheel scripts run."""
     return [path for path in TESTS.rglob("test_*.py") if not path.is_relative_to(TESTS / "wheels")]
 
 
 def pytest_in(folder: Path, *args: str, **variables: str) -> str:
-    """Run pytest in a folder, and return its output."""
+    """Run pytest in a directory, and return its output."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *args]
     environment = {**os.environ, **variables}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False).stdout
@@ -34,7 +35,7 @@ def pytest_in(folder: Path, *args: str, **variables: str) -> str:
 def test_the_targets_select_every_test_of_every_file() -> None:
     selections = re.findall(r"\$\(call pytest,([^)]*)\)", (ROOT / "Makefile").read_text(encoding="utf-8"))
     assert selections, "the Makefile has no `$(call pytest,MARKERS)`"
-    # Like the targets, this names no folder, so `testpaths` must cover all files.
+    # Like the Makefile targets, pass no directory, so that `testpaths` has to cover every file.
     output = pytest_in(ROOT, "--collect-only", "-m", " or ".join(f"({markers})" for markers in selections))
     assert re.search(r"^\d+ tests collected in ", output, re.MULTILINE), output[-3000:]
     assert {ROOT / name for name in re.findall(r"^(tests/\S+\.py)::", output, re.MULTILINE)} == set(files())

@@ -1,4 +1,4 @@
-"""Fixtures for the tests of the package: a cluster, and topics for a single test."""
+"""Shared fixtures for the Python package tests: clusters and per-test topics."""
 
 import asyncio
 import gc
@@ -21,14 +21,14 @@ Isolation: TypeAlias = Literal["thread", "process"]
 
 @pytest.fixture(scope="session", autouse=True)
 def _cheap_collections() -> None:
-    """Hides the objects of all imported libraries from the garbage collector, which many tests call."""
+    """Freeze the objects of imported libraries, to speed up the many tests that call `gc.collect()`."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture
 def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
-    """Collects the clients that earlier tests abandoned, which would otherwise log during this test."""
+    """Garbage-collect clients that earlier tests abandoned, so that they do not log during this test."""
     gc.collect()
     _flush_log()
     return caplog
@@ -36,22 +36,23 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
 
 @pytest.fixture
 def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
-    """Runs nested sessions without unrelated plugins, which account for almost half of their startup time."""
+    """Run nested sessions without unrelated plugins, which account for almost half of their startup time."""
     monkeypatch.setenv("PYTEST_ADDOPTS", "-p no:hypothesispytest -p no:anyio")
     return pytester
 
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[sl.Cluster]:
-    """A broker for all tests that do not disturb others."""
-    # Many tests use fixed timestamps. A topic with its own retention must not lose records in the middle of a test.
+    """A single-broker cluster shared by all tests that do not interfere with other tests."""
+    # Many tests use fixed, old timestamps. Make retention checks rare, so that a topic with its own retention setting
+    # does not lose records mid-test.
     with sl.Cluster(log_retention_ms=-1, log_retention_check_interval_ms=86_400_000) as cluster:
         yield cluster
 
 
 @pytest.fixture(params=["thread", "process"])
 def isolation(request: pytest.FixtureRequest) -> Isolation:
-    """How brokers run: in threads or in processes. The tests are the same for both."""
+    """Run the test twice: with brokers in threads, and with brokers in subprocesses."""
     return request.param  # type: ignore[no-any-return]
 
 
@@ -70,7 +71,7 @@ def three(isolation: Isolation) -> Iterator[sl.Cluster]:
 
 @pytest.fixture(scope="session")
 def needs() -> Callable[[str], None]:
-    """Returns a function that skips a `peer` test if a program is not installed. In CI the test fails instead."""
+    """Return a function that skips a `peer` test if a program is not installed, or fails the test in CI."""
 
     def needs(program: str) -> None:
         if shutil.which(program) is None:
@@ -81,7 +82,7 @@ def needs() -> Callable[[str], None]:
 
 @pytest.fixture
 def new_topic(cluster: sl.Cluster) -> Callable[..., sl.Topic]:
-    """Returns a function that creates topics with unique names."""
+    """Return a function that creates topics with unique names."""
     numbers = itertools.count()
 
     def make(partitions: int = 1, **configs: object) -> sl.Topic:
@@ -98,7 +99,7 @@ def topic(new_topic: Callable[..., sl.Topic]) -> sl.Topic:
 
 @pytest.fixture(params=["asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest) -> Callable[[Coroutine[Any, Any, T]], T]:
-    """Returns a function that runs a coroutine in a new event loop, with a timeout."""
+    """Return a function that runs a coroutine in a new event loop, with a timeout."""
 
     def run(main: Coroutine[Any, Any, T]) -> T:
         async def bounded() -> T:

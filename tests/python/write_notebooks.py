@@ -1,6 +1,6 @@
-"""Runs the notebooks and stores the output of their cells: `make notebooks`.
+"""Run the notebooks and save their cell outputs: `make notebooks`.
 
-Most people look at a notebook on the repository's page, where nothing runs.
+Outputs are committed because most people read notebooks on the repository's web page, where nothing runs.
 """
 
 import json
@@ -19,7 +19,7 @@ NOTEBOOKS = Path(__file__).parents[2] / "notebooks"
 
 
 def cleaned(output: dict[str, Any]) -> dict[str, Any]:
-    """Return the output without details of a single run: memory addresses, and the path of the data."""
+    """Return the output with run-specific details (memory addresses and temporary paths) normalized."""
     text = json.dumps(output, ensure_ascii=False)
     text = re.sub(r"0x[0-9a-f]{8,}", "0x...", text)
     text = re.sub(re.escape(tempfile.gettempdir()) + r"/[\w.-]+", "/tmp/data", text)
@@ -28,7 +28,7 @@ def cleaned(output: dict[str, Any]) -> dict[str, Any]:
 
 
 def write(path: Path) -> None:
-    """Run a notebook in an empty folder, and store it with its output."""
+    """Run a notebook in an empty directory, and save it with its outputs."""
     book = nbformat.read(path, as_version=4)
     with tempfile.TemporaryDirectory() as directory, for_examples(path.read_text()):
         client = NotebookClient(book, timeout=120, record_timing=False, resources={"metadata": {"path": directory}})

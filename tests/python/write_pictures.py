@@ -1,4 +1,4 @@
-"""Takes the pictures of the console for its page in `docs/`: `make pictures`."""
+"""Take the console screenshots for the manual: `make pictures`."""
 
 import base64
 import itertools
@@ -13,7 +13,7 @@ from support import ROOT
 from support.browser import Page, start_browser
 
 PICTURES = ROOT / "docs" / "pictures"
-#: The number of flights in the topic at first, and of those that a group reads between two points of its chart.
+#: The initial number of flights in the topic, and the base number read between two points of the lag chart.
 FLIGHTS = 5_000
 STEP = 1_000
 
@@ -26,7 +26,7 @@ def send(cluster: sl.Cluster, topic: str, rest: Iterator[Flight], count: int) ->
 
 
 def take(page: Page, name: str, height: int = 800) -> None:
-    """Store the upper part of what the browser shows."""
+    """Save a screenshot of the top `height` pixels of the page."""
     path = PICTURES / f"{name}.png"
     clip = {"x": 0, "y": 0, "width": 1280, "height": height, "scale": 1}
     taken = page.browser.execute_cdp_cmd("Page.captureScreenshot", {"clip": clip})
@@ -42,7 +42,7 @@ def points(page: Page) -> int:
 
 
 def follow(page: Page, cluster: sl.Cluster, rest: Iterator[Flight]) -> None:
-    """Read flights more slowly than others are written, and then faster, while the page draws the lag."""
+    """Consume flights slower than they are produced and then faster, while the page charts the lag."""
     names = {"group_id": "delays", "auto_offset_reset": "earliest", "enable_auto_commit": False}
     with cluster.consumer("flights", client_id="delays-1", **names) as consumer:
         while not consumer.assignment():

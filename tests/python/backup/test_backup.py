@@ -1,4 +1,4 @@
-"""Restored clusters and forks with tiered topics and tables: each is a new life, which owns nothing of its origin."""
+"""Restores and forks with tiered topics and Iceberg tables: each copy is independent of its origin."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
 
 
 def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **send_options: Any) -> None:
-    """Send records, and let them move to the store."""
+    """Send records and wait for them to be tiered to the object store."""
     with cluster.producer() as producer:
         for _ in range(count):
             producer.send(topic, "x", key=key, **{"partition": 0, "timestamp": cluster.clock.timestamp, **send_options})
@@ -37,12 +37,12 @@ def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **
 
 
 def keys(source: Any, topic: str = "orders") -> dict[str, int]:
-    """Count the records of a topic by their keys."""
+    """Count a topic's records by key, using a scan."""
     return dict(Counter(source.topic(topic).scan(key_format="utf8").to_pyarrow()["key"].to_pylist()))
 
 
 def consumed(cluster: sl.Cluster) -> dict[str, int]:
-    """Do the same through the brokers."""
+    """Count the records in `orders` by key, using a consumer."""
     options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
     with cluster.consumer("orders", **options) as consumer:
         return dict(Counter(message.key.decode() for message in consumer))
@@ -53,7 +53,7 @@ def rows(cluster: sl.Cluster, name: str = "orders") -> dict[str, int]:
 
 
 def after_loss(lost: sl.Cluster, data: Path, store: Path) -> sl.Cluster:
-    """Replace a cluster by one with its id and its time, and restore the topics from the store."""
+    """Replace a lost cluster with one that has the same ID and clock, and restore its topics from the store."""
     run("format", "--data-dir", data, f"--cluster-id={cluster_id(lost)}")
     now = lost.clock.timestamp
     lost.close()
@@ -131,7 +131,7 @@ def test_topics_can_be_restored_from_store_repeatedly(origin: sl.Cluster, tmp_pa
     origin.clock.advance("1m")
     with after_loss(origin, tmp_path / "second", store) as second:
         assert second.topic("orders").configs()["retention.ms"].value == "-1"
-        # These records are older than all others, and their producer has the same id and sequence numbers.
+        # These records are older than all the others, and reuse the same producer ID and sequence numbers.
         fill(second, "later", 3, timestamp=1_000)
         third = after_loss(second, tmp_path / "third", store)
     with third:
@@ -197,7 +197,7 @@ def test_copied_data_dir_does_not_upload_new_records(origin: sl.Cluster, tmp_pat
     with sl.Cluster(tmp_path / "origin", **settings(store)) as again:
         fill(again, "undone", 5)
     before = segments(store)
-    # The second start finds a log that is longer than the store.
+    # On the second startup, the local log extends past the end of the remote log.
     for count in (1, 2):
         with sl.Cluster(tmp_path / "copy", **settings(store)) as copy:
             fill(copy, "new", 3)
@@ -251,7 +251,7 @@ def test_iceberg_table_survives_data_dir_move_and_log_truncation(tmp_path: Path)
         synced = log.stat().st_size
         fill(cluster, "lost", 3)
     there = Path(shutil.move(tmp_path / "here", tmp_path / "there"))
-    # As after a loss of power.
+    # Simulate a power failure.
     (there / ".kafka_cleanshutdown").unlink()
     with (there / "orders-0" / log.name).open("r+b") as file:
         file.truncate(synced)

@@ -1,7 +1,7 @@
-"""Clusters go through random forks, snapshots, restores, mirrors and failures, and must agree with a plain model.
+"""Model-based test of random forks, snapshots, restores, mirrors and failures.
 
-After each step every reader has the model's records, or the product has named the difference.
-A failure prints its steps.
+After each step, every reader must return the model's records, unless Strandline warned about the difference. A failing
+run prints its steps.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from support.product_model import CONFIGS, MONTH, TABLES, UNORDERED, WEEK, Life,
 from support.soak import IS_SOAK, TIMES
 
 MAX_CLUSTERS = 3
-# The short form takes each kind of step once.
+# Outside soak runs, each kind of step runs once.
 SEEDS, STEPS = (10 * TIMES, 60) if IS_SOAK else (1, 22)
 
 
@@ -39,7 +39,7 @@ class Backup(NamedTuple):
 
 
 def capture_warnings(action: Callable[[], object]) -> str:
-    """Return the warnings of an action."""
+    """Run `action` and return the warnings it emits, one per line."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", UserWarning)
         action()
@@ -47,7 +47,7 @@ def capture_warnings(action: Callable[[], object]) -> str:
 
 
 class Steps(World):
-    """The steps, and the backups that they have taken."""
+    """The operations that the test chooses from, and the backups taken so far."""
 
     def __init__(self, folder: Path, seed: int) -> None:
         super().__init__(folder, seed)
@@ -77,7 +77,7 @@ class Steps(World):
         self.run_pipelines(life)
 
     def tier(self, _life: Life) -> None:
-        """Copy all records of `orders` to the store, and compact `accounts`."""
+        """Tier all records in `orders` to the object store, and compact `accounts`."""
         self.tick(3)
 
     def wait_a_month(self, life: Life) -> None:
@@ -96,7 +96,7 @@ class Steps(World):
         life.cluster.admin().alter_configs(topic="orders", set={"max.message.bytes": size})
 
     def recreate(self, life: Life) -> None:
-        # A pipeline stops if its input is created again.
+        # A pipeline stops if its input topic is recreated.
         name = self.chance.choice([name for name in CONFIGS if name != "clicks"])
         life.cluster.topic(name).delete()
         self.tick()
@@ -109,7 +109,7 @@ class Steps(World):
         life.cluster.brokers[0].start()
 
     def lose_store(self, life: Life) -> None:
-        """Let the clusters start with an empty or an older store, or lose theirs for a while as they run."""
+        """Restart the clusters with an empty or outdated store, or temporarily unmount the store while they run."""
         kind, wrong, right = self.chance.choice(["empty", "older", "unmounted"]), self.path(), self.path()
         print(" ", kind)
         shutil.copytree(self.store, wrong, copy_function=os.link) if kind == "older" else wrong.mkdir()
@@ -142,7 +142,7 @@ class Steps(World):
         self.add(fork, topics).is_temporary = is_temporary
 
     def fetch_snapshot(self, life: Life, path: Path) -> str:
-        """Take a snapshot through the protocol, and return its notes."""
+        """Take a snapshot over the Kafka protocol, and return its warnings."""
         with sl.connect(life.cluster.bootstrap_servers) as client:
             return capture_warnings(lambda: client.snapshot(path))
 
@@ -159,7 +159,7 @@ class Steps(World):
     def snapshot(self, life: Life) -> None:
         path, is_fetched = self.path(self.chance.choice(["", ".tar.zst"])), self.chance.random() < 0.3
         self.produce(life)
-        # The table of the origin gets these records, which retention may delete.
+        # Write these records to the origin's Iceberg table, because retention may delete them from the log.
         self.tick()
         with self.open_transaction(life) as topics:
             notes = (
@@ -169,7 +169,10 @@ class Steps(World):
         self.add_backup(life, path, topics, is_fetched)
 
     def snapshot_during_compaction(self, life: Life) -> None:
-        """Take a snapshot while keys are written again and compacted. It has the topic of one moment."""
+        """Take a snapshot while keys are overwritten and compacted.
+
+        The snapshot must reflect a single point in time.
+        """
         path, before = self.path(), copy.deepcopy(life.topics)
         slow = life.cluster.brokers[0].hold_requests("Fetch", times=1, topic="accounts")
         with ThreadPoolExecutor(1) as thread:
@@ -184,7 +187,7 @@ class Steps(World):
         self.add_backup(life, path, copy.deepcopy(life.topics) if has_later else before, is_fetched=True)
 
     def snapshot_with_few_permissions(self, life: Life) -> None:
-        """Take a snapshot as a user who may not see some things. Each one that it lacks is named."""
+        """Take a snapshot as a user who is denied some resources. The warnings must list everything that is omitted."""
         resources = [("CLUSTER", "kafka-cluster"), ("GROUP", "readers"), ("TOPIC", "jobs")]
         hidden, admin, path = (
             self.chance.sample(resources, self.chance.randrange(1, 3)),
@@ -217,7 +220,7 @@ class Steps(World):
         assert all(is_included or name in notes for name, is_included in included.items()), (included, notes)
 
     def restore(self, life: Life, is_cut: bool = False) -> None:
-        """Restore any backup beside the running clusters, whole or as of a moment."""
+        """Restore a random backup alongside the running clusters, in full or to a point in time."""
         if not self.backups:
             self.snapshot(life)
             self.tick()
@@ -227,7 +230,7 @@ class Steps(World):
         cluster = sl.Cluster(data, **self.settings)
         required_rows = {"sales": self.cut(cluster, topics, moment, notes)} if moment else {}
         if backup.origin.is_temporary and backup.origin.is_closed:
-            # The tables of a temporary cluster are deleted with it.
+            # A temporary cluster's tables are deleted when it closes.
             required_rows = {name: topics[name].records for name in TABLES}
         if (sales := topics["sales"].records) and all(started_at - record.timestamp > WEEK for record in sales):
             assert any("sales" in note and "retention.ms" in note for note in notes.splitlines()), notes
@@ -240,7 +243,7 @@ class Steps(World):
         self.restore(life, is_cut=True)
 
     def cut(self, cluster: sl.Cluster, topics: dict[str, Topic], moment: int, notes: str) -> list[Record]:
-        """Cut the model at the moment of a restore. Return the rows that `sales` must have."""
+        """Truncate the model to the restore point, and return the rows that the `sales` table must contain."""
         offsets = cluster.admin().committed_offsets("readers")
         for name, topic in topics.items():
             topic.rows = [record for record in topic.rows if record.timestamp < moment]
@@ -253,7 +256,7 @@ class Steps(World):
             topic.finished = [
                 (0, min(count, len(topic.records))) for count in earlier or [n for _, n in topic.finished]
             ]
-            # The group is where it was at any time, but not after the end.
+            # The group's offsets may date from any time, but must not exceed the log end offsets.
             ends = cluster.topic(name).latest_offsets()
             found = {index: offsets[name, index].offset for index in topic.committed if (name, index) in offsets}
             assert all(offset <= ends[index] for index, offset in found.items())
@@ -268,7 +271,7 @@ class Steps(World):
         return [*topics["sales"].records, *(row for row in topics["sales"].rows if self.sent_at[row.value] < moment)]
 
     def restore_from_store(self, life: Life) -> None:
-        """Restore `orders` from the store: beside its cluster, or in its place after the loss of all disks."""
+        """Restore `orders` from the store, either alongside its cluster or as a replacement after losing every disk."""
         self.tick(3)
         origin, data = cluster_id(life.cluster), self.path()
         if not life.is_temporary and self.chance.random() < 0.5:
@@ -281,7 +284,7 @@ class Steps(World):
         self.add(cluster, {"orders": orders})
 
     def mirror(self, life: Life) -> None:
-        """Move to another cluster, while a transaction is open, and the mirror and both brokers are killed."""
+        """Migrate to another cluster with a transaction open, killing the mirror and both brokers along the way."""
         with sl.Cluster(schema_registry=True, offsets_topic_num_partitions=2) as new:
             mirror = new.mirror(life.cluster)
             with mirror.start(), self.open_transaction(life):
@@ -295,7 +298,7 @@ class Steps(World):
                 self.check_records(name, scanned(new, name), topic)
 
     def play(self, steps: int) -> None:
-        # Each step is taken before any is taken again.
+        # Every kind of step runs before any kind repeats.
         kinds = [
             *(self.produce, self.transact, self.commit, self.accept, self.process, self.tier, self.wait_a_month),
             *(self.delete_records, self.configure, self.recreate, self.kill, self.lose_store, self.fork),
@@ -304,7 +307,7 @@ class Steps(World):
         ]
         order = itertools.chain.from_iterable(self.chance.sample(kinds, len(kinds)) for _ in itertools.count())
         first = self.add(sl.Cluster(self.path(), **self.settings), {})
-        # So that each backup has both kinds of groups.
+        # Make sure that every backup contains both a consumer group and a share group.
         self.commit(first)
         self.accept(first)
         self.tick()
@@ -316,7 +319,8 @@ class Steps(World):
             self.tick()
             if len(self.lives) > MAX_CLUSTERS:
                 self.retire(self.chance.choice(self.lives))
-            # Reading costs most of the time, and damage to a cluster stays until its next check.
+            # Check only a sample, because reads dominate the run time. Corruption persists, so a later check still
+            # finds it.
             others = [other for other in self.lives if other is not incarnation]
             for other in [incarnation] * (not incarnation.is_closed) + self.chance.sample(others, min(len(others), 1)):
                 self.check(other)

@@ -1,4 +1,4 @@
-"""Snapshots and restores with links, permissions, new volumes and interruptions, and while records are deleted."""
+"""Snapshots and restores with symlinks, file permissions, fresh volumes, interruptions and concurrent deletes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_interrupted_restore_blocks_startup_and_can_be_rerun(cluster: sl.Cluster
     cluster.snapshot(tmp_path / "backup")
     restore = ("restore", tmp_path / "backup", data, "--brokers", brokers)
     run(*restore)
-    # As after a kill before the last steps.
+    # Simulate a restore that was killed just before it finished.
     (data / ".strandline-incomplete").touch()
     next(data.rglob("meta.properties")).unlink()
     with pytest.raises((sl.errors.KafkaError, OSError), match="has not finished"):

@@ -1,4 +1,4 @@
-"""A snapshot and its restore name what the new cluster lacks, and say how to start it."""
+"""Snapshot and restore warnings about what the new cluster will be missing, and how to start it."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_snapshot_keeps_transaction_committed_between_offset_lookups(tmp_path: P
         topic = cluster.create_topic("orders", num_partitions=2, replication_factor=1)
         quick, slow = cluster.brokers
         quick.record_requests()
-        # The first request for offsets comes before the snapshot waits for commits.
+        # Skip the first ListOffsets request, which is sent before the snapshot waits for commits.
         held = slow.hold_requests("ListOffsets", times=1, client_id="backup", skip=1)
         with cluster.producer(transactional_id="t") as producer, ThreadPoolExecutor(1) as thread:
             with producer.transaction():
@@ -129,7 +129,7 @@ def test_restore_warns_about_records_past_retention(tmp_path: Path) -> None:
             producer.send("tiered", "old", timestamp=old)
         cluster.admin().alter_configs(topic="tiered", set={"retention.ms": 3 * DAY})
         tier(cluster)
-    # As if the store had been written two days ago.
+    # Shorten the stored retention, to simulate a store that was written two days ago.
     newest = max((tmp_path / "store").glob("*/*/0/state/*"))
     newest.write_text(newest.read_text().replace(str(3 * DAY), str(DAY)))
     with sl.Cluster(**settings(tmp_path / "store")) as cluster:
@@ -142,7 +142,7 @@ def test_restore_warns_about_groups_with_expired_offsets(tmp_path: Path) -> None
         cluster.create_topic("orders")
         for group in ("recent", "old"):
             cluster.admin().alter_offsets(group, {("orders", 0): 0})
-        # Version 2 of OffsetCommit has a retention of its own, which stands in for a backup of last month.
+        # OffsetCommit v2 carries its own retention time. Setting it to zero simulates a month-old backup.
         offsets = wire.array([wire.string("orders") + wire.array([wire.i32(0) + wire.i64(0) + wire.string("")])])
         commit = wire.string("old") + wire.i32(-1) + wire.string("") + wire.i64(0) + offsets
         wire.ask(cluster.bootstrap_servers, wire.request(8, 2, commit))
@@ -199,7 +199,7 @@ def test_snapshot_restores_to_secured_three_node_cluster(tmp_path: Path) -> None
         return f"--add-scram=SCRAM-SHA-512=[name={user},password={password}]"
 
     config_dir = tmp_path / "secure"
-    # The nodes get free ports instead of these six.
+    # The six ports starting at 7000 are replaced with free ports below.
     run("init", config_dir, "--port", 7000)
     ports = [str(free_port()) for _ in range(6)]
     for file in config_dir.glob("**/*.properties"):
@@ -212,7 +212,7 @@ def test_snapshot_restores_to_secured_three_node_cluster(tmp_path: Path) -> None
             client.snapshot(tmp_path / "backup")
     users = credential("admin", "admin.properties"), credential("broker", "node-1/server.properties")
     run("restore", tmp_path / "backup", tmp_path / "new", "--node-ids", "1,2,3", *users)
-    # At the second start, the addresses are in the metadata.
+    # Start twice, because on the second startup the addresses are already in the cluster metadata.
     for _ in range(2):
         with contextlib.ExitStack() as stack:
             serve(stack)

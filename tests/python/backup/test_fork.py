@@ -36,7 +36,7 @@ def test_fork_starts_identical_and_diverges_independently(
             assert _values(copy, "flights") == list(range(100))
             _fill(copy, "flights", range(100, 110))
             _fill(cluster, "flights", range(200, 205))
-            # The group has no members left, so a new one need not wait.
+            # The forked group has no members, so a new consumer joins without waiting.
             with copy.consumer("flights", group_id="g", stop_at_end=True) as consumer:
                 assert sorted(int(message.value) for message in consumer if message.value) == list(range(100, 110))
         assert _values(cluster, "flights") == [*range(100), *range(200, 205)]

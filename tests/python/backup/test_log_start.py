@@ -1,4 +1,4 @@
-"""A snapshot keeps the start of a log whose first records compaction has removed."""
+"""Snapshots preserve the log start offset after compaction has removed the first records."""
 
 from pathlib import Path
 

@@ -1,8 +1,8 @@
-"""Stores, snapshots and transactions that a release has written are read completely.
+"""Object stores, snapshots and transactions written by earlier releases remain fully readable.
 
-`more` has a data dir with remote segments, the store with a fork's folder in it, and a snapshot. `backups` has a
-snapshot of a tiered topic with three remote and two local records, its store with four later ones, and a snapshot
-through the protocol with a group that is ahead.
+The `more` fixture contains a data directory with remote segments, an object store that includes a fork's directory, and
+a snapshot. The `backups` fixture contains a snapshot of a tiered topic (three remote and two local records), its store
+(with four later records), and a snapshot taken over the Kafka protocol in which a group's offset is past the log end.
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""What a new life gets from its origin, and what it must not get: rows of tables, configs, positions and the store."""
+"""Which table rows, configs, offsets and stored objects a fork or restored cluster inherits from its origin."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def origin(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
 
 
 def send(cluster: sl.Cluster, *values: str, topic: str = "t") -> list[tuple[int, str]]:
-    """Send records with one key, and let all background jobs run. Return their offsets and values."""
+    """Send records with the same key, run all background jobs, and return the (offset, value) pairs."""
     with cluster.producer() as producer:
         now = cluster.clock.timestamp
         sent = [(producer.send(topic, value, key="k", timestamp=now).result().offset, value) for value in values]

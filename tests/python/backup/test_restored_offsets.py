@@ -1,4 +1,4 @@
-"""A point-in-time restore keeps offset metadata, and the groups of jobs stay consistent with their state."""
+"""A point-in-time restore keeps offset metadata, and keeps each job's consumer group consistent with its state."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from support.backups import iso, run
 
 
 def send(cluster: sl.Cluster) -> int:
-    """Write one record, and return a time between it and all later writes."""
+    """Write one record, and return a timestamp after that record but before any later write."""
     cluster.clock.advance(60)
     with cluster.producer() as producer:
         producer.send("input", b"event")

@@ -1,4 +1,4 @@
-"""Snapshots of clusters, clusters from snapshots, and the differences between two clusters."""
+"""Taking snapshots, starting clusters from snapshots, and diffing two clusters."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_corrupt_snapshot_is_rejected(original: sl.Cluster, tmp_path: Path) -> N
 def test_snapshot_restores_to_point_in_time(tmp_path: Path) -> None:
     with sl.Cluster() as cluster:
         _fill(cluster, "flights", range(10))
-        # Timestamps are whole milliseconds, so no record is written within a few of the moment.
+        # Timestamps have millisecond resolution, so write nothing within a few milliseconds of the restore point.
         margin = dt.timedelta(milliseconds=5)
         moment = dt.datetime.now(dt.timezone.utc) + margin
         until("the moment has passed", lambda: dt.datetime.now(dt.timezone.utc) > moment + margin)
@@ -142,7 +142,7 @@ def test_point_in_time_restore_never_splits_a_transaction(tmp_path: Path) -> Non
                 if not commits:
                     tx.abort()
 
-        # When each transaction was committed, and how many orders were copied by then.
+        # For each transaction: its commit time, and the total number of orders copied so far.
         copied, start_time = [(0, 0)], cluster.clock.timestamp
         with (
             cluster.producer(transactional_id="copies", linger_ms=0) as producer,
@@ -239,7 +239,7 @@ def test_differences_in_shared_segments_are_found() -> None:
             producer.flush()
             copy = cluster.fork()
         with copy:
-            # Both have the same files, but the transaction is aborted in the copy.
+            # Both clusters have the same segment files, but the transaction is aborted in the fork.
             assert len(copy.diff(cluster)) == 30
         with cluster.fork() as copy:
             assert not copy.diff(cluster)

@@ -1,4 +1,4 @@
-"""What a snapshot has of groups, transactions and producers, what `verify` finds, and which files a command touches."""
+"""Group, transaction and producer state in snapshots, what `verify` detects, and which files commands modify."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_verify_detects_corruption_outside_batch_crcs(origin: sl.Cluster, tmp_pa
     last = 2 * (12 + struct.unpack_from(">i", segment.read_bytes(), 8)[0])
     manifest = backup / "snapshot.json"
     digit = manifest.read_text().index('"taken": ') + 12
-    # The offset and the leader epoch of the last batch, an index, and the list.
+    # Corrupt the last batch's base offset and leader epoch, an index file, and the manifest.
     for path, position in (
         (segment, last + 5),
         (segment, last + 15),
@@ -180,7 +180,7 @@ def test_archive_created_by_tar_is_readable(origin: sl.Cluster, tmp_path: Path) 
     (tmp_path / "backup.tar.zst").write_bytes(zstandard.compress(packed.stdout))
     with sl.Cluster(from_snapshot=tmp_path / "backup.tar.zst") as copy:
         assert values(copy) == ["saved"]
-    # The unpacked files stay for a scan that outlives its topic.
+    # The unpacked files must remain available to a scan that outlives its topic object.
     scan = sl.open_log(tmp_path / "backup.tar.zst").topic("orders").scan()
     assert scan.to_pyarrow().num_rows == 1
 

@@ -1,4 +1,4 @@
-"""Tests of the `strandline` command, with a broker of its own.
+"""Tests of the `strandline` command, run against a dedicated broker.
 
 With `STRANDLINE_CLI_BOOTSTRAP=host:port` the tests use a running cluster instead, for example Apache Kafka's.
 """
@@ -239,7 +239,7 @@ def test_colours_are_used_only_in_a_terminal(
 ) -> None:
     reader, writer = pty.openpty() if terminal else os.pipe()
     command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
-    # A key without effect is logged as a warning.
+    # Setting a config key that has no effect logs a warning.
     command += ["--override", "num.io.threads=9"]
     bare = {name: value for name, value in os.environ.items() if name != "NO_COLOR"}
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=writer, env={**bare, **environment}) as broker:

@@ -137,7 +137,7 @@ def test_reassign_moves_partition_replicas(three: sl.Cluster, run: Run) -> None:
     assert partition(three, "moved").replicas == others
     assert run("topics", "reassign") == ""
     assert three.topic("moved").scan().count() == 10
-    # The same replicas in another order, so the move completes at once.
+    # Reordering the same replicas copies no data, so the reassignment completes immediately.
     run("topics", "reassign", "moved", "--partition", "0", "--replicas", ",".join(map(str, reversed(others))))
     assert partition(three, "moved").replicas == others[::-1]
 
@@ -165,7 +165,7 @@ def test_pending_reassignment_is_listed_and_can_be_cancelled(three: sl.Cluster, 
 
 
 def throttled(three: sl.Cluster, topic: str) -> dict[str, str]:
-    """Return the throttles of the topic and of brokers, with the number of brokers that have each."""
+    """Return the topic's throttle configs, plus the number of broker throttle configs under `rates`."""
     admin = three.admin()
     found: dict[str, str] = {}
     rates = 0
@@ -184,7 +184,7 @@ def test_throttled_reassignment_sets_and_clears_throttles(three: sl.Cluster, run
     [source] = partition(three, "slow").replicas
     destination = next(broker.id for broker in three.brokers if broker.id != source)
     with three.producer() as producer:
-        # Several times as much as one fetch returns.
+        # Write several fetch responses' worth of data.
         for _ in range(8):
             producer.send("slow", bytes(500_000))
     move = ("topics", "reassign", "slow", "--replicas", str(destination), "--throttle")

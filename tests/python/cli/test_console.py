@@ -1,4 +1,4 @@
-"""The console in a browser: what people do with its page, and hostile text in it.
+"""Browser tests of the web console: typical user workflows, and escaping of untrusted text.
 
 The tests marked `peer` need Chromium and ChromeDriver. If these are missing, the tests are skipped with the
 reason; if `CI=true`, they fail.
@@ -37,7 +37,7 @@ from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
 MILLION = 1_000_000
-#: It would change the title of the page if a browser parsed it.
+#: This markup would change the page title if the browser parsed it as HTML.
 MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>&amp;"
 
 
@@ -53,7 +53,7 @@ def browser() -> Iterator[webdriver.Chrome]:
 
 @pytest.fixture(scope="module")
 def page(browser: webdriver.Chrome, cluster: sl.Cluster) -> Iterator[Page]:
-    """The console of the cluster that the tests share."""
+    """The console of the shared test cluster."""
     with cluster.console() as console:
         yield Page(browser, console.url)
 
@@ -71,7 +71,7 @@ def million(cluster: sl.Cluster) -> sl.Topic:
 
 
 def fetch(url: str, body: bytes | None = None, **headers: str) -> tuple[int, str]:
-    """Send a request, and return the status and the text of the answer."""
+    """Send an HTTP request, and return the response status and body."""
     request = urllib.request.Request(url, body, {"Content-Type": "application/json", **headers})
     try:
         with urllib.request.urlopen(request) as response:
@@ -401,7 +401,7 @@ def test_console_controls_brokers_network_and_clock(browser: webdriver.Chrome) -
 
 @pytest.mark.peer
 def test_console_command_serves_a_running_cluster(browser: webdriver.Chrome, cluster: sl.Cluster) -> None:
-    # The first page of the table has it, however many topics the other tests have left.
+    # This name sorts first, so it is on the first page no matter how many topics other tests created.
     cluster.create_topic("0-command")
     command = [BINARY, "console", cluster.bootstrap_servers]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as console:

@@ -1,4 +1,4 @@
-"""The command of the image, with the variables of compose files. Hosts and ports are replaced by free local ones."""
+"""Run the Docker image's command with Compose environment variables, substituting free local ports."""
 
 import json
 import os
@@ -21,7 +21,7 @@ from support.waiting import until
 
 PACKAGING = ROOT / "packaging"
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
-# What compose files for one node of `apache/kafka` usually have, and what Kubernetes adds.
+# Typical Compose variables for a single `apache/kafka` node, plus the variable that Kubernetes injects.
 USUAL = {
     "KAFKA_NODE_ID": 1,
     "KAFKA_PROCESS_ROLES": "broker,controller",
@@ -42,7 +42,7 @@ USUAL = {
 
 
 def command() -> list[str]:
-    """Return the command of the Dockerfile, with its HTTP server at a free local port."""
+    """Return the Dockerfile's `CMD`, with the HTTP server bound to a free local port."""
     [line] = re.findall(r"^CMD (.*)", (PACKAGING / "Dockerfile").read_text(), re.MULTILINE)
     return [BINARY, *(part.replace("0.0.0.0:9404", "127.0.0.1:0") for part in json.loads(line))]
 

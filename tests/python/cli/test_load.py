@@ -1,4 +1,4 @@
-"""Tests of `strandline load` and `strandline produce` with files as Windows programs and spreadsheets write them."""
+"""Tests of `strandline load` and `strandline produce`, including files from Windows tools and spreadsheets."""
 
 import bz2
 import gzip
@@ -29,7 +29,7 @@ OBJECTS = [
 
 
 def zipped(*names: str, content: bytes = b"") -> bytes:
-    """Returns a zip archive of files with these names."""
+    """Return a zip archive containing files with the given names."""
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w", zipfile.ZIP_DEFLATED) as packed:
         for name in names:
@@ -39,7 +39,7 @@ def zipped(*names: str, content: bytes = b"") -> bytes:
 
 @pytest.fixture
 def command(cluster: sl.Cluster, topic: sl.Topic) -> Callable[..., subprocess.CompletedProcess[bytes]]:
-    """Returns a function that runs a command with a new topic."""
+    """Return a function that runs a CLI command against a new topic."""
 
     def run(name: str, *arguments: str, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
         line = [sys.executable, "-m", "strandline", name, topic.name, *arguments, "-b", cluster.bootstrap_servers]
@@ -50,7 +50,7 @@ def command(cluster: sl.Cluster, topic: sl.Topic) -> Callable[..., subprocess.Co
 
 @pytest.fixture
 def load(command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.Topic, tmp_path: Path) -> Load:
-    """Returns a function that loads a file, and returns the keys and objects of its records."""
+    """Return a function that loads a file and returns each record's key and parsed JSON value."""
 
     def run(name: str, content: bytes, *arguments: str) -> list[tuple[str | None, object]]:
         (tmp_path / name).write_bytes(content)

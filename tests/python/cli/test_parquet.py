@@ -1,4 +1,4 @@
-"""Parquet on the command line gives the same rows as pyarrow's reader and writer."""
+"""The CLI reads and writes the same Parquet rows as pyarrow."""
 
 import datetime as dt
 import decimal
@@ -105,7 +105,7 @@ def test_dataframe_index_is_loaded_as_pandas_reads_it(
     def table(labels: range, name: str | None) -> pa.Table:
         return pa.table(pd.DataFrame({"n": labels}, pd.RangeIndex(labels, name=name)))
 
-    # The first has several batches. The range of the last does not belong to its rows.
+    # The first table spans several batches. The last is a slice, so its index range does not match its rows.
     tables = [table(range(1001, 10_000), "id"), table(range(9, 1, -3), "id"), table(range(5, 7), None)]
     tables += [table(range(2), "n"), table(range(5), "id")[2:]]
     for source in tables:

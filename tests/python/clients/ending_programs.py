@@ -1,7 +1,8 @@
-"""The programs of `test_program_exit.py`: `python ending_programs.py CLIENT END ADDRESS TOPIC`.
+"""Subprocess scripts for `test_program_exit.py`: `python ending_programs.py CLIENT END ADDRESS TOPIC`.
 
-A reader prints each offset that it has finished. While offset 3 is in work, the program ends as END says. An END that
-begins with `idle` comes after the last message instead. A producer sends ten records, and then ends.
+A reader prints each offset that it has processed. While it is processing offset 3, it exits in the way that END
+selects. If END starts with `idle`, it exits after the last message instead. A producer sends ten records and then
+exits.
 """
 
 import asyncio
@@ -38,7 +39,7 @@ def handle_sigterm(close: Callable[[], object]) -> None:
 
 
 def interrupt(close: Callable[[], object]) -> None:
-    """End the program in the middle of its work."""
+    """Exit while a message is being processed."""
     if END in ("handler closes", "handler exits"):
         handle_sigterm(close if END == "handler closes" else lambda: None)
     if END in ("handler closes", "handler exits", "SIGTERM"):
@@ -54,7 +55,7 @@ def interrupt(close: Callable[[], object]) -> None:
 
 
 def when_idle(close: Callable[[], object]) -> None:
-    """End the program while it waits for more messages."""
+    """Exit while waiting for more messages."""
     if END == "idle thread closes":
         threading.Timer(0.3, close).start()
         return
@@ -64,7 +65,7 @@ def when_idle(close: Callable[[], object]) -> None:
 
 
 def take(offset: int, close: Callable[[], object]) -> bool:
-    """Work on a message, and return whether the program goes on."""
+    """Process a message, and return whether to continue."""
     if offset == IN_WORK and END not in ORDERLY and not END.startswith("idle"):
         interrupt(close)
     collected.append(offset)

@@ -1,4 +1,4 @@
-"""With `acks=0` a record is sent when it is in the socket, and takes the producer's memory until then."""
+"""With `acks=0`, a record counts as sent once it is written to the socket, and uses buffer memory until then."""
 
 import asyncio
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ import pytest
 
 import strandline as sl
 
-#: Together they are far more than the buffers of two sockets hold.
+#: In total, these records far exceed the sender's and receiver's socket buffers.
 VALUE, COUNT = bytes(100_000), 300
 WITHOUT_ACKS = {"acks": 0, "enable.idempotence": False}
 

@@ -176,12 +176,12 @@ def test_deleting_many_topics_rewrites_the_checkpoints_once(tmp_path: Path) -> N
         cluster.admin().create_topics(dict.fromkeys(names, 1))
         for name in names:
             producer.send(name, "hello")
-    # The counters of this process would include the writes of other tests' brokers.
+    # Run the broker in a subprocess, because this process's I/O counters include other tests' brokers.
     with sl.Cluster(tmp_path, isolation="process") as cluster:
         before = bytes_written()
         with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="missing"):
             cluster.admin().delete_topics(["missing", *names[1:]])
-        # Rewriting them after each topic would take 370 kB per checkpoint file.
+        # Rewriting the checkpoints after each topic would write 370 kB per checkpoint file.
         assert bytes_written() - before < 200_000
         assert cluster.admin().list_topics() == names[:1]
     assert [path.name for path in tmp_path.rglob("0*-0")] == [f"{names[0]}-0"]

@@ -1,4 +1,4 @@
-"""Each concept has one preferred name, and each other spelling does the same."""
+"""Each concept has one preferred name, and its aliases behave identically."""
 
 import ast
 import datetime as dt
@@ -18,7 +18,7 @@ from strandline.explore import ExplorationError
 from strandline.testing import TopicFactory
 from support import ROOT
 
-# The other names of parameters: the preferred name, and the functions in which they mean that.
+# Maps each parameter alias to its preferred name and a regex for the functions in which it applies.
 PARAMETERS = {
     "group": ("group_id", r".*"),
     "auto_offset_reset": ("start", r".*"),
@@ -28,7 +28,7 @@ PARAMETERS = {
     "node": ("broker", r".*"),
     "validate_only": ("dry_run", r".*"),
 }
-# The other names of methods and properties.
+# Maps each method or property alias to its preferred name.
 MEMBERS = {
     "beginning_offsets": "earliest_offsets",
     "end_offsets": "latest_offsets",
@@ -36,7 +36,7 @@ MEMBERS = {
     "committed": "committed_offsets",
     "partitions": "num_partitions",
 }
-# An argument for each preferred name, and for the other parameters that these functions require.
+# Sample arguments for the preferred names, and for the other required parameters of the same functions.
 ARGUMENTS: dict[str, Any] = {
     **dict.fromkeys(("name", "topic", "dead_letter", "group_id"), "t"),
     "start": "earliest",
@@ -53,7 +53,7 @@ CLASSES = {
 
 
 def aliases() -> Iterator[tuple[str, ast.FunctionDef, str, str]]:
-    """Return each parameter of the stub that has another name: its class, its function, and both names."""
+    """Yield (class, function, preferred name, alias) for each aliased parameter in the stub."""
     for owner, functions in CLASSES.items():
         for function in functions:
             for parameter in [*function.args.args, *function.args.kwonlyargs]:
@@ -64,7 +64,7 @@ def aliases() -> Iterator[tuple[str, ast.FunctionDef, str, str]]:
 
 @pytest.fixture(scope="module")
 def owners(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """An object of each class that has such a parameter."""
+    """An instance of each class that has an aliased parameter."""
     data_dir = tmp_path_factory.mktemp("names")
     with sl.Cluster(data_dir) as stopped, stopped.producer() as producer:
         producer.send("t", "one")
@@ -103,7 +103,7 @@ def test_signatures_show_only_public_types() -> None:
         if isinstance(node, ast.Name)
     }
     assert {"Position", "Duration"} <= shown & {*typing.__all__}
-    # These are the classes of the module datetime, whose names `Message` has for its properties.
+    # These are `datetime` classes, aliased in the stub because `Message` has properties with the same names.
     assert {name for name in shown if name.startswith("_")} <= {"_datetime", "_timedelta"}
 
 
@@ -135,7 +135,7 @@ def test_preferred_names_work(tmp_path: Path) -> None:
 
 
 def test_aliases_behave_like_preferred_names(tmp_path: Path) -> None:
-    """Other tests use only the preferred names."""
+    """Exercise the aliases, because other tests use the preferred names."""
     formats: dict[str, Any] = {"key": "utf8", "value": "json", "isolation": "read_uncommitted", "columns": ["key", "n"]}
     first, rows = sl.TopicPartition("t", 0), [{"key": "k", "n": 1}]
     with sl.Cluster(tmp_path) as cluster, cluster.producer(transactional_id="x") as producer:

@@ -1,4 +1,4 @@
-"""Each kind of argument has one converter: it takes the usual spellings, and its error names the parameter."""
+"""Each argument type has one converter, which accepts the common forms and names the parameter in its errors."""
 
 import ast
 import asyncio
@@ -27,7 +27,7 @@ from support import ROOT
 from support.backups import run
 
 PAIR = ("t", 0)
-# For each type of the stub: what its error says that it takes, and the usual spellings for a topic "t".
+# For each stub type: how its error describes the expected value, and the accepted forms for a topic "t".
 KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
     "Duration": ("a duration", lambda _: [0.001, "1ms", "0.001 seconds", dt.timedelta(milliseconds=1)]),
     "Size": ("a size", lambda _: [1000, "2GiB"]),
@@ -43,7 +43,7 @@ KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
 }
 # A parameter with one of these names must have one of the types above.
 NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
-# Records take their fields as they are, and only the package itself calls the others.
+# Record classes take their fields without conversion, and the other exempt functions are internal.
 EXEMPT = r"(Message|RecordMetadata|Native\w+|_Convert)\.\w+|\w+\._(poll|search|jobs|job_lag|publish_job)"
 
 
@@ -59,7 +59,7 @@ class Parameter(NamedTuple):
 
 
 def parameters() -> Iterator[Parameter]:
-    """Return the parameters of the stub, each with its type without `None`."""
+    """Yield the parameters in the stub, with `| None` stripped from their types."""
     tree = ast.parse((ROOT / "python" / "strandline" / "_strandline.pyi").read_text())
     classes = [node for node in tree.body if isinstance(node, ast.ClassDef)]
     bodies = {"": tree.body} | {node.name: node.body for node in classes}
@@ -109,7 +109,7 @@ OWNERS: dict[str, Callable[[sl.Cluster], Any]] = {
     "RequestFault": failed,
     "Topic": lambda cluster: cluster.topic("t"),
 }
-# The values of the other required parameters that have none of the kinds.
+# Values for required parameters whose types are not in `KINDS`.
 REQUIRED: dict[str, Any] = {
     "name": "t",
     "url": "dbname=d",
@@ -131,7 +131,7 @@ REQUIRED: dict[str, Any] = {
     "topics": {"new": 1},
     "user": "x",
 }
-# The optional arguments without which a function refuses a call.
+# Arguments that are optional in the signature, but that these calls need in order to succeed.
 NEEDED: dict[str, dict[str, Any]] = {
     "pipeline": {"window": "2ms"},
     "alter_configs": {"topic": "t"},
@@ -146,7 +146,7 @@ NEEDED: dict[str, dict[str, Any]] = {
 
 
 def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -> Any:
-    """Call the function of a parameter with a value for it, and with valid values for the required parameters."""
+    """Call the parameter's function with `value` for that parameter and valid values for the required ones."""
     signature = parameter.node.args
     optional = zip(signature.kwonlyargs, signature.kw_defaults, strict=True)
     required = [
@@ -171,7 +171,7 @@ def call(parameter: Parameter, cluster: sl.Cluster, owner: Any, value: object) -
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty home folder, beside an empty working directory."""
+    """An empty home directory, with a separate empty directory as the working directory."""
     for name in ("home", "work"):
         (tmp_path / name).mkdir()
     for variable in ("HOME", "USERPROFILE"):
@@ -197,7 +197,7 @@ def test_parameter_accepts_every_form_and_is_named_in_errors(parameter: Paramete
     async def main(cluster: sl.Cluster) -> None:
         topic = cluster.create_topic("t", num_partitions=2)
         owner = OWNERS[parameter.owner](cluster)
-        # In SQL, another object is a table with that name.
+        # `sql()` and `view()` would treat an arbitrary object as a table named `partitions`.
         wrong = ["one"] if parameter.function in ("sql", "view") and parameter.name == "partitions" else object()
         with pytest.raises(
             TypeError, match=f"^(an item of )?{parameter.name} is (object|'one'): it must be {expected_type}"
@@ -211,7 +211,7 @@ def test_parameter_accepts_every_form_and_is_named_in_errors(parameter: Paramete
                 elif isinstance(result, sl.Cluster):
                     result.close()
             except (sl.KafkaError, TimeoutError, FileNotFoundError) as error:
-                # The cluster may refuse the request itself, such as the second deletion of a topic.
+                # The cluster may reject the request itself, for example when a topic is deleted twice.
                 assert "~" not in str(error)  # noqa: PT017
 
     with sl.Cluster(clock="manual" if parameter.owner == "Clock" else "system") as cluster:

@@ -1,4 +1,4 @@
-"""Tests of the producer and the admin client for asyncio, in asyncio and uvloop, with cancelled waits."""
+"""Tests of the async producer and admin client under asyncio and uvloop, including cancellation."""
 
 import asyncio
 import contextlib
@@ -205,7 +205,7 @@ def test_delivery_failure_is_raised_when_awaited(cluster: sl.Cluster, topic: sl.
         sent = producer.send(topic.name, b"v")
         waiting = asyncio.gather(sent, return_exceptions=True)
         await producer.close(timeout=0)
-        # Closing sends the waiting record. Without enough time the delivery fails. The test accepts both.
+        # `close()` flushes the pending record, but may time out first. The test accepts either outcome.
         [result] = await waiting
         assert isinstance(result, (sl.RecordMetadata, sl.errors.ClosedError))
         assert isinstance(sent.exception(), (sl.errors.ClosedError, type(None)))
@@ -285,7 +285,7 @@ def test_async_admin_operations_are_awaitable(cluster: sl.Cluster, run: Run[Any]
 
 
 def test_blocking_and_async_classes_have_the_same_methods() -> None:
-    # These only raise an error that says what to write instead of confluent-kafka's call.
+    # These methods only raise an error that suggests the equivalent of the confluent-kafka call.
     advice = {sl.Producer: {"poll", "produce", "init_transactions"}}
     for sync_class, async_class in (
         (sl.Producer, sl.AsyncProducer),
@@ -384,7 +384,7 @@ def test_a_coroutine_that_is_not_awaited_causes_a_warning(cluster: sl.Cluster, t
         warnings.simplefilter("always")
         cluster.async_admin().delete_topic(topic.name)
         gc.collect()
-    # The collector may also find sockets of earlier tests.
+    # Garbage collection may also warn about sockets left by earlier tests.
     found = [str(warning.message) for warning in caught if warning.category is RuntimeWarning]
     assert found == ["coroutine 'AsyncAdmin.delete_topic' was never awaited"]
     assert topic.record_count == 0

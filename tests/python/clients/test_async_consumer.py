@@ -1,4 +1,4 @@
-"""Tests of the consumer for asyncio, in asyncio and uvloop, with concurrent calls and cancelled waits."""
+"""Tests of the async consumer under asyncio and uvloop, including concurrent calls and cancellation."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -13,14 +13,14 @@ Run = Callable[[Coroutine[Any, Any, T]], T]
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int) -> None:
-    """Send records with their numbers as values."""
+    """Send `count` records whose values are consecutive numbers."""
     with cluster.producer() as producer:
         for number in range(count):
             producer.send(topic.name, str(number))
 
 
 def numbers(messages: list[sl.Message]) -> list[int]:
-    """Return the numbers of records that `fill` sent."""
+    """Parse the values of messages sent by `fill`."""
     return [int(message.value or b"-1") for message in messages]
 
 

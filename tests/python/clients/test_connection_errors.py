@@ -1,4 +1,4 @@
-"""A client that cannot reach its cluster says why without waiting for a timeout, whatever it does first."""
+"""Any first call on a client that cannot connect reports the cause without waiting for a timeout."""
 
 import http.server
 import re
@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 
-# A call that waited for one of these timeouts would outlast the timeout of the test.
+# A call that waited for any of these timeouts would exceed the test's own timeout.
 HOUR = 3600
 LONG_TIMEOUTS = dict.fromkeys(["default_api_timeout_ms", "max_block_ms", "delivery_timeout_ms"], HOUR * 1000)
 
@@ -35,7 +35,7 @@ CALLS: dict[str, Callable[[sl.Client], Any]] = {
 
 
 class Web(http.server.BaseHTTPRequestHandler):
-    """Answers like a web server to whatever it reads."""
+    """An HTTP server that responds to any input with 400 Bad Request."""
 
     def handle(self) -> None:
         self.rfile.read(8)
@@ -44,7 +44,7 @@ class Web(http.server.BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[dict[str, str]]:
-    """The addresses of a cluster with a login, of one with TLS, of an open one, and of a web server."""
+    """The addresses of a SASL cluster, a TLS cluster, a plaintext cluster and an HTTP server."""
     web = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Web)
     threading.Thread(target=web.serve_forever, daemon=True).start()
     with sl.Cluster(users={"app": "secret"}) as login, sl.Cluster(tls=True) as tls, sl.Cluster() as plain:

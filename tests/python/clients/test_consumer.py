@@ -14,7 +14,7 @@ EARLY = {"auto_offset_reset": "earliest"}
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int, start: int = 0) -> None:
-    """Send consecutive numbers from `start` on, with timestamps one millisecond apart."""
+    """Send consecutive numbers starting at `start`, with timestamps one millisecond apart."""
     with cluster.producer() as producer:
         for number in range(start, start + count):
             producer.send(topic.name, str(number), partition=0, timestamp=1_000_000 + number)
@@ -25,7 +25,7 @@ def numbers(messages: list[sl.Message]) -> list[int]:
 
 
 def take(consumer: sl.Consumer, count: int) -> list[sl.Message]:
-    """Poll until this number of messages was returned."""
+    """Poll until at least `count` messages have been returned."""
     messages: list[sl.Message] = []
     until(f"{count} messages have arrived", lambda: len(messages) >= count or messages.extend(consumer.poll(timeout=1)))
     return messages

@@ -1,4 +1,4 @@
-"""Tests of consumers whose partitions the broker assigns (`group_protocol="consumer"`)."""
+"""Tests of consumers that use server-side partition assignment (`group_protocol="consumer"`)."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def numbers(cluster: sl.Cluster, topic: sl.Topic) -> sl.Topic:
 
 
 def member(cluster: sl.Cluster, numbers: sl.Topic) -> sl.Consumer:
-    """Return a member of the group that has the name of the topic."""
+    """Return a consumer in the group that is named after the topic."""
     return cluster.consumer(
         numbers.name, group_id=numbers.name, group_protocol="consumer", auto_offset_reset="earliest"
     )

@@ -1,4 +1,4 @@
-"""`doctor` says why a client reads or writes nothing."""
+"""`doctor` diagnoses why a client cannot read or write."""
 
 import logging
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from support.waiting import until
 
 
 def codes(diagnosis: Diagnosis) -> list[str]:
-    """Return the codes of the findings that are not fine."""
+    """Return the codes of findings whose severity is not `fine`."""
     return [finding.code for finding in diagnosis.findings if finding.severity != "fine"]
 
 
@@ -90,7 +90,7 @@ def test_a_consumer_that_receives_nothing_logs_the_reason(caplog: pytest.LogCapt
         late = cluster.consumer("t")
         assert [message.value for message in reader.poll(timeout=20)] == [b"old"]
         until("the reason is logged", lambda: late.poll(timeout=0.1) or reader.poll(timeout=0.1) or caplog.records)
-        # It still reads, and says it once.
+        # The consumer keeps reading, and logs the warning only once.
         producer.send("t", "new").result()
         for consumer in (late, reader):
             assert [message.value for message in consumer.poll(timeout=20)] == [b"new"]

@@ -1,4 +1,4 @@
-"""Kafka's errors as exceptions."""
+"""Kafka error codes as Python exceptions."""
 
 import pickle
 import re

@@ -1,4 +1,4 @@
-"""A group commits the position of each partition that it reads, so a restart skips nothing in a quiet one."""
+"""A group commits a position for every assigned partition, so a restart skips no records in an idle partition."""
 
 import subprocess
 import sys

@@ -1,7 +1,7 @@
-"""Many rounds of unfinished work: afterwards the process uses no more than after the first third.
+"""Leak tests: after many rounds of abandoned work, resource usage is no higher than after the first third.
 
-The rounds run in a process of their own, because other tests would disturb the measurement. `make test` runs all kinds
-of work in one process. `make soak` also runs each kind alone, which shows the kind that leaks.
+The rounds run in a subprocess, because other tests would skew the measurements. `make test` runs all workloads in one
+process. `make soak` also runs each workload alone, to identify which one leaks.
 """
 
 import subprocess
@@ -186,7 +186,7 @@ WAYS = {
 
 
 def check(rounds: int, *ways: str) -> None:
-    """Run these kinds of work in each round, and fail if the process has grown."""
+    """Run the given workloads in each round, and fail if the process's resource usage grows."""
     work = textwrap.indent("".join(map(textwrap.dedent, ways)), "    ")
     script = textwrap.dedent(BEGIN) + work + textwrap.dedent(END)
     done = subprocess.run(

@@ -1,4 +1,4 @@
-"""Tests of consumers that their group removes, or that leave it during a rebalance."""
+"""Tests of consumers that are removed from their group, or that leave it during a rebalance."""
 
 from collections.abc import Callable
 from typing import Any
@@ -46,7 +46,7 @@ def test_consumer_closed_during_rebalance_leaves_group(cluster: sl.Cluster, new_
     with cluster.consumer(topic.name, group_id=topic.name, heartbeat_interval_ms=50) as staying:
         until("it has both partitions", lambda: staying.poll(timeout=0.01) or len(staying.assignment()) == 2)
         with cluster.consumer(topic.name, group_id=topic.name) as leaving:
-            # It waits for the other consumer, which does not poll meanwhile.
+            # The join blocks on the other consumer, which is not polling.
             leaving.poll(timeout=0.1)
         assert len(cluster.group(topic.name).describe().members) == 1
         until("it has both partitions again", lambda: staying.poll(timeout=0.01) or len(staying.assignment()) == 2)

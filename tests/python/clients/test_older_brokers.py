@@ -1,4 +1,4 @@
-"""Clients work around the APIs that an older Kafka release lacks, or name the release that they need."""
+"""Clients work around APIs that an older Kafka release lacks, or report the release that they require."""
 
 from collections.abc import Iterator
 

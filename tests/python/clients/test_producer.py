@@ -1,4 +1,4 @@
-"""Tests of the producer: accepted and refused records, and their results."""
+"""Tests of the producer: accepted and rejected records, and delivery results."""
 
 import asyncio
 import contextlib
@@ -62,7 +62,7 @@ MOMENTS: list[Any] = [
     datetime(2013, 1, 1, 5, 0, tzinfo=timezone(timedelta(hours=-5))),
     "2013-01-01T10:00:00Z",
     "2013-01-01T05:00-05:00",
-    # Values without a zone are in UTC, whatever their type.
+    # Values without a time zone are interpreted as UTC, regardless of their type.
     TEN,
     "2013-01-01T10:00",
     "2013-01-01 10:00:00.0009",
@@ -105,7 +105,7 @@ def test_all_timestamp_types_convert_to_same_instant(cluster: sl.Cluster, topic:
             assert found.offset == 0
             consumer.seek_to_timestamp(moment)
             assert consumer.position(partition) == 0
-    # The record of midnight is between the others.
+    # The record with the midnight timestamp sits between the others in the log.
     assert topic.scan(end=TEN).count() == 1
     assert topic.scan(start=TEN).count() == len(MOMENTS) + 1
 
@@ -249,7 +249,7 @@ def test_an_awaited_failure_is_raised(cluster: sl.Cluster, topic: sl.Topic) -> N
     async def wait(sent: sl.Delivery) -> sl.RecordMetadata:
         return await sent
 
-    # Closing sends the waiting record. Without enough time the delivery fails. The test accepts both.
+    # `close()` flushes the pending record, but may time out first. The test accepts either outcome.
     with contextlib.suppress(sl.errors.ClosedError):
         asyncio.run(asyncio.wait_for(send(), 30))
 

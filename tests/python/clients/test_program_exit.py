@@ -1,4 +1,4 @@
-"""However a program ends, nothing is committed that it has not finished, and nothing that it has sent is dropped."""
+"""However a program exits, it commits no unprocessed messages and drops no sent records."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,8 @@ ORDERLY = ["close", "block", "client block", "exit"]
 IN_WORK = ["exception", "block exception", "client exception", "finally", "Ctrl-C", "block Ctrl-C"]
 SIGNALS = ["handler closes", "handler exits", "thread closes"]
 IDLE = ["idle handler closes", "idle handler closes client", "idle thread closes", "idle Ctrl-C"]
-# The client, the end, and the offset that the group has afterwards. Offset 3 is in work; a poll returns two messages.
+# Cases of (client, exit mode, expected committed offset). Interruptions happen while offset 3 is being processed, and
+# each poll returns two messages.
 READERS = [
     *[("consumer", end, 10) for end in [*ORDERLY, "unsubscribe", *IDLE]],
     *[("consumer", end, 3) for end in IN_WORK + SIGNALS],
@@ -65,7 +66,7 @@ def run(cluster: sl.Cluster, client: str, end: str, topic: sl.Topic) -> subproce
 
 
 def committed(cluster: sl.Cluster, topic: sl.Topic) -> int:
-    """Return the offset of the group that is named like the topic; 0 without one."""
+    """Return the committed offset of the group named after the topic, or 0 if there is none."""
     offsets = cluster.admin().list_offsets(topic.name)
     return sum(offset.offset for offset in offsets.values())
 

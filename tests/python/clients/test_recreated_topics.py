@@ -1,4 +1,4 @@
-"""An offset is committed only to the topic that it was read from, not to a later topic with the same name."""
+"""An offset is committed only to the topic it was read from, never to a recreated topic with the same name."""
 
 import contextlib
 from collections.abc import Callable
@@ -29,7 +29,7 @@ def recreate(cluster: sl.Cluster, name: str) -> None:
 
 
 def skipped(cluster: sl.Cluster, name: str) -> int:
-    """Return how many records the next member of the group would leave out."""
+    """Return how many records the group's next consumer would skip."""
     return sum(committed.offset for committed in cluster.admin().list_offsets(name).values())
 
 

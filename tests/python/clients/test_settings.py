@@ -1,4 +1,4 @@
-"""Settings that people bring: the dict of another client, a company's file, and what each becomes."""
+"""Configs written for other Kafka clients, passed as dicts or as properties files."""
 
 import datetime
 import subprocess
@@ -26,7 +26,7 @@ def secure() -> Iterator[sl.Cluster]:
 
 
 def properties(config: dict[str, Any]) -> str:
-    """Write a dict as a properties file."""
+    """Serialize a dict in Java properties format."""
     escaped = (f"{key}={str(value).replace(chr(92), chr(92) * 2)}" for key, value in config.items())
     return "\n".join(line.replace("\n", "\\n\\\n") for line in escaped) + "\n"
 
@@ -40,7 +40,7 @@ def test_config_dict_in_every_client_style_connects(secure: sl.Cluster, style: A
         assert [message.value for message in consumer.poll(timeout=30)] == [b"EWR"]
 
 
-# One dict for all clients, as teams hand it around: with keys of each kind, and for other programs.
+# A single dict shared by all of a team's clients, mixing producer, consumer and common keys.
 SHARED = {
     "group.id": "readers",
     "auto.offset.reset": "smallest",

@@ -1,4 +1,4 @@
-"""Tests of events in the life of a process: Ctrl-C, forks, and exits while threads wait."""
+"""Tests of process lifecycle events: Ctrl-C, forks, and exiting while threads are blocked."""
 
 import contextlib
 import os
@@ -21,7 +21,7 @@ def run(script: str, *arguments: str, timeout: float = 60) -> subprocess.Complet
 
 
 def interrupted(script: str) -> tuple[int, str]:
-    """Run a script, and press Ctrl-C when it reports that it waits."""
+    """Run a script, and send SIGINT once it reports that it is waiting."""
     command: Sequence[str] = [sys.executable, "-u", "-c", textwrap.dedent(script)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
@@ -31,7 +31,7 @@ def interrupted(script: str) -> tuple[int, str]:
             rest, _ = process.communicate(timeout=30)
         finally:
             process.kill()
-    # A client that reaches no broker warns of it after a while, which a slow machine reaches before it exits.
+    # Ignore the warning about unreachable brokers, which the client may log before exiting on a slow machine.
     lines = (first + rest).splitlines(keepends=True)
     return process.returncode, "".join(line for line in lines if not line.startswith("no connection to"))
 
@@ -176,7 +176,7 @@ def test_queued_records_do_not_block_the_exit_of_the_interpreter() -> None:
         assert process.stdout is not None
         ending = process.stdout.readline().strip()
         try:
-            # On a slow machine the broker may have ended by then. The same results are expected.
+            # On a slow machine the broker may already have stopped. The expected result is the same.
             with sl.connect(ending) as client, contextlib.suppress(TimeoutError, ConnectionError):
                 client.create_topic("late")
             _, errors = process.communicate(timeout=60)
@@ -394,7 +394,10 @@ def test_blocking_poll_releases_the_gil(cluster: sl.Cluster, topic: sl.Topic) ->
 
 
 def test_garbage_collection_during_connect_does_not_deadlock() -> None:
-    """Each call is interrupted at another allocation. Freeing a `local` takes the same lock as starting a thread."""
+    """Trigger garbage collection at a different allocation in each round.
+
+    Freeing a `threading.local` takes the same lock as starting a thread.
+    """
     done = run("""
         import gc, threading, strandline as sl
 
@@ -423,7 +426,10 @@ def test_garbage_collection_during_connect_does_not_deadlock() -> None:
 
 
 def test_gc_callback_can_reenter_an_object_during_a_call() -> None:
-    """A call that held a lock then would also block all threads, if the collector passed the GIL to one of them."""
+    """Check that calls hold no lock while the garbage collector runs.
+
+    A held lock would also block every thread if the collector handed the GIL to another caller.
+    """
     done = run("""
         import asyncio, contextlib, gc, strandline as sl
 

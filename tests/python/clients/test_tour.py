@@ -32,7 +32,7 @@ SCHEMA = pa.schema({"item": pa.string(), "amount": pa.int64()})
 
 @dataclass
 class Site:
-    """A cluster with three orders in the input topic. `client` is under test, and `owner` prepares and verifies."""
+    """A cluster with three orders in the input topic. `client` is under test, and `owner` does setup and checks."""
 
     client: sl.Client
     owner: sl.Client | sl.Cluster
@@ -69,7 +69,7 @@ SCENARIOS: dict[Scenario, tuple[str, ...]] = {}
 
 
 def uses(*features: str) -> Callable[[Scenario], Scenario]:
-    """Register a scenario with the rows of the table that apply to it."""
+    """Register a scenario, along with the features from the manual's table that it uses."""
 
     def register(scenario: Scenario) -> Scenario:
         SCENARIOS[scenario] = features

@@ -1,4 +1,4 @@
-"""Transactions of the library's own producers: what readers see, what a restart repeats, and what the errors say."""
+"""Transactions with Strandline's own producers: visibility to readers, restarts and error messages."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 def committed(cluster: sl.Cluster, topic: str) -> list[bytes | None]:
-    """Return the values that a consumer of committed records gets."""
+    """Return the values that a `read_committed` consumer receives."""
     with cluster.consumer(topic, **COMMITTED) as consumer:
         return sorted((message.value for message in consumer), key=str)
 
@@ -82,7 +82,7 @@ def test_restarted_application_processes_each_message_exactly_once(cluster: sl.C
         pass
 
     def work(until: int | None) -> None:
-        """Copy orders in transactions of three, and die within one."""
+        """Copy orders in transactions of up to three, and raise `Killed` mid-transaction after `until` orders."""
         options: dict[str, Any] = {"auto_offset_reset": "earliest", "enable_auto_commit": False}
         with (
             cluster.producer(transactional_id="copy") as producer,

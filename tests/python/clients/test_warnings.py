@@ -1,4 +1,4 @@
-"""A client that has to wait logs the reason, and its final error names the same reason."""
+"""A blocked client logs why it is waiting, and reports the same cause in its final error."""
 
 import asyncio
 import logging
@@ -16,12 +16,12 @@ import strandline as sl
 from support.brokers import free_port
 from support.waiting import until
 
-# A call that waited for this timeout would outlast the timeout of the test.
+# A call that waited for this timeout would exceed the test's own timeout.
 HOUR_MS = 3_600_000
 
 
 class Log(logging.Handler):
-    """The log of strandline. A test can wait for a line."""
+    """A handler that captures Strandline's log, so that a test can wait for a line."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -34,7 +34,7 @@ class Log(logging.Handler):
             self._changed.notify_all()
 
     def wait_for(self, pattern: str) -> str:
-        """Return the first line that matches."""
+        """Wait for a line that matches `pattern`, and return the first such line."""
 
         def found() -> str | None:
             return next((line for line in self._lines if re.search(pattern, line)), None)
@@ -52,7 +52,7 @@ class Log(logging.Handler):
 
 @pytest.fixture
 def log(caplog: pytest.LogCaptureFixture) -> Iterator[Log]:
-    """Starts after `caplog` has drained the lines of earlier tests."""
+    """Capture Strandline's log, starting after `caplog` has drained lines left by earlier tests."""
     handler = Log()
     logging.getLogger("strandline").addHandler(handler)
     yield handler
@@ -171,7 +171,7 @@ def test_rebalance_after_topic_deletion_does_not_block_poll(strict: sl.Cluster) 
 
 @pytest.fixture
 def small(new_topic: Callable[..., sl.Topic]) -> sl.Topic:
-    """A topic that refuses records of more than a few bytes."""
+    """A topic that rejects record batches larger than 100 bytes."""
     return new_topic(max_message_bytes=100)
 
 

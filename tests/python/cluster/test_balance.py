@@ -1,4 +1,4 @@
-"""Clusters that grow and shrink: balance, drain, cordons, and brokers that are added and removed."""
+"""Growing and shrinking clusters: balancing, draining, cordoning, and adding and removing brokers."""
 
 import asyncio
 import json
@@ -22,7 +22,7 @@ from support.soak import TIMES
 from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
-# At this rate a move of the records here does not end.
+# A throttle so low (in bytes per second) that reassignments in these tests never finish.
 CRAWL = 1
 
 
@@ -145,7 +145,7 @@ def test_drain_matches_its_dry_run_while_other_nodes_are_down(seed: int) -> None
     with sl.Cluster(brokers=6, config={"controller.quorum.auto.join.enable": True}) as cluster:
         topic, admin = filled(cluster, partitions=6, factor=3), cluster.admin()
         until("all nodes vote", lambda: len(quorum(cluster)[0]) == 6)
-        # Of the two nodes that leave, one is down. So is one that stays.
+        # Stop one of the two nodes being drained, and one of the nodes that stay.
         *leaving, other = rng.sample(range(6), 3)
         for node in (leaving[1], other):
             cluster.broker(node).stop()
@@ -267,7 +267,7 @@ def test_data_dir_reopens_after_all_original_brokers_are_replaced(tmp_path: Path
 @pytest.mark.parametrize(("had", "wrong"), [(3, [1, 2]), (1, [3])])
 def test_data_dir_is_rejected_with_wrong_broker_count(tmp_path: Path, had: int, wrong: list[int]) -> None:
     with sl.Cluster(tmp_path, brokers=had) as cluster:
-        # The folder of its partition has the name of a broker's.
+        # This topic's partition directory, `broker-0`, has the same name as a broker's directory.
         cluster.create_topic("broker")
     files = sorted(tmp_path.rglob("*"))
     for count in wrong:
@@ -325,7 +325,7 @@ def test_a_single_broker_cannot_grow(cluster: sl.Cluster) -> None:
 
 
 class Traffic:
-    """A producer and a member of a group that run until the end of a `with` block."""
+    """A producer and a group consumer that run in the background for the duration of a `with` block."""
 
     def __init__(self, cluster: sl.Cluster) -> None:
         self.sent, self.read, self.errors = 0, list[tuple[int, int]](), list[Exception]()
@@ -353,7 +353,7 @@ class Traffic:
                     self.read.append((message.partition, int(message.value or b"")))
 
     def flows(self) -> None:
-        """Wait until more records were written and read."""
+        """Wait until more records have been produced and consumed."""
         goal = self.sent + 150
         until("records flow", lambda: self.errors or len(self.read) >= goal)
 

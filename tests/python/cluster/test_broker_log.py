@@ -59,7 +59,7 @@ def test_a_blocked_log_handler_does_not_block_the_broker(monkeypatch: pytest.Mon
         return released.wait(60)
 
     with sl.Cluster() as cluster, cluster.producer() as producer:
-        # Each lost partition is logged, which makes more lines than the runtime has threads.
+        # Each lost partition logs a line. Use enough partitions that the lines outnumber the runtime's threads.
         cluster.create_topic("lost", 80)
         for partition in range(80):
             producer.send("lost", "tea", partition=partition)

@@ -25,7 +25,7 @@ class SingleRole(Ours):
 
 
 class WithControllerListener(SingleRole):
-    """A broker of this kind has its metadata pushed to it."""
+    """A broker that also has a controller listener, so the controller pushes metadata to it."""
 
     def listeners(self, votes: bool) -> list[str]:
         return super().listeners(votes) if votes else Ours.listeners(self, votes)

@@ -1,4 +1,4 @@
-"""Tests of clusters with several brokers, in this process and in processes of their own, with injected faults."""
+"""Tests of multi-broker clusters with injected faults, under both thread and process isolation."""
 
 from pathlib import Path
 from typing import Literal, TypeAlias
@@ -12,7 +12,7 @@ Isolation: TypeAlias = Literal["thread", "process"]
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[int]:
-    """Return all values of a topic with one partition."""
+    """Return all values in a single-partition topic."""
     consumer = cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True)
     return [int(message.value or b"") for message in consumer]
 
@@ -37,7 +37,7 @@ def test_topic_is_replicated_to_three_brokers(three: sl.Cluster) -> None:
     assert sorted(partition.replicas) == sorted(partition.isr) == [0, 1, 2]
     assert len(three.admin().describe_cluster().brokers) == 3
     assert values(three, "t") == list(range(10))
-    # In this process, a scan reads the leader's own log, without a socket.
+    # With in-process brokers, a scan reads the leader's log directly instead of through a socket.
     assert three.topic("t").scan().count() == 10
 
 
@@ -85,7 +85,7 @@ def test_group_keeps_committed_offsets_when_coordinator_is_killed(three: sl.Clus
             break
     consumer.commit(message)
     consumer.close()
-    # One of them is the coordinator of the group.
+    # Kill each broker in turn, because one of them is the group coordinator.
     for broker in three.brokers:
         broker.kill()
         with three.consumer("t", group_id="g", enable_auto_commit=False, stop_at_end=True) as again:
@@ -136,7 +136,7 @@ def test_records_after_expired_delivery_are_written_exactly_once(three: sl.Clust
         others = [producer.send("t", "2"), producer.send("t", "3")]
         with pytest.raises(sl.errors.RequestTimedOutError):
             first.result()
-        # The leader has all of them, but has not acknowledged any.
+        # The leader has appended all three records, but has not acknowledged any of them.
         follower.resume()
         assert [other.result().offset for other in others] == [2, 3]
     assert values(three, "t") == [0, 1, 2, 3]
@@ -150,11 +150,11 @@ def test_replication_survives_slow_lossy_and_one_way_links(three: sl.Cluster) ->
         three.network.delay(0.02)
         producer.send("t", "0").result()
         three.network.heal()
-        # The fetches of the follower arrive, but no response does. So it must leave the ISR, or writes would wait for
-        # it.
+        # The follower's fetch requests arrive, but the responses do not. The follower must leave the ISR, or writes
+        # would block on it.
         three.network.block(leader, follower)
         producer.send("t", "1").result()
-        # A broker that is started while links are cut is affected too.
+        # Network faults also apply to a broker that is started while they are active.
         three.brokers[follower].kill()
         three.network.drop(0.2)
         three.network.heal()

@@ -13,7 +13,7 @@ from support.soak import TIMES
 
 
 def strandline_threads() -> int:
-    """Return the number of strandline's threads in this process. The number of blocking threads varies."""
+    """Count this process's threads named `strandline*`. The total thread count varies with the blocking pool."""
     count = 0
     for task in Path("/proc/self/task").iterdir():
         with contextlib.suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""What a broker finds in its data dir after `kill -9`, after a clean stop, and beside another broker."""
+"""Broker startup after `kill -9`, after a clean shutdown, and while another broker holds the data directory."""
 
 import random
 import re
@@ -15,7 +15,7 @@ from support.load import Load, read_all
 
 @pytest.fixture
 def brokers(tmp_path: Path) -> Iterator[list[Serving]]:
-    """The brokers of a test. All of them are killed at its end."""
+    """A list of the test's brokers. Any that are still running are killed at teardown."""
     started: list[Serving] = []
     yield started
     for broker in started:
@@ -45,7 +45,7 @@ def test_second_broker_on_same_data_dir_fails_with_owner_pid(tmp_path: Path, bro
     # The first broker still works.
     create(broker, "tide")
     broker.kill()
-    # After the first broker has ended, the data dir can be used again.
+    # Once the first broker has exited, the data directory can be reused.
     third = Serving(tmp_path)
     brokers.append(third)
     assert third.stop() == 0

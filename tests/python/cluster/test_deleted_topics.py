@@ -1,4 +1,4 @@
-"""A topic is deleted while something else needs it: a broker that is down, a snapshot, a drain."""
+"""Deleting a topic while a broker is down, or during a snapshot or drain."""
 
 import os
 import subprocess

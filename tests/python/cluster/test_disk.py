@@ -1,4 +1,4 @@
-"""Tests of injected disk failures: the broker ends, the others continue, and no acknowledged record is lost."""
+"""Tests of injected disk failures: the broker shuts down, the others take over, and no acked record is lost."""
 
 import contextlib
 import json
@@ -14,7 +14,7 @@ Isolation: TypeAlias = Literal["thread", "process"]
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[int]:
-    """Return all values of a topic with one partition."""
+    """Return all values in a single-partition topic."""
     consumer = cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True)
     return [int(message.value or b"") for message in consumer]
 
@@ -67,7 +67,7 @@ def test_broker_with_full_disk_stays_up_while_others_accept_writes(three: sl.Clu
 
 
 def test_a_partial_write_is_truncated_and_the_log_stays_usable(three: sl.Cluster) -> None:
-    """Half of one write to the leader's log fails: the bytes after the last complete batch are no records."""
+    """Fail one write to the leader's log halfway, leaving a partial batch that must not be read as records."""
     three.create_topic("t", replication_factor=3, min_insync_replicas=2)
     victim = three.brokers[three.wait_leader("t")]
     with three.producer(acks="all") as producer:
@@ -75,7 +75,7 @@ def test_a_partial_write_is_truncated_and_the_log_stays_usable(three: sl.Cluster
         three.disk(victim.id).fail(files="t-0/*.log", times=1)
         producer.send("t", "1").result()
         victim.wait_down()
-        # The fault allowed only one failure.
+        # The fault fires only once, so the restart succeeds.
         victim.start()
         three.wait_healthy()
         producer.send("t", "2").result()
@@ -91,7 +91,7 @@ def test_cluster_survives_disk_failure_on_active_controller(three: sl.Cluster) -
     command = [sys.executable, "-m", "strandline", "cluster", "status", "--json", "-b", three.bootstrap_servers]
     controller = json.loads(subprocess.run(command, capture_output=True, text=True, check=True).stdout)["controller"]
     three.disk(controller).fail(files="__cluster_metadata-0/*")
-    # The request is refused, or the next controller executes it.
+    # The request either fails or is handled by the next controller.
     with contextlib.suppress(sl.errors.KafkaStorageError):
         three.create_topic("t", replication_factor=2)
     three.brokers[controller].wait_down()
@@ -107,7 +107,7 @@ def test_broker_shuts_down_on_read_failure_without_data_loss(three: sl.Cluster, 
     with three.producer(acks="all") as producer:
         for number in range(20):
             producer.send("t", str(number)).result()
-        # The data of a follower is only read after it becomes the leader or is restarted.
+        # A follower reads its log only after a restart or after becoming leader, so fail its writes too.
         three.disk(victim.id).fail(reads=True, writes=whose == "follower")
         assert values(three, "t") == list(range(20))
         if whose == "follower":

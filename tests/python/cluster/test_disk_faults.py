@@ -1,4 +1,4 @@
-"""With three replicas, no single fault on one disk loses, changes or hides a record, and the damaged node heals."""
+"""With three replicas, a single disk fault never loses, changes or hides a record, and the node repairs itself."""
 
 import shutil
 import time

@@ -1,4 +1,4 @@
-"""`/readyz/in-sync` holds back a rolling restart, and a restart that does not wait is reported if it loses records."""
+"""`/readyz/in-sync` gates rolling restarts, and data loss from restarts that ignore it is reported."""
 
 import os
 import shutil
@@ -60,7 +60,7 @@ class Deployment:
         admin.incremental_alter_configs([resource])[resource].result()
 
     def leave_broker_2_behind(self, **topic_config: bool) -> None:
-        """Stop broker 2, and write more to `orders` than its throttle lets it copy."""
+        """Stop broker 2, and write more to `orders` than its replication throttle allows it to fetch."""
         self.throttle_broker_2(1)
         with sl.connect(self.nodes[1].place.address) as client:
             client.create_topic("orders", 1, 2, follower_replication_throttled_replicas="*", **topic_config)
@@ -93,7 +93,8 @@ def test_probe_waits_for_isr_but_does_not_depend_on_other_nodes(deployment: Depl
     until("the probe names the partition", lambda: deployment.get(2) == (503, catching_up))
     assert deployment.get(2, "/readyz") == (200, f"ready\nwarning: {catching_up}")
 
-    # In an ordered cold start, broker 1 would not start before broker 2 is ready.
+    # The probe must pass while the leader is down: in an ordered cold start, broker 1 would not start until broker 2 is
+    # ready.
     deployment.nodes[1].stop()
     deployment.wait_in_sync(2)
     deployment.start(1)
@@ -163,10 +164,10 @@ def test_brokers_assign_producer_ids_while_the_controller_is_down(deployment: De
         assert fields.i16() == 0
         return fields.i64()
 
-    # Broker 1 uses up its first block. Broker 2 has not seen a producer yet.
+    # Exhaust broker 1's first block of producer IDs. Broker 2 has not assigned any IDs yet.
     ids = {new_id(1) for _ in range(1000)}
     with sl.connect(deployment.bootstrap) as client:
-        # The controller handles this change after any pending allocation.
+        # Act as a barrier: the controller handles this request after any pending producer ID allocation.
         client.create_topic("barrier")
     deployment.nodes[CONTROLLER].kill()
 

@@ -1,4 +1,4 @@
-"""A broker that starts after a crash begins a new leader epoch, also if it is alone."""
+"""A broker that restarts after a crash starts a new leader epoch, even in a single-broker cluster."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ def write(cluster: sl.Cluster, word: str, count: int) -> None:
 
 
 def read(consumer: ck.Consumer, last: str) -> dict[str, int | None]:
-    """Return the leader epoch of each record up to the value `last`."""
+    """Read until the value `last`, and return a map from each value to its leader epoch."""
     epochs: dict[str, int | None] = {}
     while last not in epochs:
         message = consumer.poll(60)
@@ -40,7 +40,7 @@ def test_consumer_detects_log_truncation_after_single_broker_crash(tmp_path: Pat
         assert set(read(consumer, "lost 4").values()) == {0}, "a clean stop begins no epoch"
         consumer.pause(consumer.assignment())
         broker.kill()
-        # The file is replaced, because this process may still map it.
+        # Replace the file instead of truncating it, because this process may still have it memory-mapped.
         kept = segment.read_bytes()[:size]
         segment.unlink()
         segment.write_bytes(kept)

@@ -1,4 +1,4 @@
-"""The metrics of a cluster as a table."""
+"""Tests of `Cluster.metrics()`, which returns metrics as a table."""
 
 import duckdb
 import pandas as pd
@@ -12,7 +12,7 @@ TOPIC, GROUP = "flights", 'billing "eu"'
 
 
 def fill(cluster: sl.Cluster, partitions: int = 1) -> None:
-    """Send three records to each partition; the group reads one of each."""
+    """Send three records to each partition, and commit offset 1 for the group."""
     cluster.create_topic(TOPIC, num_partitions=partitions, replication_factor=1)
     with cluster.producer(acks="all") as producer:
         for partition in range(partitions):
@@ -45,7 +45,7 @@ def test_metrics_cover_every_broker(three: sl.Cluster) -> None:
     sums = dict(frame.group_by("name").agg(pl.col("value").sum()).iter_rows())
     assert sums["kafka_controller_kafkacontroller_activecontrollercount"] == 1
     assert sums["kafka_brokers"] == 3
-    # The coordinator of the group finds the lag of partitions of which it has no replica.
+    # The group coordinator also reports lag for partitions that it does not replicate.
     lags = frame.filter(topic=TOPIC, consumergroup=GROUP)
     assert lags.filter(name="kafka_consumergroup_lag")["value"].to_list() == [2.0] * 6
     ages = lags.filter(name="kafka_consumergroup_lag_seconds")["value"].to_list()
@@ -56,7 +56,7 @@ def test_metrics_cover_every_broker(three: sl.Cluster) -> None:
 def test_isr_shrinks_and_expansions_are_counted(three: sl.Cluster) -> None:
     three.create_topic(TOPIC, replication_factor=3)
     with three.producer(acks="all") as producer:
-        # The record is on all replicas, and so the leader knows them.
+        # With `acks=all`, every replica fetches this record, so the leader has seen all of them.
         producer.send(TOPIC, value="0")
     follower = three.brokers[(three.wait_leader(TOPIC) + 1) % 3]
 

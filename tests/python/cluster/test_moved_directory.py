@@ -1,4 +1,4 @@
-"""A broker stops when its directory is moved, replaced or deleted, and its clients raise that cause."""
+"""A broker stops when its directory is moved, replaced or deleted, and its clients' errors report why."""
 
 import shutil
 import sys

@@ -1,4 +1,4 @@
-"""A node that returns with old or damaged files changes no data, and one that hangs delays no new client."""
+"""A node that rejoins with stale or corrupt files does not alter data, and a hung node does not delay new clients."""
 
 import os
 import socket
@@ -126,7 +126,7 @@ def test_voter_that_lost_committed_metadata_does_not_elect_stale_voter(tmp_path:
         os.truncate(segment, size)
         elections = sum(logged(broker, "is the active controller") for broker in (short, stale))
         starts = [pool.submit(broker.start) for broker in (short, stale)]
-        # Without the third voter, the two would elect a leader in a fraction of this time.
+        # If these two voters could elect a leader without the third, they would do so well within this timeout.
         assert not wait(starts, timeout=2).done
         assert sum(logged(broker, "is the active controller") for broker in (short, stale)) <= elections
         good.start()
@@ -145,7 +145,7 @@ def test_unresponsive_bootstrap_server_does_not_block_producer() -> None:
         cluster.create_topic("orders")
         silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         servers = f"127.0.0.1:{silent.getsockname()[1]},{cluster.bootstrap_servers}"
-        # Each producer begins with a random server.
+        # Each producer tries a random bootstrap server first.
         producers = [stack.enter_context(sl.Producer(bootstrap_servers=servers)) for _ in range(10)]
         for delivery in [producer.send("orders", "1") for producer in producers]:
             delivery.result(20)

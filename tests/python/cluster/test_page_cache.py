@@ -1,4 +1,4 @@
-"""A broker keeps only the last of what it has written in the page cache, and no reader notices."""
+"""A broker keeps only recently written data in the page cache, and eviction does not affect readers."""
 
 import ctypes
 import mmap
@@ -18,7 +18,7 @@ MIB = 1 << 20
 
 
 def cached_mib(path: Path) -> list[bool]:
-    """Return for each MiB of a file whether its first page is in the page cache."""
+    """Return, for each MiB of a file, whether its first page is in the page cache."""
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) as mapped:
         pages = (ctypes.c_ubyte * (len(mapped) // mmap.PAGESIZE + 1))()
         assert ctypes.CDLL(None).mincore(ctypes.byref(ctypes.c_char.from_buffer(mapped)), len(mapped), pages) == 0
@@ -38,7 +38,7 @@ def test_pages_beyond_the_budget_are_dropped(tmp_path: Path) -> None:
         pytest.skip("this file system is in memory")
     values = [bytes([number]) * (MIB // 2) for number in range(64)]
     with sl.Cluster(tmp_path / "data", log_page_cache_bytes="8MiB") as cluster, cluster.producer() as producer:
-        # The system drops only pages that are on the disk.
+        # The kernel evicts only pages that have been written to disk.
         unread, read = (cluster.create_topic(name, config={"flush.messages": 1}) for name in ("unread", "read"))
         producer.send(read, values[0]).result()
         held = pa.table(read.scan())
@@ -47,7 +47,7 @@ def test_pages_beyond_the_budget_are_dropped(tmp_path: Path) -> None:
                 producer.send(topic, value).result()
         [segment] = (tmp_path / "data").rglob("unread-0/*.log")
         until("the first pages are dropped", lambda: not any(cached_mib(segment)[:22]))
-        # The system drops pages by itself too, and drops large ones only as a whole.
+        # The kernel also evicts pages on its own, and evicts large pages only as a whole, so the check is loose.
         assert any(cached_mib(segment)[24:])
         assert held["value"].to_pylist() == values[:1]
         assert unread.scan().to_pyarrow()["value"].to_pylist() == values
@@ -67,7 +67,7 @@ def test_follower_caches_only_recent_pages_and_serves_all_after_failover(tmp_pat
             return sorted(sum(cached_mib(segment)[part]) for segment in segments)
 
         until("both followers have dropped their first pages", lambda: cached(slice(6))[:2] == [0, 0])
-        # The system drops pages by itself too, so the exact numbers are not known.
+        # The kernel also evicts pages on its own, so the exact counts are unpredictable.
         assert cached(slice(6))[2] > 0, "the leader keeps its pages"
         assert min(cached(slice(8, 40))) > 0
         cluster.brokers[cluster.wait_leader("t")].stop()

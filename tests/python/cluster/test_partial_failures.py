@@ -1,4 +1,4 @@
-"""Brokers that are cut off, have a slow or hung disk, or have a wrong clock."""
+"""Brokers with a network partition, a slow or hung disk, or a skewed clock."""
 
 import os
 import time
@@ -59,7 +59,7 @@ def test_last_surviving_broker_serves_reads_and_unreplicated_writes() -> None:
         survivor = cluster.wait_leader("replicated")
         address = cluster.bootstrap_servers.split(",")[survivor]
         create(address, "unreplicated", [survivor])
-        # librdkafka looks up its coordinator, and creating the offsets topic for that needs a controller.
+        # Create the offsets topic while there is still a controller, because librdkafka looks up its coordinator.
         wire.ask(address, wire.request(FIND_COORDINATOR, 0, wire.string("unused")))
         cluster.wait_healthy()
         assert write(address, "replicated", -1) == 0
@@ -92,11 +92,11 @@ def test_paused_leader_rejects_queued_writes_after_resuming() -> None:
         with wire.Connection(cluster.bootstrap_servers.split(",")[old]) as connection:
             cluster.network.partition({old}, {0, 1, 2} - {old})
             cluster.broker(old).pause()
-            # A follower counts as present for 3.5 s after its last fetch.
+            # A leader considers a follower alive for 3.5 s after its last fetch.
             followers_expire_at = time.monotonic() + 4
             cluster.wait_leader("orders", not_in={old})
             until("its followers have expired", lambda: time.monotonic() > followers_expire_at)
-            # A follower's fetch has waited too, and proves nothing.
+            # A follower fetch that was queued during the pause is stale, so it must not count as a sign of life.
             replica_id = wire.i32((old + 1) % 3)
             fetch = wire.request(wire.FETCH, 4, replica_id + 3 * wire.i32(0) + wire.i8(0) + wire.array([]))
             connection.send(fetch, produce_request("orders", 1))
@@ -161,7 +161,7 @@ def test_clock_skew_and_slow_disk_on_controller_are_reported(tmp_path: Path, har
         first, second, broker = nodes.all
         client = stack.enter_context(sl.connect(broker.place.address))
 
-        # One of the two is the active controller.
+        # Skew both controllers, because either one may be active.
         with hardware.fault("ahead", first.process.pid), hardware.fault("behind", second.process.pid):
             until("doctor names the first", lambda: "node 0 is 5.0 h ahead" in findings(client, "clock-differs"))
             until("doctor names the second", lambda: "node 1 is 5.0 h behind" in findings(client, "clock-differs"))
@@ -175,7 +175,7 @@ def test_clock_skew_and_slow_disk_on_controller_are_reported(tmp_path: Path, har
 
 def test_a_connection_that_is_stuck_on_a_hung_disk_is_closed(tmp_path: Path, hardware: FaultyHardware) -> None:
     with ExitStack() as stack:
-        # The only voter cannot record its own fencing.
+        # Use a single voter, which cannot write its own fencing record while its disk hangs.
         nodes = Nodes(tmp_path, places=on_loopback(2), voters=[0])
         stack.callback(nodes.kill)
         leader = nodes.all[0]
@@ -204,7 +204,7 @@ def test_a_hung_disk_blocks_neither_readiness_nor_metrics(tmp_path: Path, hardwa
     with ExitStack() as stack:
         nodes = Nodes(tmp_path, kind=WithHttp, places=on_loopback(1))
         stack.callback(nodes.kill)
-        # More appends hang than the broker has threads. Each partition's second batch must create a segment.
+        # Block more appends than the broker has threads. Each partition's second batch has to roll a new segment.
         batch = wire.batch([wire.record(0, None, bytes(600_000))])
         count = 2 * (os.cpu_count() or 1)
         with sl.connect(nodes.bootstrap) as client:

@@ -1,4 +1,4 @@
-"""Tests of brokers in processes of their own: they always end with their parent, and leave nothing behind."""
+"""Tests of `isolation="process"`: broker processes always exit with their parent and leave nothing behind."""
 
 import contextlib
 import errno
@@ -17,7 +17,7 @@ import strandline as sl
 
 
 def wait_gone(pids: list[int]) -> None:
-    """Wait until none of these processes runs."""
+    """Wait until all of these processes have exited."""
     for pid in pids:
         try:
             process = os.pidfd_open(pid)
@@ -46,7 +46,7 @@ def test_each_broker_is_a_process() -> None:
         data_dir = cluster.data_dir
         assert sorted(path.name for path in data_dir.iterdir()) == ["broker-0", "broker-1", "broker-2"]
         ports = [int(server.rsplit(":")[1]) for server in cluster.bootstrap_servers.split(",")]
-    # After `close`, no broker process runs.
+    # All broker processes have exited after `close`.
     for pid in running:
         with pytest.raises(ProcessLookupError):
             os.kill(pid, 0)
@@ -71,7 +71,7 @@ def test_pause_and_resume_stop_and_continue_the_process() -> None:
 
 
 def state_of(pid: int) -> str:
-    """Return the state of a process, as one letter of Linux."""
+    """Return the one-letter process state from `/proc/PID/stat`."""
     return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
 
 
@@ -96,7 +96,7 @@ def test_an_unexpected_exit_of_a_broker_is_reported() -> None:
         pid = victim.pid
         assert pid is not None
         os.kill(pid, signal.SIGKILL)
-        # The broker was in sync and is not any more, because the others have noticed its end.
+        # The `acks=all` write below completes only after the other brokers remove the dead broker from the ISR.
         wait_gone([pid])
         with cluster.producer(acks="all") as producer:
             producer.send("t", "0").result()
@@ -135,7 +135,7 @@ ENDS = {
     "terminated": ("os.kill(os.getpid(), signal.SIGTERM)", -15),
     "without a word": ("os._exit(3)", 3),
     "at its end": ("sys.exit(4)", 4),
-    # The fork keeps the stdin of the brokers open, and survives its parent.
+    # The forked child keeps the brokers' stdin open, and outlives its parent.
     "forked": ("os.fork() and os.kill(os.getpid(), signal.SIGKILL); signal.pause()", -9),
     "from a thread that has ended": (textwrap.dedent(FROM_A_THREAD), -9),
 }
@@ -144,7 +144,7 @@ ENDS = {
 @pytest.mark.parametrize(("end", "code"), ENDS.values(), ids=ENDS.keys())
 def test_brokers_exit_with_their_parent(end: str, code: int) -> None:
     script = textwrap.dedent(PARENT) + end
-    # The parent runs in its own session, so that a fork can be killed with it.
+    # Run the parent in its own session, so that the cleanup can also kill its forked child.
     parent = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True, start_new_session=True)
     try:
         assert parent.stdout is not None

@@ -1,4 +1,4 @@
-"""Produce requests that arrive together share writes, and are answered as if each had come alone."""
+"""Produce requests that arrive together are coalesced into fewer writes, without changing their responses."""
 
 import random
 import sys
@@ -10,7 +10,7 @@ import pytest
 import strandline as sl
 from support import wire
 
-#: The version, the acks, and the batches with their partitions.
+#: A Produce request: the API version, `acks`, and a list of (partition, batch) pairs.
 Request = tuple[int, int, list[tuple[int, bytes]]]
 
 
@@ -27,7 +27,7 @@ def numbered(topic: str, count: int, acks: int) -> list[bytes]:
 
 
 def requests(chance: random.Random) -> list[Request]:
-    """Return mostly good requests, with repeats, gaps, broken batches, an unknown partition and late timestamps."""
+    """Generate mostly valid requests, plus duplicates, gaps, corrupt batches, bad partitions and time jumps."""
     now, sequences, sent, generated = int(time.time() * 1000) - 10**6, dict[tuple[int, int], int](), [], []
     faults = [{"crc": 1}, {"magic": 1}, {"attributes": 16}, {"sequence": 10**6}, {"producer_epoch": 0}]
     for _ in range(300):

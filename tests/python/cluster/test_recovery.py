@@ -1,4 +1,4 @@
-"""Three brokers keep their records and go on: after restarts, lost and slow disks, and links that fail one way."""
+"""Clusters keep their records and stay available through restarts, lost or slow disks, and one-way link failures."""
 
 import os
 import re
@@ -126,7 +126,7 @@ def test_losing_one_replicas_disk_or_log_does_not_truncate_the_others(tmp_path: 
         for count, (end, lose) in enumerate(rounds, 1):
             with cluster.producer(acks="all") as producer:
                 producer.send("orders", str(count))
-            # The broker that registers last would lead.
+            # Restart the victim last, because the last broker to register would otherwise become the leader.
             victim = cluster.brokers[cluster.wait_leader("orders")]
             concurrently(end, cluster.brokers)
             lose(tmp_path / f"broker-{victim.id}")
@@ -164,7 +164,7 @@ def test_last_broker_stops_cleanly_when_queue_state_cannot_be_stored(tmp_path: P
         queue = cluster.queue("orders", group_id="workers")
         assert queue.next(30) is not None
         last = cluster.brokers[cluster.wait_leader("orders")]
-        # The last stop releases the job, which must be stored with two replicas.
+        # Stopping the last broker releases the job, but storing that change requires two replicas.
         for broker in [*(broker for broker in cluster.brokers if broker.id != last.id), last]:
             broker.stop()
         assert last.exit_code == 0
@@ -186,11 +186,12 @@ def test_cluster_stays_available_when_controller_receives_no_traffic(tmp_path: P
 
 @pytest.fixture
 def switch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return a path: while it exists, each sync of broker processes takes 200 ms. While it is a folder, they hang.
+    """Return a path that controls fsync faults in broker processes.
 
-    Those of one process hang while the path with `-PID` exists.
+    If the path is a file, each sync takes 200 ms. If it is a directory, syncs hang. Creating the path with a `-PID`
+    suffix makes only that process's syncs hang.
     """
-    # Rust links with `cc`, so each machine that builds the wheel has it.
+    # Rust links with `cc`, so it is available on every machine that builds the wheel.
     switch, library = tmp_path / "slow", tmp_path / "slow.so"
     command = ["cc", "-shared", "-fPIC", f'-DSWITCH="{switch}"', "-x", "c", "-", "-o", str(library)]
     subprocess.run(command, input=SLOW_SYNCS, text=True, check=True)
@@ -253,7 +254,7 @@ def test_broker_with_hung_disk_is_fenced_until_disk_recovers(
 
 
 def send_batch(cluster: sl.Cluster, node: int, sequence: int) -> tuple[int, int]:
-    """Send a batch of an idempotent producer, and return its error code and offset."""
+    """Send a batch as an idempotent producer, and return the error code and offset."""
     batch = wire.batch([wire.record(0, None, b"%d" % sequence)], producer_id=7, producer_epoch=0, sequence=sequence)
     request = wire.request(wire.PRODUCE, 7, wire.produce("orders", batch))
     address = cluster.bootstrap_servers.split(",")[[broker.id for broker in cluster.brokers].index(node)]
@@ -298,7 +299,7 @@ def test_unknown_producer_gets_retriable_error_only_soon_after_election(
         [broker] = cluster.brokers
         broker.kill()
         broker.start()
-        # The log is opened only by the first batch.
+        # The log is opened lazily, by the first batch.
         cluster.clock.advance(elapsed)
         assert [send_batch(cluster, broker.id, 5)[0] for _ in errors] == errors
 
@@ -341,7 +342,7 @@ def test_replica_truncated_after_clean_stop_does_not_become_leader(tmp_path: Pat
         assert [write(cluster, sequence) for sequence in (0, 1)] == [0, 1]
         victim = cluster.brokers[cluster.wait_leader("orders")]
         first, second = others(cluster, victim.id)
-        # The victim remains the last leader, and returns before the other eligible replica.
+        # The victim stops last, so it is the last leader. It then restarts before the other eligible replica.
         for broker in (first, second, victim):
             broker.stop()
         segment = tmp_path / f"broker-{victim.id}" / "orders-0" / f"{0:020}.log"
@@ -392,7 +393,7 @@ def test_former_leader_deduplicates_retry_of_deleted_batch(tmp_path: Path, is_ki
         leader.start()
         assert write(cluster, 1) == 1
         cluster.wait_healthy()
-        # It is the first of the replicas, so it leads next.
+        # The former leader is first in the replica list, so it is elected next.
         cluster.brokers[cluster.wait_leader("orders")].stop()
         until("it leads again", lambda: cluster.wait_leader("orders") == leader.id)
         assert write(cluster, 0) == 0
@@ -446,7 +447,7 @@ def test_the_loss_of_committed_metadata_is_logged(tmp_path: Path) -> None:
         cluster.create_topic("lost", replication_factor=1)
         witness.stop()
         restored.kill()
-        # As in a copy of its data dir from the same run, which no node can notice.
+        # Simulate restoring an earlier copy of the data directory from the same run, which the node cannot detect.
         segment.with_name("committed-offset").unlink()
         os.truncate(segment, size)
         concurrently(sl.Broker.start, [restored, stale])

@@ -12,7 +12,7 @@ import strandline as sl
 
 @pytest.fixture(autouse=True)
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    # `log.dirs` is a comma-separated list.
+    # The name contains a comma on purpose, because `log.dirs` is a comma-separated list.
     project = tmp_path / "Smith, Ann"
     (project / "plots").mkdir(parents=True)
     monkeypatch.chdir(project)

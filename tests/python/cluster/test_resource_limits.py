@@ -1,4 +1,4 @@
-"""A broker's memory, maps, files and disk space follow its current activity, not the amount of stored data."""
+"""A broker's memory, mappings, open files and disk overhead scale with activity, not with stored data."""
 
 import os
 import resource
@@ -66,7 +66,7 @@ def test_the_request_budget_does_not_block_replication() -> None:
 def test_idle_log_releases_preallocated_space() -> None:
     with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
         cluster.create_topic("pictures", 1, config={"segment.bytes": 64 << 20})
-        # More than half a segment, so that the next one is preallocated too.
+        # Write more than half a segment, so that the next segment is preallocated too.
         for _ in range(40):
             producer.send("pictures", os.urandom(900_000)).result()
         directory = Path(cluster.data_dir, "pictures-0")
@@ -88,7 +88,7 @@ def test_the_recovery_point_advances_inside_an_active_segment(tmp_path: Path) ->
         cluster.brokers[0].kill()
         cluster.brokers[0].start()
         assert [message.value for message in cluster.consumer("pictures", start="earliest", stop_at_end=True)] == values
-        # Recovery removes a checkpoint that it cannot resume from.
+        # Recovery deletes a checkpoint that it cannot resume from, so the file's presence shows that it was usable.
         assert (tmp_path / "pictures-0" / "segment-checkpoint").exists()
 
 

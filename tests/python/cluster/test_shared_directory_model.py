@@ -1,4 +1,4 @@
-"""Processes share a directory while they exit, are killed, fork and change directory."""
+"""Model-based test of processes that share a data directory while they exit, crash, fork and call `chdir`."""
 
 import random
 import shutil
@@ -20,7 +20,7 @@ PROCESSES = 3
 
 
 class Model:
-    """The processes, and the records that the topic must contain or may contain."""
+    """Tracks the processes, the records that the topic must contain, and the records that it may contain."""
 
     def __init__(self, seed: int, root: Path, stack: ExitStack) -> None:
         self.random = random.Random(seed)
@@ -29,7 +29,7 @@ class Model:
         self.directory = root / "data"
         self.sent = 0
         self.acknowledged: set[str] = set()
-        # The records of a process that has ended stay here: they may or may not have been written.
+        # An exited process's records stay here permanently, because they may or may not have been written.
         self.in_flight: defaultdict[Sharer, set[str]] = defaultdict(set)
         self.start_all()
 
@@ -67,7 +67,7 @@ class Model:
         self.check(process.run("read()"))
 
     def end(self, process: Sharer) -> None:
-        """End a process while all have records in flight. The survivors must deliver theirs."""
+        """Terminate a process while all have records in flight. The survivors' records must still be delivered."""
         for sender in self.processes:
             self.send(sender)
         self.random.choice([process.exit, process.kill])()
@@ -95,7 +95,7 @@ class Model:
         self.read(process)
 
         def is_deleted() -> bool:
-            # The broker may add a file until its lock file is gone.
+            # Retry, because the broker may create new files until its lock file is deleted.
             shutil.rmtree(self.directory, ignore_errors=True)
             return not self.directory.exists()
 

@@ -1,4 +1,4 @@
-"""When the process that runs a shared directory's broker ends, the next client that needs the broker restarts it."""
+"""When the process hosting a shared directory's broker exits, the next client that needs the broker restarts it."""
 
 import asyncio
 import os
@@ -45,7 +45,7 @@ def test_clients_continue_at_the_same_address(tmp_path: Path, owner: Sharer, end
         scan = client.topic("events").scan()
         producer = client.producer()
         assert next(consumer).value == b"gull"
-        # The idle child must keep neither the lock, the port nor the open connections.
+        # The idle forked child must not keep the lock, the port or any connection open.
         owner.run("fork()")
         end(owner)
 
@@ -124,7 +124,7 @@ def test_a_failed_takeover_raises_for_unsent_records(tmp_path: Path, owner: Shar
 
 
 def test_every_process_finds_all_rows_of_a_time_range(tmp_path: Path, owner: Sharer) -> None:
-    # More than a remote client searches lies between the two matching rows.
+    # The two matching rows are further apart than a remote client's timestamp search would scan.
     times = [1_000, *[9_000] * 60, 1_000]
     table = pa.table({"at": pa.array(times, pa.timestamp("ms")), "value": [os.urandom(500_000)] * len(times)})
     with sl.open_cluster(tmp_path) as client, client.producer() as producer:

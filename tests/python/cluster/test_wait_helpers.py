@@ -1,4 +1,4 @@
-"""Tests of the methods that wait for a leader and for replicas in sync."""
+"""Tests of `wait_leader`, `wait_in_sync` and `wait_healthy`."""
 
 from concurrent.futures import ThreadPoolExecutor
 from typing import Literal
@@ -53,7 +53,7 @@ def test_wait_helpers_detect_faults_before_the_cluster_does() -> None:
         waiting.result()
         first_follower.pause()
         is_out_of_sync()
-        # Without a quorum, the two stay in the ISR.
+        # Without a controller quorum, the two killed followers cannot be removed from the ISR.
         second_follower.kill()
         first_follower.kill()
         is_out_of_sync()
@@ -62,7 +62,7 @@ def test_wait_helpers_detect_faults_before_the_cluster_does() -> None:
 def test_topic_creation_and_broker_stop_are_visible_on_every_broker() -> None:
     with sl.Cluster(brokers=3) as cluster:
         for number in range(20):
-            # There is no pause in between, and any of the three brokers may get the request.
+            # Describe the topic immediately. Any of the three brokers may receive the request.
             topic = cluster.create_topic(f"t-{number}", replication_factor=1)
             assert topic.describe().partitions[0].replicas
         gone = cluster.wait_leader("t-0")

@@ -1,8 +1,8 @@
-"""Runs a notebook like a kernel, but without one: `python notebook.py NOTEBOOK`.
+"""Run a notebook without a Jupyter kernel: `python notebook.py NOTEBOOK`.
 
-The cells run in order in one namespace. The value of the last expression of a cell is shown, unless a semicolon ends
-it. What IPython adds to Python (magics, shell escapes, top-level await) is not supported and fails. For each cell, a
-line of JSON is printed: its index and its output.
+Cells run in order in a shared namespace. The value of a cell's last expression is displayed unless the cell ends with a
+semicolon. IPython extensions (magics, shell escapes, top-level await) are not supported and raise an error. Each code
+cell prints one line of JSON with its index and output.
 """
 
 import ast
@@ -40,6 +40,6 @@ def main(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    # If a cell stands still, the test shows where.
+    # If a cell hangs, dump the stack traces and exit.
     faulthandler.dump_traceback_later(240, exit=True)
     main(Path(sys.argv[1]))

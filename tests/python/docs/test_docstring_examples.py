@@ -1,4 +1,4 @@
-"""The examples in the docstrings run, with clusters in this process, and print what they show."""
+"""Run the docstring examples as doctests, against in-process clusters."""
 
 import doctest
 import inspect
@@ -13,9 +13,9 @@ import strandline
 
 
 def documented() -> Iterator[tuple[str, str]]:
-    """Return every docstring of the package with an example, and its name."""
+    """Yield the qualified name and text of every docstring in the package that contains an example."""
     infos = pkgutil.walk_packages(strandline.__path__, "strandline.")
-    # The sources for Ray and Spark import their engines.
+    # Skip the Ray and Spark source modules, because they import Ray and Spark.
     names = [info.name for info in infos if not info.name.endswith(("__main__", "ray_source", "spark_source"))]
     modules = [strandline, *map(import_module, names)]
     seen: set[int] = set()
@@ -38,7 +38,8 @@ def documented() -> Iterator[tuple[str, str]]:
         yield from walk(module, module.__name__)
 
 
-# The properties of a class have another order in each process, and the workers of a run must agree on it.
+# Sort the examples, because class attributes are ordered differently in each process and all pytest-xdist workers must
+# collect tests in the same order.
 EXAMPLES = dict(sorted(documented()))
 
 

@@ -23,7 +23,7 @@ WITH_UNTYPED_LIBRARIES = {
     "python-client/switching-clients",
     "stream-processing/sql",
 }
-# The types of a package that one example uses, and that only users of Amazon MSK need.
+# Type stubs for a package that only one example imports, and that only Amazon MSK users need.
 SIGNER = """class MSKAuthTokenProvider:
     @staticmethod
     def generate_auth_token(region: str) -> tuple[str, int]: ...
@@ -53,7 +53,7 @@ def list_(item: DataType) -> DataType: ...
 
 
 def checked(tmp_path: Path) -> Path:
-    """Write the examples of each page as a module, and return the modules."""
+    """Write each page's examples as a module, and return the directory that contains the modules."""
     (tmp_path / "aws_msk_iam_sasl_signer.pyi").write_text(SIGNER)
     for page in PAGES:
         if code := "\n\n".join(block.text for block in blocks(page) if block.language == "python"):
@@ -75,7 +75,7 @@ def run(*command: str | Path, folder: Path) -> str:
 
 
 def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
-    # `make verify` checks the same libraries, so both use one cache.
+    # Share the mypy cache with `make verify`, which checks the same libraries.
     options = ["--strict", "--config-file", ROOT / "pyproject.toml", "--cache-dir", ROOT / ".mypy_cache"]
     reported = run("mypy", *options, ".", folder=checked(tmp_path))
     assert reported == ""
@@ -85,12 +85,12 @@ def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
 def test_examples_pass_pyright_strict(tmp_path: Path) -> None:
     config = {"typeCheckingMode": "strict", "reportMissingTypeStubs": False, "reportMissingModuleSource": False}
     (checked(tmp_path) / "pyrightconfig.json").write_text(json.dumps(config))
-    # pyarrow has no types, and pyright reports unknown types as errors. These stubs have only the types that the
-    # examples use; the complete ones are on PyPI, as pyarrow-stubs.
+    # pyarrow ships without type hints, and pyright reports unknown types as errors. These stubs cover only what the
+    # examples use. Complete stubs are available on PyPI as `pyarrow-stubs`.
     (tmp_path / "typings" / "pyarrow").mkdir(parents=True)
     (tmp_path / "typings" / "pyarrow" / "__init__.pyi").write_text(PYARROW)
     assert run("pyright", "--pythonpath", sys.executable, folder=tmp_path) == ""
-    # Checks that pyright does find a mistake.
+    # Verify that pyright does report type errors with this setup.
     (tmp_path / "wrong.py").write_text("import strandline as sl\n\nsl.Cluster().topic(3).scan(start=object())\n")
     reported = run("pyright", "--pythonpath", sys.executable, folder=tmp_path)
     assert {"3:20", "3:34"} <= set(re.findall(r"wrong\.py:(\d+:\d+) - error", reported)), reported

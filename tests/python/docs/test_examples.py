@@ -1,14 +1,14 @@
-"""The examples of the manual run in an empty folder, and print what their pages show.
+"""Run the manual's examples in an empty directory, and compare their output with the page.
 
-| block | what happens to it |
+| block | handling |
 |---|---|
 | `python` | the blocks of a page run as one program; if they define tests, they run under pytest |
-| `output` | it is what the block before it prints, or the line of pytest for a test that has passed |
-| `console` | each command runs after the program, and prints the lines below it, in which `...` stands for any text |
-| with a `title` | it is written to the file with that name |
-| `sh`, `text` and others | it does not run, because it needs Docker, other hosts or other tools |
+| `output` | expected output of the preceding block, or pytest's `PASSED` line for a test |
+| `console` | each command runs after the program and must print the lines below it; `...` matches any text |
+| with a `title` | written to a file with that name |
+| `sh`, `text` and others | not run, because they need Docker, other hosts or other tools |
 
-Only the ports differ from the pages. A Python block with a host in the domain `.example` does not run.
+Examples run as written, apart from their ports. Python blocks that mention a `.example` host are skipped.
 """
 
 import doctest
@@ -25,20 +25,20 @@ from support.brokers import free_port, read_line, strandline_binary, tail
 from support.manual import FENCE, PAGES, blocks, guides, name_of
 from support.postgres import for_examples
 
-# These pages have tests of their own: `test_explore.py`, `test_secure_cluster.py` and `test_operating_procedures.py`.
+# These pages are covered by `test_explore.py`, `test_secure_cluster.py` and `test_operating_procedures.py`.
 PROGRAMS_ELSEWHERE = {"testing/crash-testing"}
 COMMANDS_ELSEWHERE = {"deployment/replicated-clusters", "operations/cluster-maintenance"}
 # `test_operating_procedures.py` also runs the commands from this heading to the end of its page.
 SECTION_ELSEWHERE = "## Back up a secured cluster"
-# These commands connect to no cluster, or get its address in another way than by `-b`.
+# Commands that need no added `-b` option, because they do not connect or already have a cluster address.
 WITHOUT_BOOTSTRAP = r"strandline (init|restore|verify|run|doctor|console|serve) |--command-config|--data-dir| -b "
 
 
 class Ports:
-    """Replaces the ports of a page by free ones."""
+    """Replaces the port numbers in a page with free ports."""
 
     def __init__(self) -> None:
-        # `strandline init` takes the port after that of a broker for its controller.
+        # Find two consecutive ports, because `strandline init` uses the broker's port plus one for the controller.
         first = free_port()
         while (second := free_port()) != first + 1:
             first = second
@@ -50,13 +50,13 @@ class Ports:
 
 
 def program(page: Path) -> str:
-    """Return the Python blocks of a page that run."""
+    """Return a page's runnable Python blocks, joined into one program."""
     python = [block.text for block in blocks(page) if block.language == "python" and not block.title]
     return "\n\n".join(text for text in python if not re.search(r"\.example[.:]", text))
 
 
 def commands(page: Path) -> list[tuple[str, str]]:
-    """Return the commands of a guide or the tutorial, each with the output that the page shows."""
+    """Return (command, expected output) pairs from a guide or the tutorial."""
     if page not in guides() or name_of(page) in COMMANDS_ELSEWHERE:
         return []
     text = page.read_text().partition(SECTION_ELSEWHERE)[0]
@@ -65,19 +65,19 @@ def commands(page: Path) -> list[tuple[str, str]]:
 
 
 class Terminals:
-    """Runs commands. A server keeps running until the next one of its kind is started."""
+    """Runs shell commands. A server keeps running until another server of the same kind is started."""
 
     def __init__(self, folder: Path, ports: Ports) -> None:
         self.folder = folder
         self.ports = ports
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         path = f"{strandline_binary().parent}:{os.environ['PATH']}"
-        # Only the command of the Python package can run pipelines and SQL.
+        # Only the Python package's CLI can run pipelines and SQL, not the standalone binary.
         self.python_command = f"{sys.executable} -m strandline "
         self.variables = {**os.environ, "PATH": path, "no_proxy": "127.0.0.1"}
 
     def run(self, command: str) -> str:
-        """Run a command, and return what it prints. Of a server, return the first line."""
+        """Run a command and return its stdout, or only the first line if the command starts a server."""
         if "strandline" in command and not re.search(WITHOUT_BOOTSTRAP, f"{command} "):
             command += " -b 127.0.0.1:9092"
         if "strandline serve -- " in command:
@@ -131,7 +131,7 @@ def terminals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Termi
 
 
 def run_tests(code: str) -> tuple[str, list[str]]:
-    """Run a program under pytest in the current folder. Return what it prints, and the lines for its tests."""
+    """Run `code` under pytest in the current directory, and return its output and the `PASSED` lines."""
     Path("test_shop.py").write_text(code)
     command = [sys.executable, "-m", "pytest", "-q", "-s", "-rp", "-p", "no:cacheprovider", "test_shop.py"]
     ran = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -140,7 +140,7 @@ def run_tests(code: str) -> tuple[str, list[str]]:
 
 
 def peers(page: Path) -> set[str]:
-    """Return the programs in the commands of a page that `make test` does not require."""
+    """Return the external programs that a page's commands need beyond what `make test` requires."""
     return {command.split()[0] for command, _ in commands(page)} & {"curl", "openssl"}
 
 
@@ -169,7 +169,7 @@ def test_page_examples_print_documented_output(
         printed, passed = run_tests(code)
         assert {text for text in shown if text.startswith("PASSED")} <= set(passed)
     else:
-        # In this process, the libraries are imported once for all pages.
+        # Run in this process, so that libraries are imported only once for all pages.
         variables = {"__name__": "__main__"}
         with for_examples(code):
             exec(compile(code, page.name, "exec"), variables)

@@ -1,4 +1,4 @@
-"""The notebooks run completely, and are committed with the output of their cells."""
+"""The notebooks run to completion, and are committed with their cell outputs."""
 
 import datetime as dt
 import functools
@@ -27,7 +27,7 @@ RUNNER = Path(__file__).with_name("notebook.py")
 
 
 def partition_of(key: str, count: int) -> int:
-    """Return the partition of a key, as kafka-python chooses it."""
+    """Return the partition that kafka-python's default partitioner assigns to a key."""
     return int(murmur2(key.encode()) & 0x7FFFFFFF) % count
 
 
@@ -36,7 +36,7 @@ def ranges_of(partitions: list[int]) -> dict[int, tuple[int, int]]:
 
 
 def tour_outputs() -> list[object]:
-    """Compute the outputs of the tour from the file of flights, without a broker."""
+    """Compute the tour notebook's expected outputs directly from the flights file, without a broker."""
     with zipfile.ZipFile(demo.source()) as archive:
         source = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=80_000)
     hour = pl.col("time_hour").str.to_datetime("%Y-%m-%dT%H:%M:%SZ", time_unit="ms", time_zone="UTC")
@@ -74,7 +74,7 @@ def tour_outputs() -> list[object]:
 
 
 def data_dir_outputs() -> list[object]:
-    """Compute the outputs of the notebook about a data dir from the formula of its readings."""
+    """Compute the data directory notebook's expected outputs from the formula that generates its readings."""
     first = int(dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc).timestamp()) - 1_700_000_000
     late = [[20 + n % 13 / 4 for n in range(first, 10_000) if n % 7 == sensor] for sensor in range(3)]
     return [
@@ -105,7 +105,7 @@ def testing_notebook_outputs() -> list[object]:
 
 
 def pipeline_outputs() -> list[object]:
-    """Compute the outputs of the notebook about pipelines with polars alone."""
+    """Compute the pipeline notebook's expected outputs using only polars."""
     with zipfile.ZipFile(demo.source()) as archive:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=7_000)
     flights = flights.filter(pl.col("day") <= 7)
@@ -128,7 +128,7 @@ def postgres_outputs() -> list[object]:
     ]
 
 
-# The output of every cell that has one, because a notebook can run and still show wrong results.
+# Expected cell outputs for each notebook, because a notebook can run without errors and still show wrong results.
 SHOWN = {
     "tour": tour_outputs,
     "replace_your_kafka_container": testing_notebook_outputs,
@@ -144,9 +144,9 @@ def expected(path: Path) -> list[str]:
 
 
 def comparable(outputs: list[str]) -> list[str]:
-    """Return the outputs without pictures, and without sizes on disk, which depend on how records were batched."""
+    """Normalize outputs by dropping figures and masking disk sizes, which depend on how records were batched."""
     texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
-    # The counts of a running pipeline depend on when it is shown.
+    # A running pipeline's counts depend on when it is displayed.
     texts = [re.sub(r"^((?:Pipeline|View|Capture) '\w+': )(?!failed).*", r"\1COUNTS", text) for text in texts]
     return [re.sub(r"[\d.]+ (bytes|kB|MB)\b", "SIZE", text) for text in texts]
 
@@ -161,7 +161,7 @@ def test_all_notebooks_are_known() -> None:
 )
 def test_a_notebook_runs_and_keeps_its_outputs_small(path: Path, tmp_path: Path) -> None:
     with for_examples(path.read_text()):
-        # A kernel makes programs print colours.
+        # Set `FORCE_COLOR`, because programs print colored output under a Jupyter kernel.
         environment = {**os.environ, "FORCE_COLOR": "1", "MPLBACKEND": "Agg", "MPLCONFIGDIR": str(tmp_path)}
         done = subprocess.run(
             [sys.executable, RUNNER, path],

@@ -22,7 +22,7 @@ def modules() -> list[ModuleType]:
 
 
 def public(owner: object, prefix: str) -> Iterator[tuple[str, object]]:
-    """Return every public function, class, method and property that is defined in `owner`, but no imports."""
+    """Yield every public function, class, method and property defined in `owner`, excluding imports."""
     for name, value in vars(owner).items():
         home = str(getattr(value, "__module__", None))
         if name.startswith("_") or (isinstance(owner, ModuleType) and not home.startswith("strandline")):
@@ -68,16 +68,16 @@ def test_every_python_name_called_from_rust_exists() -> None:
     names = strandline._strandline._called_names()
     assert ("strandline.scan", "Scan") in names
     assert [(module, name) for module, name in names if not hasattr(import_module(module), name)] == []
-    # A name that is spelled elsewhere would not be checked.
+    # The bindings must not import Strandline modules directly, because such names would bypass the check above.
     sources = (Path(__file__).parents[3] / "src" / "bindings").rglob("*.rs")
     assert [file.name for file in sources if re.search(r'import\((py, )?"strandline', file.read_text())] == []
 
 
 @pytest.mark.docs
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
-    # Libraries that are imported only for type checking; aliases of a `Literal`, which stubtest takes for a union;
-    # the modules that import Ray or Spark; cached functions; classes inside a function; the type of `None`; and a
-    # subclass of a named tuple.
+    # The allowlist covers: libraries imported only for type checking; `Literal` aliases, which stubtest treats as
+    # unions; the modules that import Ray or Spark; cached functions; classes defined inside functions; `NoneType`; and
+    # a named tuple subclass.
     allowed = tmp_path / "allowed"
     names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|\w+\.\w+\.pa|_sql\.view_tables\._types"
     names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*"
@@ -89,7 +89,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # psycopg's own overloads.
     names += r"|postgres\._database\.Connection\.cursor"
     allowed.write_text(rf"strandline\.({names})")
-    # The stub's signatures do not depend on the types of these libraries, whose analysis takes a minute.
+    # Skip these libraries: the stub's signatures do not depend on their types, and analyzing them takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
     config = tmp_path / "mypy.ini"
     config.write_text(
@@ -120,7 +120,7 @@ def test_cli_does_not_import_the_whole_package() -> None:
 
 
 def test_no_submodule_shadows_a_package_attribute() -> None:
-    """Importing a submodule assigns it to an attribute of the package."""
+    """Check for name clashes, because importing a submodule overwrites the package attribute of the same name."""
     for init in Path(strandline.__file__).parent.rglob("__init__.py"):
         defined = re.findall(r"^(?:def |class )?(\w+)(?:[(:]| =)", init.read_text(), re.MULTILINE)
         submodules = {file.stem for file in init.parent.glob("*.py")}

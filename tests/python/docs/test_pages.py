@@ -1,4 +1,4 @@
-"""The manual has no dead link, no page that its navigation lacks, and no example that is hard to read."""
+"""Check the manual for dead links, pages missing from the navigation, and hard-to-read examples."""
 
 import ast
 import re
@@ -39,7 +39,7 @@ def test_search_term_appears_in_a_heading(term: str, page: str) -> None:
 
 
 def test_each_link_leads_to_a_file() -> None:
-    """`make docs` also checks the anchors, but neither README nor links that leave the site."""
+    """Check relative links, including README links and links out of the site, which `make docs` does not check."""
     for page in PAGES:
         for target in re.findall(r"\]\((?!https?:)([^)#]+)", FENCE.sub("", page.read_text())):
             assert (page.parent / target).exists(), f"{name_of(page)}: {target}"
@@ -54,7 +54,7 @@ def test_each_page_is_in_the_navigation_and_in_an_index() -> None:
 
 
 def test_examples_have_no_long_lines_or_tuple_assignments() -> None:
-    """`make fix` breaks long lines, but neither texts, comments nor an assignment of several values."""
+    """Check what `make fix` cannot reformat: long strings, long comments and tuple assignments."""
     for page in PAGES:
         for block in blocks(page):
             if block.language != "python":

@@ -38,7 +38,7 @@ INTERNAL_CONSTRUCTORS = {
 
 
 def problems(docstring: str, required: set[str], allowed: set[str]) -> list[str]:
-    """Check that a docstring describes each `required` parameter, and otherwise only `allowed` ones."""
+    """Return a docstring's problems. It must describe every `required` parameter, and may describe `allowed` ones."""
     found = []
     documented = set()
     for heading, description in ENTRY.findall("".join(SECTION.findall(docstring))):
@@ -79,7 +79,7 @@ def methods(path: str, cls: type, declared: griffe.Class) -> Iterator[tuple[str,
 
 
 def expected_names(docstring: str, parameters: griffe.Parameters) -> tuple[set[str], set[str]]:
-    """Return the required and allowed entries. `**options: Unpack[...]` is described as a whole or key by key."""
+    """Return the required and allowed entry names. `**options: Unpack[...]` may be documented whole or per key."""
     required = {parameter.name for parameter in parameters} - {"self", "cls"}
     for parameter in parameters:
         if unpacked := re.fullmatch(r"Unpack\[(\w+)\]", str(parameter.annotation)):

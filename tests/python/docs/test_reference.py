@@ -1,6 +1,6 @@
-"""Each public name has its place in the Python reference, and the page of errors is that of the package.
+"""Every public name appears in the Python reference, and the errors page matches the package.
 
-PYTHONPATH=tests python tests/python/docs/test_reference.py     writes the table of errors
+To regenerate the error tables, run `PYTHONPATH=tests python tests/python/docs/test_reference.py`.
 """
 
 import inspect
@@ -15,7 +15,7 @@ ERRORS = REFERENCE / "errors.md"
 
 
 def render_errors_page() -> str:
-    """Return the page with a row for each exception: first those of Strandline, then those of Kafka."""
+    """Render the errors page, with one table for Strandline's exceptions and one for Kafka protocol errors."""
     errors = {*(getattr(sl.errors, name) for name in sl.errors.__all__), sl.PipelineError, ExplorationError}
     own = ["## Strandline errors", "", "| Exception | Inherits from | Description |", "|---|---|---|"]
     kafka = ["## Kafka protocol errors", "", "| Exception | Code | Retriable | Description |", "|---|---:|---|---|"]
@@ -43,7 +43,8 @@ def test_each_public_name_has_a_page() -> None:
     pages = "".join(page.read_text() for page in REFERENCE.glob("*.md"))
     rendered = set(re.findall(r"(?m)^::: strandline\.(\w+)$", pages))
     errors = set(re.findall(r"(?m)^\| `(\w+)`", ERRORS.read_text()))
-    # The page of `strandline.types` has the named tuples, the index names the version, and `LivePipeline` is `Run`.
+    # Named tuples are on the `strandline.types` page, the version is on the index page, and `LivePipeline` is an alias
+    # of `Run`.
     assert set(sl.__all__) - rendered - errors - set(sl.types.__all__) == {"errors", "__version__", "LivePipeline"}
 
 

@@ -1,4 +1,4 @@
-"""The built pages of the Python reference show the defaults of the signatures, and each begins with an example."""
+"""The built Python reference pages show the signatures' defaults, and each page starts with an example."""
 
 import html
 import inspect
@@ -23,7 +23,7 @@ PARAMETER = re.compile(r"<b><code>([\w*]+)</code></b>(.*?)<div", re.DOTALL)
 
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """The HTML of each page that is made from docstrings."""
+    """The HTML of each page that is generated from docstrings."""
     site_dir = tmp_path_factory.mktemp("site")
     sources = [page for page in (DOCS / "reference/python").glob("*.md") if ":::" in page.read_text()]
     (site_dir / "docs").mkdir()
@@ -64,7 +64,7 @@ def test_documented_defaults_match_signatures(pages: dict[str, str]) -> None:
                 assert shown is None, f"{owner}({name}=)"
             else:
                 assert shown is not None, f"{owner}({name}=)"
-                # A default may be an expression, or a constant of its module.
+                # A default may be an expression or a module-level constant.
                 value = eval(shown, dict(getattr(function, "__globals__", {})))
                 assert value == parameter.default, f"{owner}({name}=)"
             checked[owner, name] = shown

@@ -1,6 +1,6 @@
-"""Editors show the same text as `help()`: the stub has the docstrings of the extension module.
+"""The stub's docstrings match the extension module's, so that editors show the same text as `help()`.
 
-PYTHONPATH=tests python tests/python/docs/test_stub.py     copies them into python/strandline/_strandline.pyi
+To copy them into `python/strandline/_strandline.pyi`, run `PYTHONPATH=tests python tests/python/docs/test_stub.py`.
 """
 
 import ast
@@ -40,13 +40,13 @@ def documented(tree: ast.Module) -> Iterator[tuple[Documented, str | None]]:
 
 
 def shared(node: ast.ClassDef, classes: dict[str, ast.ClassDef]) -> list[ast.ClassDef]:
-    """Return the private classes of the stub from which a class inherits."""
+    """Return a stub class's private base classes."""
     names = [base.id for base in node.bases if isinstance(base, ast.Name)]
     return [classes[name] for name in names if name.startswith("_") and name in classes]
 
 
 def updated(text: str) -> str:
-    """Return the stub with the docstrings of the extension module."""
+    """Return the stub source with its docstrings replaced by the extension module's."""
     lines = text.splitlines()
     nodes = {node.lineno: (node, doc) for node, doc in documented(ast.parse(text))}
     for _, (node, doc) in sorted(nodes.items(), reverse=True):
@@ -55,7 +55,7 @@ def updated(text: str) -> str:
         if doc is None:
             continue
         indent = " " * (node.col_offset + 4)
-        # A docstring of several lines ends with its closing quotes on their own line.
+        # A multi-line docstring has its closing quotes on a separate line.
         end = "\n" if "\n" in doc else ""
         quotes = 'r"""' if "\\" in doc else '"""'
         quoted = [f"{indent}{line}".rstrip() for line in f'{quotes}{doc}{end}"""'.split("\n")]

@@ -1,4 +1,4 @@
-"""What the tests of exports share."""
+"""Shared fixtures for the export tests."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +17,7 @@ def cluster() -> Iterator[sl.Cluster]:
 
 @pytest.fixture(params=["parquet", "delta"])
 def lake(request: pytest.FixtureRequest, cluster: sl.Cluster, tmp_path: Path) -> Lake:
-    """A topic with two partitions, and a target in each format."""
+    """A two-partition topic and an export target, parametrized over Parquet and Delta."""
     return Lake(cluster, tmp_path / "lake", request.param)
 
 

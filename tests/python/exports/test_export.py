@@ -1,4 +1,4 @@
-"""The rows, the columns and the folders that an export writes."""
+"""The rows, columns and partition directories that an export writes."""
 
 import datetime as dt
 import json

@@ -1,4 +1,4 @@
-"""Each record is one row, whatever fails between the parts of a step."""
+"""Each record is exported exactly once, regardless of where a micro-batch fails."""
 
 import random
 from contextlib import suppress

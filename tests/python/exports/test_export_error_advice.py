@@ -1,4 +1,4 @@
-"""Each alternative that a topic export's errors and warnings recommend leads to the expected rows."""
+"""Every fix suggested by a topic export's errors and warnings produces the expected rows."""
 
 import datetime as dt
 import re

@@ -1,4 +1,4 @@
-"""With a key, a Delta table has the last record of each key."""
+"""With `key=`, a Delta table contains the latest record for each key."""
 
 import datetime as dt
 import random

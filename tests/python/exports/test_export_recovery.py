@@ -1,4 +1,4 @@
-"""The export of a topic verifies its target and its columns, and the advice in its errors works."""
+"""A topic export validates its target and columns, and the fixes suggested in its errors work."""
 
 import re
 import shutil

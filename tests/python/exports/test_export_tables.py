@@ -24,7 +24,7 @@ from support.waiting import until
 
 
 class Replicated:
-    """A topic of rows with `id` and `n`, a view of it, and the view's export."""
+    """A topic of rows with `id` and `n`, a view over that topic, and an export of the view."""
 
     def __init__(self, cluster: sl.Cluster, path: Path, name: str = "lake") -> None:
         self.cluster = cluster

@@ -1,6 +1,6 @@
-"""What the programs of the gallery have in common: their input, and where they keep their work.
+"""Shared helpers for the gallery programs: their input data, and where they store their results.
 
-Each program has a mistake that users of Kafka often report, and with `mended=True` its remedy.
+Each program contains a bug that Kafka users commonly report. Passing `mended=True` enables the fix.
 """
 
 import sqlite3
@@ -31,7 +31,7 @@ def saved(run: Run) -> list[str]:
 
 
 def database(run: Run) -> sqlite3.Connection:
-    """Open a database in which each statement is a transaction."""
+    """Open the run's SQLite database in autocommit mode."""
     db = sqlite3.connect(run.folder / "shop.db", isolation_level=None, timeout=60)
     db.executescript(
         "PRAGMA synchronous = OFF; CREATE TABLE IF NOT EXISTS bills (name); CREATE TABLE IF NOT EXISTS seen (name);"

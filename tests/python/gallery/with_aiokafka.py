@@ -1,4 +1,4 @@
-"""Programs of the gallery that use aiokafka."""
+"""Gallery programs that use aiokafka."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from strandline.explore import Run
 
 
 async def auto_commit_in_asyncio(run: Run, mended: bool) -> None:
-    """The client commits while the program awaits another service."""
+    """Auto-commit can commit a record while the program is still awaiting its processing."""
     config = run.consumer_config("aiokafka")
     async with AIOKafkaConsumer("orders", group_id="billing", enable_auto_commit=not mended, **config) as consumer:
         while not run.stopping:
@@ -21,7 +21,7 @@ async def auto_commit_in_asyncio(run: Run, mended: bool) -> None:
 
 
 async def swallowed_error(run: Run, mended: bool) -> None:
-    """An exception is only printed, and the commit that follows skips its record."""
+    """A processing error is only printed, so the following commit skips the failed record."""
     config = run.consumer_config("aiokafka")
     async with AIOKafkaConsumer("orders", group_id="billing", enable_auto_commit=False, **config) as consumer:
         async for message in consumer:

@@ -1,4 +1,4 @@
-"""Programs of the gallery that use confluent-kafka."""
+"""Gallery programs that use confluent-kafka."""
 
 import os
 import signal
@@ -17,13 +17,13 @@ MANUAL = {"group.id": "billing", "enable.auto.commit": False}
 
 def producer_of(config: dict[str, object]) -> Producer:
     producer = Producer(config)
-    # Otherwise the first record waits a second for the metadata of its topic.
+    # Prefetch the topic's metadata. Otherwise the first record waits a second for it.
     producer.list_topics("invoices")
     return producer
 
 
 def deliver(producer: Producer, order: bytes) -> None:
-    """Write an invoice, and raise an exception unless the broker has it. `flush` alone does not tell."""
+    """Write an invoice, and raise unless the broker acknowledges it. `flush` alone does not report failures."""
     errors = []
     producer.produce("invoices", order, on_delivery=lambda error, _: errors.append(error))
     producer.flush()
@@ -32,7 +32,7 @@ def deliver(producer: Producer, order: bytes) -> None:
 
 
 def auto_commit(run: Run, mended: bool) -> None:
-    """The client commits what `poll` has returned, even if the work is not done yet."""
+    """Auto-commit commits every record that `poll` has returned, even if it has not been processed yet."""
     consumer = Consumer({**run.config, "group.id": "billing", "enable.auto.offset.store": not mended})
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -44,7 +44,7 @@ def auto_commit(run: Run, mended: bool) -> None:
 
 
 def commit_before_work(run: Run, mended: bool) -> None:
-    """The commit comes first, so that a slow record cannot cause a rebalance before it."""
+    """The program commits before processing, so that a slow record cannot trigger a rebalance before the commit."""
     consumer = Consumer({**run.config, **MANUAL})
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -58,7 +58,7 @@ def commit_before_work(run: Run, mended: bool) -> None:
 
 
 def commit_before_flush(run: Run, mended: bool) -> None:
-    """`produce` only queues a record."""
+    """The program commits right after `produce`, which only queues the record."""
     consumer, producer = Consumer({**run.config, **MANUAL}), producer_of(run.producer_config("librdkafka"))
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -73,7 +73,7 @@ def commit_before_flush(run: Run, mended: bool) -> None:
 
 
 def unchecked_delivery(run: Run, mended: bool) -> None:
-    """`flush` also returns if the broker has refused a record."""
+    """The program commits after `flush`, which returns normally even if the broker rejected the record."""
     consumer, producer = Consumer({**run.config, **MANUAL}), producer_of(run.producer_config("librdkafka"))
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -88,7 +88,7 @@ def unchecked_delivery(run: Run, mended: bool) -> None:
 
 
 def auto_commit_left_on(mended: bool) -> None:
-    """The program commits after its work, but nobody has turned auto-commit off. It has its own config and timers."""
+    """The program commits after processing, but leaves auto-commit on. It uses its own config and default timers."""
     config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"], "auto.offset.reset": "earliest"}
     consumer = Consumer({**config, "group.id": "billing", "enable.auto.commit": not mended})
     consumer.subscribe(["orders"])
@@ -103,7 +103,7 @@ def auto_commit_left_on(mended: bool) -> None:
 
 
 def thread_pool(run: Run, mended: bool) -> None:
-    """The commit follows the hand-over to a thread, not the work. The group has the protocol of KIP-848."""
+    """The program commits once a record is handed to a thread, before it is processed. The group uses KIP-848."""
     consumer = Consumer({**run.config, **MANUAL, "group.protocol": "consumer"})
     consumer.subscribe(["orders"])
     with ThreadPoolExecutor(2) as pool:
@@ -117,7 +117,7 @@ def thread_pool(run: Run, mended: bool) -> None:
 
 
 def no_idempotence(run: Run, mended: bool) -> None:
-    """The commit comes first, for at most once. But by default the producer's retries write a record again."""
+    """The program commits first for at-most-once delivery, but non-idempotent producer retries cause duplicates."""
     consumer = Consumer({**run.config, **MANUAL})
     producer = producer_of({**run.producer_config("librdkafka"), "enable.idempotence": mended})
     consumer.subscribe(["orders"])
@@ -130,7 +130,7 @@ def no_idempotence(run: Run, mended: bool) -> None:
 
 
 def commit_outside_transaction(run: Run, mended: bool) -> None:
-    """The results are in a transaction, and the offsets are not."""
+    """The results are written in a transaction, but the offsets are committed outside it."""
     consumer = Consumer({**run.config, **MANUAL})
     producer = producer_of({**run.producer_config("librdkafka"), "transactional.id": "billing"})
     producer.init_transactions()
@@ -149,7 +149,7 @@ def commit_outside_transaction(run: Run, mended: bool) -> None:
 
 
 def seen_before_work(run: Run, mended: bool) -> None:
-    """Duplicates are skipped by a table of ids, which is written apart from the work."""
+    """Duplicates are detected with a table of IDs, but that table is not updated atomically with the results."""
     consumer, db = Consumer({**run.config, **MANUAL}), database(run)
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -164,7 +164,7 @@ def seen_before_work(run: Run, mended: bool) -> None:
 
 
 def check_then_write(run: Run, mended: bool) -> None:
-    """A query looks for a duplicate before the write. That survives each crash, but not a second instance."""
+    """A query checks for a duplicate before the write. This survives crashes, but races with a second instance."""
     consumer, db = Consumer({**run.config, **MANUAL}), database(run)
     consumer.subscribe(["orders"])
     while not run.stopping:
@@ -179,7 +179,7 @@ def check_then_write(run: Run, mended: bool) -> None:
 
 
 def command(mended: bool) -> None:
-    """`commit_before_flush` as a program that does not know the explorer, and ends at SIGTERM."""
+    """Run `commit_before_flush` as a standalone program that is unaware of the explorer and exits on SIGTERM."""
     stopping = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     config = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}

@@ -1,6 +1,6 @@
-"""Programs of the gallery that use kafka-python.
+"""Gallery programs that use kafka-python.
 
-Its consumer joins again and again if the timeout of `poll` is shorter than a rebalance, so they wait longer.
+Its consumer rejoins repeatedly if the `poll` timeout is shorter than a rebalance, so these use a longer timeout.
 """
 
 from kafka import KafkaConsumer
@@ -19,7 +19,7 @@ def consumer_of(run: Run) -> KafkaConsumer:
 
 
 def commit_inside_batch(run: Run, mended: bool) -> None:
-    """`commit()` commits all records that `poll` has returned, not the one in work."""
+    """`commit()` commits every record that `poll` has returned, not just the one being processed."""
     consumer = consumer_of(run)
     while not run.stopping:
         for messages in consumer.poll(timeout_ms=500).values():
@@ -32,7 +32,7 @@ def commit_inside_batch(run: Run, mended: bool) -> None:
 
 
 def plain_insert(run: Run, mended: bool) -> None:
-    """A commit after the work gives at least once, so the work must be idempotent for exactly once."""
+    """Committing after processing gives at-least-once delivery, so exactly-once results need idempotent writes."""
     db = database(run)
     consumer = consumer_of(run)
     insert = "INSERT INTO bills SELECT ?1" + (" WHERE ?1 NOT IN (SELECT name FROM bills)" if mended else "")
@@ -44,7 +44,7 @@ def plain_insert(run: Run, mended: bool) -> None:
 
 
 def close_after_error(run: Run, mended: bool) -> None:
-    """With auto-commit, `close` commits the record whose work has raised an exception."""
+    """With auto-commit, `close` commits the record whose processing raised an exception."""
     consumer = KafkaConsumer(
         "orders", group_id="billing", enable_auto_commit=not mended, **run.consumer_config("kafka-python")
     )

@@ -1,6 +1,6 @@
-"""A pipeline, which promises each result exactly once."""
+"""A gallery program that runs a pipeline, which guarantees exactly-once results."""
 
-# The fork server imports these once; otherwise each start would.
+# Import these at module level, so that the fork server imports them once instead of on every start.
 import pyarrow.acero
 import pyarrow.compute
 
@@ -25,5 +25,5 @@ def pipeline(run: Run) -> None:
 
 
 def written(run: Run) -> list[bytes | None]:
-    """Return the results. The topic with the pipeline's state differs from run to run."""
+    """Return only the results, because the pipeline's state topic differs from run to run."""
     return [message.value for message in run.messages("totals")]

@@ -1,4 +1,4 @@
-"""Programs of the gallery that use Strandline's client, and programs that rely on its own guarantees."""
+"""Gallery programs that use Strandline's client, including programs that rely on its built-in guarantees."""
 
 import strandline as sl
 from shop import database, save
@@ -6,7 +6,7 @@ from strandline.explore import Run
 
 
 def buffered_writes(run: Run, mended: bool) -> None:
-    """Records wait in memory for a bulk write, while the client commits them."""
+    """Auto-commit commits records that are still buffered in memory for a bulk write."""
     config, buffer = run.consumer_config("strandline"), []
     with sl.Consumer(group_id="billing", enable_auto_commit=not mended, **config) as consumer:
         consumer.subscribe(["orders"])
@@ -20,7 +20,7 @@ def buffered_writes(run: Run, mended: bool) -> None:
 
 
 def accept_before_work(run: Run, mended: bool) -> None:
-    """A worker accepts its job when it gets it."""
+    """The worker accepts each job on receipt, before processing it."""
     with sl.connect(run.bootstrap_servers) as client, client.queue("orders", group_id="billing") as queue:
         while not run.stopping:
             if job := queue.next(timeout=0.05):
@@ -32,7 +32,7 @@ def accept_before_work(run: Run, mended: bool) -> None:
 
 
 def running_total(run: Run, mended: bool) -> None:
-    """A sum counts a record again after a restart, unless its offset is stored with it."""
+    """A running total counts a record twice after a restart, unless the offset is stored with the total."""
     config, db = run.consumer_config("strandline"), database(run)
     with sl.Consumer(group_id="billing", enable_auto_commit=False, **config) as consumer:
         consumer.subscribe(["orders"])

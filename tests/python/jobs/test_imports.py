@@ -4,7 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-# The jobs run in one process, those with the fewest libraries first. Each line has the libraries that a job has added.
+# The jobs run in one process, starting with those that need the fewest libraries. Each output line lists the libraries
+# that its job newly imported.
 PROGRAM = """
 import sys, traceback
 import strandline as sl

@@ -1,7 +1,8 @@
-"""Every kind of job, crossed with every event. `tests/support/jobs.py` has a row for each kind.
+"""Test every kind of job against every lifecycle event. `tests/support/jobs.py` defines the job kinds.
 
-Each test delivers the numbers 0 to 9, lets its event happen, and then expects each later number exactly once too.
-Every run is followed by a check of the published status, and every test by the deletion of its job.
+Each test delivers the numbers 0 to 9, triggers its event, and then expects every later number exactly once too. The
+published status is checked after every run, and the job is deleted after every test. The test names, without `test_`,
+are the keys of `Kind.stops`.
 """
 
 import subprocess
@@ -35,7 +36,7 @@ class Site:
     kind: jobs.Kind
     cluster: sl.Cluster
     stack: ExitStack
-    #: The part of the error with which the job must stop after the event of this test.
+    #: Text from the error that the job must fail with after this test's event, or `None` if it must continue.
     stop: str | None
 
     def feed(self, first: int, end: int) -> None:
@@ -47,7 +48,7 @@ class Site:
         return status
 
     def check_status(self, state: str, *, lag: int | None = None, error: str | None = None) -> None:
-        """Check what the cluster lists."""
+        """Check the job's status as listed by the cluster."""
         if isinstance(self.kind, jobs.Mirror):
             assert not self.cluster.jobs()
             return
@@ -89,7 +90,7 @@ class Site:
         self.cluster = self.stack.enter_context(cluster)
 
     def check_next_run(self, end: int) -> None:
-        """Check that the next run delivers the rest of the numbers before `end`, unless it must stop."""
+        """Check that the next run delivers all remaining numbers below `end`, or fails with the expected error."""
         if self.stop is not None:
             with pytest.raises(sl.JobError, match=self.stop):
                 self.catch_up()
@@ -107,7 +108,7 @@ def row_of(kind: type[jobs.Kind], *, always: bool = False) -> object:
 
 
 def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
-    """Run a test for all kinds of job but these."""
+    """Parametrize a test over every job kind except `kinds`."""
     return pytest.mark.parametrize(
         "site", [row_of(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
     )
@@ -137,7 +138,7 @@ def test_status_without_a_run(site: Site) -> None:
     job = site.kind.job(site.cluster)
     site.feed(10, 13)
     lag = job.status().lag
-    # The lag of a capture is in bytes.
+    # A capture measures its lag in bytes instead of records.
     assert lag > 0 if isinstance(site.kind, jobs.Capture) else lag == 3
     assert site.delivered() == list(range(10))
     site.check_status("stopped", lag=3)
@@ -166,7 +167,7 @@ def test_second_process(site: Site) -> None:
     site.feed(10, 20)
     site.await_numbers(20)
     if isinstance(site.kind, jobs.Mirror):
-        # A mirror has no state, so several may run.
+        # Mirrors are stateless, so several can run concurrently without fencing each other.
         first.stop()
     else:
         with pytest.raises(sl.JobError, match="was started or reset elsewhere"):
@@ -208,7 +209,7 @@ def test_dependency_stops_answering(
 
 
 def test_lost_machine(site: Site) -> None:
-    # The data dir is in a bucket, and a kill erases all that the broker has on this machine.
+    # The data directory is in a bucket, and killing the broker erases all of its local state.
     test_broker_restart(site)
     site.feed(30, 35)
     site.cluster.brokers[0].kill()
@@ -243,7 +244,7 @@ def test_promote(site: Site) -> None:
     site.check_next_run(20)
 
 
-# These have no state in a topic.
+# Mirrors and sinks have no state topic.
 @except_for(jobs.Mirror, jobs.Sink)
 def test_start_before_promote(site: Site) -> None:
     old = site.cluster
@@ -255,7 +256,7 @@ def test_start_before_promote(site: Site) -> None:
     site.cluster = old
 
 
-# These do not stop for a topic of unknown origin.
+# These job kinds keep running when they cannot determine a topic's origin.
 @except_for(jobs.Mirror, jobs.View, jobs.Capture, jobs.Replica)
 def test_promote_without_describe_configs(site: Site) -> None:
     old = site.cluster
@@ -277,7 +278,8 @@ def test_failover(site: Site) -> None:
     old = site.cluster
     new = sl.Cluster()
     new.mirror(old).run(until="latest")
-    # The job delivers five more numbers. The second site gets its state, but neither these numbers nor its results.
+    # The job delivers five more numbers. The second site receives the job's state, but not those input records or their
+    # results.
     site.feed(10, 15)
     site.catch_up()
     if states := [topic for topic in old.topics() if topic.endswith("-state")]:
@@ -293,7 +295,7 @@ def test_failover(site: Site) -> None:
     ) as warned:
         site.catch_up()
     assert len(warned) == 1
-    # Only the pipeline has `sl.state`.
+    # Only the pipeline uses `sl.state`.
     assert ("until you call reset()" in str(warned[0].message)) == isinstance(site.kind, jobs.Pipeline)
     site.feed(20, 25)
     site.catch_up()
@@ -302,7 +304,7 @@ def test_failover(site: Site) -> None:
     assert max(counts.values()) == 1
 
 
-# A mirror has no job on the second site that the first one could disturb.
+# A mirror leaves no job on the second site that the first site could interfere with.
 @except_for(jobs.Mirror)
 @pytest.mark.filterwarnings("ignore:.*continues after a failover")
 def test_old_site_returns(site: Site) -> None:
@@ -319,7 +321,7 @@ def test_old_site_returns(site: Site) -> None:
     site.stop = None
     site.feed(15, 40)
     site.check_next_run(40)
-    # The way back: the first site begins empty, and takes over by a promotion.
+    # Fail back: the first site starts empty, mirrors the second site, and is then promoted.
     second = site.cluster
     site.move_to(sl.Cluster())
     site.cluster.mirror(second).run(until="latest")
@@ -331,7 +333,7 @@ def test_old_site_returns(site: Site) -> None:
 def test_topic_created_again(site: Site) -> None:
     cluster = site.kind.input_cluster(site.cluster)
     cluster.topic(site.kind.topic).delete()
-    # A view has what its topics have. The topic of a capture is its output, which it fills again.
+    # A view reflects only what its source topics contain. A capture's topic is its output, which the capture refills.
     site.feed(10 if site.kind.refills_topic else 0, 20)
     if site.stop is not None and not isinstance(site.kind, jobs.Mirror):
         assert site.stop in site.kind.job(site.cluster).status().waits_for

@@ -1,4 +1,4 @@
-"""When a job begins a step: at once if a record arrives, and after a rest if records keep arriving."""
+"""Micro-batch pacing: a job reacts immediately to an occasional record, but pauses under sustained load."""
 
 import threading
 from collections.abc import Iterator
@@ -16,12 +16,12 @@ from strandline.pipeline._runner import Runner
 from strandline.pipeline._writer import MicroBatchWriter
 from support import pipelines
 
-# Longer than the timeout of a test, so only a record can end such a wait.
+# Longer than the test timeout, so a wait this long must be woken up in order for the test to pass.
 FOR_EVER = 1000.0
 
 
 def rests(duration: float, gap: float, count: int) -> list[float]:
-    """Return the rest after each step of a job whose next record arrives `gap` after a step."""
+    """Return the pause after each micro-batch, when the next record arrives `gap` seconds after each one ends."""
     pace = MicroBatchPace()
     now = 0.0
     pauses = []

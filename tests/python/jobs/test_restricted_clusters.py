@@ -1,4 +1,4 @@
-"""Jobs adapt to topic policies, and report what a missing permission costs."""
+"""Jobs adapt to topic policies, and report the consequences of missing permissions."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

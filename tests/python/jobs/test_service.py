@@ -84,7 +84,7 @@ def test_until_with_keep_going_runs_all_jobs_and_reports_failure() -> None:
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[sl.Cluster]:
-    """A cluster with one order, whose supervisors act without delay."""
+    """A cluster with one order, and supervisors patched to restart jobs without delay."""
     monkeypatch.setattr("strandline._jobs.supervisor.FIRST_DELAY", 0)
     monkeypatch.setattr("strandline._jobs.supervisor.TAKEBACK_DELAY", 0)
     # Runs fence each other as if they were in different processes.

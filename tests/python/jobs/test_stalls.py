@@ -1,4 +1,4 @@
-"""Jobs that make no progress without raising an error. `test_lifecycle_events` blocks every kind of job."""
+"""Jobs that stall without raising an error. `test_lifecycle_events` tests a stall for every kind of job."""
 
 import os
 import signal

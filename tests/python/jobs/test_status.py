@@ -1,4 +1,4 @@
-"""Job status in the cluster: listing, lag, stale reads, and the surfaces that show it."""
+"""Job status in the cluster: listing, lag, stale reads, and how the API, CLI and console show it."""
 
 import json
 import logging
@@ -76,7 +76,7 @@ def test_a_job_without_heartbeats_is_lost(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("strandline._jobs.publisher.HEARTBEAT", 0.05)
-    # The fork has the job's last heartbeat, and no process that sends more.
+    # The fork contains the job's last heartbeat, but no process sends it further heartbeats.
     with cluster.view("total", TOTAL).start():
         fork = cluster.fork()
     with fork:

@@ -1,4 +1,4 @@
-"""A job goes on with a topic of the same origin, and goes back to where a failover happened."""
+"""A job resumes on a mirrored copy of its input topic, and rewinds to the failover offsets if needed."""
 
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +12,7 @@ from support import jobs
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 
-# The topic A was failed over to B, which was promoted to C, which was failed over to D.
+# Topic A was failed over to B, which was promoted to C, which was failed over to D.
 MOVED = Lineage.parse("D", {"mirror.origin": "A,B,C", "mirror.failovers": "A:10/20,C:50/60/5"})
 
 
@@ -21,7 +21,7 @@ MOVED = Lineage.parse("D", {"mirror.origin": "A,B,C", "mirror.failovers": "A:10/
     [
         ("A", [10, 20, 0]),
         ("A/B", [50, 60, 5]),
-        # The last release has saved the plain id of a copy.
+        # The previous release saved a copy's own ID, without the origin prefix.
         ("B", [50, 60, 5]),
         ("A/C", [50, 60, 5]),
         ("A/D", [99, 99, 99]),
@@ -115,7 +115,7 @@ def test_chained_pipelines_keep_watermarks_across_two_migrations() -> None:
             target.mirror(source).run(until="latest")
             target.mirror(source).promote()
         send(third, [2100])
-        # Only the watermark of the first pipeline can close the window of 1100.
+        # Only the first pipeline's watermark can close the window that contains timestamp 1100.
         assert chain(third) == [100, 1100]
 
 

@@ -1,4 +1,4 @@
-"""The two clusters of a mirror."""
+"""Fixtures for a mirror's source and target clusters."""
 
 from collections.abc import Iterator
 
@@ -11,13 +11,13 @@ SMALL = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partition
 
 @pytest.fixture
 def old() -> Iterator[sl.Cluster]:
-    """The source."""
+    """The source cluster."""
     with sl.Cluster(schema_registry=True, share_coordinator_state_topic_num_partitions=1, **SMALL) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def new() -> Iterator[sl.Cluster]:
-    """The target."""
+    """The target cluster."""
     with sl.Cluster(schema_registry=True, share_coordinator_state_topic_num_partitions=1, **SMALL) as cluster:
         yield cluster

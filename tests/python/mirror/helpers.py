@@ -1,4 +1,4 @@
-"""What the tests of mirrors share."""
+"""Shared helpers for the mirror tests."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -16,7 +16,7 @@ def send(cluster: sl.Cluster | sl.Client, topic: str, values: Iterable[object], 
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[tuple[int, bytes | None]]:
-    """Return all records that a consumer gets by default, which includes aborted ones."""
+    """Return the offset and value of every record visible to a default consumer, including aborted records."""
     with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
         return [(message.offset, message.value) for message in consumer]
 
@@ -26,7 +26,7 @@ def ranges(cluster: sl.Cluster, topic: str) -> tuple[list[int], list[int]]:
 
 
 def assert_equal(new: sl.Cluster, old: sl.Cluster | sl.Client, topics: list[str] | None = None) -> None:
-    """Check records, configs and groups by `diff`, and the starts and ends."""
+    """Assert that records, configs and groups match (using `diff`), and so do the log start and end offsets."""
     differences = new.diff(old, topics=topics)
     assert not differences, differences
     for topic in topics or old.topics():
@@ -34,7 +34,7 @@ def assert_equal(new: sl.Cluster, old: sl.Cluster | sl.Client, topics: list[str]
 
 
 def failure(mirror: sl.Mirror, topic: str) -> str:
-    """Return why a topic fails. A run and the status must agree."""
+    """Return the error for a failed topic, and assert that `run()` and `status()` report the same error."""
     with pytest.raises(sl.MirrorError) as error:
         mirror.run(until="latest")
     assert error.value.topics == mirror.status().failures

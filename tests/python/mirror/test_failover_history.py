@@ -1,4 +1,4 @@
-"""A copy knows the topics that it was before, and the offsets at which they were failed over."""
+"""A mirrored topic records the topics it was copied from, and the offsets at which each was failed over."""
 
 import json
 import threading
@@ -21,7 +21,7 @@ def history(cluster: sl.Cluster) -> tuple[str | None, str | None]:
 
 
 def source_id(copy: sl.Cluster) -> str:
-    """Return the id of the topic of which `orders` is a copy."""
+    """Return the ID of the source topic that `orders` was copied from."""
     return str(copy.topic("orders").configs()["mirror.source"].value).rpartition("/")[2]
 
 

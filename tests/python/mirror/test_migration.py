@@ -1,4 +1,4 @@
-"""Groups, schemas, promotions and failovers; and what a mirror topic refuses."""
+"""Mirroring groups and schemas, promotions and failovers, and the operations that a mirror topic rejects."""
 
 import json
 import random

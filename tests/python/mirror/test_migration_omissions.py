@@ -1,4 +1,4 @@
-"""A move takes everything along, or names what it leaves."""
+"""A migration either copies everything or reports what it leaves out."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A copy has the committed records of its source at the same offsets, or it fails before it would be wrong."""
+"""A mirror copies committed records at their original offsets, and fails rather than diverge from its source."""
 
 import shutil
 import struct
@@ -106,7 +106,7 @@ def test_start_applies_to_the_topics_that_a_run_creates(old: sl.Cluster, new: sl
 
 
 def rewrite_base_offset(data: Path, offset: int) -> None:
-    """Give the only batch of `orders` in a stopped broker another base offset, which its CRC leaves out."""
+    """Rewrite the base offset of the only batch in a stopped broker's `orders`. The CRC does not cover it."""
     partition_dir = data / "orders-0"
     batch = (partition_dir / f"{0:020}.log").read_bytes()
     for file in [*partition_dir.glob("0*"), *partition_dir.glob("manifest.*")]:
@@ -124,7 +124,7 @@ def test_all_replicas_adopt_source_log_start_inside_a_batch(tmp_path: Path) -> N
     with sl.Cluster(tmp_path / "old") as old, sl.Cluster(brokers=3, default_replication_factor=3) as new:
         old.admin().delete_records({("orders", 0): start})
         new.mirror(old).run(until="latest")
-        # Records are deleted on a quiet source, and then each replica of the copy leads.
+        # Delete records on the idle source, and then check the log start with each target replica as leader.
         old.admin().delete_records({("orders", 0): start + 1})
         with new.mirror(old).start():
             for _ in range(2):
