@@ -25,11 +25,11 @@ def files() -> list[Path]:
     return [path for path in TESTS.rglob("test_*.py") if not path.is_relative_to(TESTS / "wheels")]
 
 
-def pytest_in(folder: Path, *args: str, **variables: str) -> str:
+def pytest_in(directory: Path, *args: str, **variables: str) -> str:
     """Run pytest in a directory, and return its output."""
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *args]
     environment = {**os.environ, **variables}
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False).stdout
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False).stdout
 
 
 def test_the_targets_select_every_test_of_every_file() -> None:

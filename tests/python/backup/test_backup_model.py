@@ -49,66 +49,66 @@ def capture_warnings(action: Callable[[], object]) -> str:
 class Steps(World):
     """The operations that the test chooses from, and the backups taken so far."""
 
-    def __init__(self, folder: Path, seed: int) -> None:
-        super().__init__(folder, seed)
+    def __init__(self, directory: Path, seed: int) -> None:
+        super().__init__(directory, seed)
         self.backups: list[Backup] = []
 
-    def transact(self, life: Life) -> None:
-        with self.open_transaction(life):
+    def transact(self, incarnation: Life) -> None:
+        with self.open_transaction(incarnation):
             pass
 
-    def commit(self, life: Life) -> None:
+    def commit(self, incarnation: Life) -> None:
         name = self.chance.choice(list(CONFIGS))
-        ends = dict(enumerate(life.cluster.topic(name).latest_offsets()))
-        life.cluster.admin().alter_offsets("readers", {(name, index): end for index, end in ends.items()})
-        life.topics[name].committed = ends
+        ends = dict(enumerate(incarnation.cluster.topic(name).latest_offsets()))
+        incarnation.cluster.admin().alter_offsets("readers", {(name, index): end for index, end in ends.items()})
+        incarnation.topics[name].committed = ends
 
-    def accept(self, life: Life) -> None:
-        self.produce(life)
-        jobs = life.topics["jobs"]
+    def accept(self, incarnation: Life) -> None:
+        self.produce(incarnation)
+        jobs = incarnation.topics["jobs"]
         waiting = jobs.records[jobs.finished[-1][1] if jobs.finished else 0 :]
-        life.cluster.admin().alter_configs(group_id="workers", set={"share.isolation.level": "read_committed"})
-        assert work(life.cluster, "jobs", len(waiting)) == [(record.offset, record.value) for record in waiting]
+        incarnation.cluster.admin().alter_configs(group_id="workers", set={"share.isolation.level": "read_committed"})
+        assert work(incarnation.cluster, "jobs", len(waiting)) == [(record.offset, record.value) for record in waiting]
         jobs.is_listed = True
-        jobs.finished.append((life.cluster.clock.timestamp, len(jobs.records)))
+        jobs.finished.append((incarnation.cluster.clock.timestamp, len(jobs.records)))
 
-    def process(self, life: Life) -> None:
-        self.produce(life)
-        self.run_pipelines(life)
+    def process(self, incarnation: Life) -> None:
+        self.produce(incarnation)
+        self.run_pipelines(incarnation)
 
-    def tier(self, _life: Life) -> None:
+    def tier(self, _incarnation: Life) -> None:
         """Tier all records in `orders` to the object store, and compact `accounts`."""
         self.tick(3)
 
-    def wait_a_month(self, life: Life) -> None:
-        self.produce(life)
+    def wait_a_month(self, incarnation: Life) -> None:
+        self.produce(incarnation)
         self.tick(length=MONTH)
 
-    def delete_records(self, life: Life) -> None:
-        orders = life.topics["orders"]
+    def delete_records(self, incarnation: Life) -> None:
+        orders = incarnation.topics["orders"]
         if orders.records:
             first = self.chance.choice(orders.records)
-            life.cluster.admin().delete_records({("orders", first.partition): first.offset})
+            incarnation.cluster.admin().delete_records({("orders", first.partition): first.offset})
             orders.records = [r for r in orders.records if r.partition != first.partition or r.offset >= first.offset]
 
-    def configure(self, life: Life) -> None:
-        life.topics["orders"].max_message_bytes = size = 1_000_000 + next(self.numbers)
-        life.cluster.admin().alter_configs(topic="orders", set={"max.message.bytes": size})
+    def configure(self, incarnation: Life) -> None:
+        incarnation.topics["orders"].max_message_bytes = size = 1_000_000 + next(self.numbers)
+        incarnation.cluster.admin().alter_configs(topic="orders", set={"max.message.bytes": size})
 
-    def recreate(self, life: Life) -> None:
+    def recreate(self, incarnation: Life) -> None:
         # A pipeline stops if its input topic is recreated.
         name = self.chance.choice([name for name in CONFIGS if name != "clicks"])
-        life.cluster.topic(name).delete()
+        incarnation.cluster.topic(name).delete()
         self.tick()
-        self.create(life, name)
-        self.produce(life)
+        self.create(incarnation, name)
+        self.produce(incarnation)
 
-    def kill(self, life: Life) -> None:
-        self.produce(life)
-        life.cluster.brokers[0].kill()
-        life.cluster.brokers[0].start()
+    def kill(self, incarnation: Life) -> None:
+        self.produce(incarnation)
+        incarnation.cluster.brokers[0].kill()
+        incarnation.cluster.brokers[0].start()
 
-    def lose_store(self, life: Life) -> None:
+    def lose_store(self, incarnation: Life) -> None:
         """Restart the clusters with an empty or outdated store, or temporarily unmount the store while they run."""
         kind, wrong, right = self.chance.choice(["empty", "older", "unmounted"]), self.path(), self.path()
         print(" ", kind)
@@ -123,30 +123,30 @@ class Steps(World):
         wrong.rename(self.store)
         for broker in brokers:
             broker.start()
-        self.produce(life)
+        self.produce(incarnation)
         self.tick(3)
         try:
-            found = rows_of(table(life.cluster, "orders"))
+            found = rows_of(table(incarnation.cluster, "orders"))
         except ServiceUnavailableError:
             found = None
         shutil.rmtree(self.store)
         right.rename(self.store)
         self.tick(2)
-        self.check(life)
-        assert found in (None, sorted(life.topics["orders"].rows)), "the table in the wrong store"
+        self.check(incarnation)
+        assert found in (None, sorted(incarnation.topics["orders"].rows)), "the table in the wrong store"
 
-    def fork(self, life: Life) -> None:
+    def fork(self, incarnation: Life) -> None:
         is_temporary = self.chance.random() < 0.5
-        with self.open_transaction(life) as topics:
-            fork = life.cluster.fork(None if is_temporary else self.path())
+        with self.open_transaction(incarnation) as topics:
+            fork = incarnation.cluster.fork(None if is_temporary else self.path())
         self.add(fork, topics).is_temporary = is_temporary
 
-    def fetch_snapshot(self, life: Life, path: Path) -> str:
+    def fetch_snapshot(self, incarnation: Life, path: Path) -> str:
         """Take a snapshot over the Kafka protocol, and return its warnings."""
-        with sl.connect(life.cluster.bootstrap_servers) as client:
+        with sl.connect(incarnation.cluster.bootstrap_servers) as client:
             return capture_warnings(lambda: client.snapshot(path))
 
-    def add_backup(self, life: Life, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
+    def add_backup(self, incarnation: Life, path: Path, topics: dict[str, Topic], is_fetched: bool) -> None:
         stored = sl.open_log(path)
         for name, topic in topics.items():
             self.check_records(name, found := scanned(stored, name), topic)
@@ -154,50 +154,52 @@ class Steps(World):
                 topic.records = found
             if is_fetched:
                 topic.finished = [(0, count) for _, count in topic.finished[-1:]]
-        self.backups.append(Backup(path, life, topics, list(life.moments)))
+        self.backups.append(Backup(path, incarnation, topics, list(incarnation.moments)))
 
-    def snapshot(self, life: Life) -> None:
+    def snapshot(self, incarnation: Life) -> None:
         path, is_fetched = self.path(self.chance.choice(["", ".tar.zst"])), self.chance.random() < 0.3
-        self.produce(life)
+        self.produce(incarnation)
         # Write these records to the origin's Iceberg table, because retention may delete them from the log.
         self.tick()
-        with self.open_transaction(life) as topics:
+        with self.open_transaction(incarnation) as topics:
             notes = (
-                self.fetch_snapshot(life, path) if is_fetched else capture_warnings(lambda: life.cluster.snapshot(path))
+                self.fetch_snapshot(incarnation, path)
+                if is_fetched
+                else capture_warnings(lambda: incarnation.cluster.snapshot(path))
             )
         assert not notes, notes
-        self.add_backup(life, path, topics, is_fetched)
+        self.add_backup(incarnation, path, topics, is_fetched)
 
-    def snapshot_during_compaction(self, life: Life) -> None:
+    def snapshot_during_compaction(self, incarnation: Life) -> None:
         """Take a snapshot while keys are overwritten and compacted.
 
         The snapshot must reflect a single point in time.
         """
-        path, before = self.path(), copy.deepcopy(life.topics)
-        slow = life.cluster.brokers[0].hold_requests("Fetch", times=1, topic="accounts")
+        path, before = self.path(), copy.deepcopy(incarnation.topics)
+        slow = incarnation.cluster.brokers[0].hold_requests("Fetch", times=1, topic="accounts")
         with ThreadPoolExecutor(1) as thread:
-            future = thread.submit(self.fetch_snapshot, life, path)
+            future = thread.submit(self.fetch_snapshot, incarnation, path)
             slow.wait()
             for _ in range(3):
-                self.produce(life, ("accounts",))
+                self.produce(incarnation, ("accounts",))
                 self.tick()
             slow.end()
             assert "accounts" not in future.result()
         has_later = not set(scanned(sl.open_log(path), "accounts")) <= set(before["accounts"].records)
-        self.add_backup(life, path, copy.deepcopy(life.topics) if has_later else before, is_fetched=True)
+        self.add_backup(incarnation, path, copy.deepcopy(incarnation.topics) if has_later else before, is_fetched=True)
 
-    def snapshot_with_few_permissions(self, life: Life) -> None:
+    def snapshot_with_few_permissions(self, incarnation: Life) -> None:
         """Take a snapshot as a user who is denied some resources. The warnings must list everything that is omitted."""
         resources = [("CLUSTER", "kafka-cluster"), ("GROUP", "readers"), ("TOPIC", "jobs")]
         hidden, admin, path = (
             self.chance.sample(resources, self.chance.randrange(1, 3)),
-            life.cluster.admin(),
+            incarnation.cluster.admin(),
             self.path(),
         )
         acls = [Acl("User:*", "ALL", *resource) for resource in hidden]
         acls += [Acl("User:*", "DESCRIBE", *resource, permission="DENY") for resource in hidden]
         admin.create_acls(acls)
-        notes = self.fetch_snapshot(life, path)
+        notes = self.fetch_snapshot(incarnation, path)
         admin.delete_acls(principal="User:*")
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
@@ -212,20 +214,20 @@ class Steps(World):
                 "topic": "jobs" in sl.open_log(path).topics(),
                 "group": all(
                     (name, index) in restored.admin().committed_offsets("readers")
-                    for name, topic in life.topics.items()
+                    for name, topic in incarnation.topics.items()
                     for index in topic.committed
                     if name != "jobs"
                 ),
             }
         assert all(is_included or name in notes for name, is_included in included.items()), (included, notes)
 
-    def restore(self, life: Life, is_cut: bool = False) -> None:
+    def restore(self, incarnation: Life, is_point_in_time: bool = False) -> None:
         """Restore a random backup alongside the running clusters, in full or to a point in time."""
         if not self.backups:
-            self.snapshot(life)
+            self.snapshot(incarnation)
             self.tick()
         backup, data, started_at = self.chance.choice(self.backups), self.path(), time.time() * 1000
-        topics, moment = copy.deepcopy(backup.topics), self.chance.choice(backup.moments) if is_cut else None
+        topics, moment = copy.deepcopy(backup.topics), self.chance.choice(backup.moments) if is_point_in_time else None
         notes = run("restore", backup.path, data, *(["--as-of", iso(moment)] if moment else [])).stderr
         cluster = sl.Cluster(data, **self.settings)
         required_rows = {"sales": self.cut(cluster, topics, moment, notes)} if moment else {}
@@ -239,8 +241,8 @@ class Steps(World):
         if not topics["jobs"].is_listed:
             self.accept(restored)
 
-    def restore_as_of(self, life: Life) -> None:
-        self.restore(life, is_cut=True)
+    def restore_as_of(self, incarnation: Life) -> None:
+        self.restore(incarnation, is_point_in_time=True)
 
     def cut(self, cluster: sl.Cluster, topics: dict[str, Topic], moment: int, notes: str) -> list[Record]:
         """Truncate the model to the restore point, and return the rows that the `sales` table must contain."""
@@ -270,31 +272,31 @@ class Steps(World):
             topics["accounts"].records = left
         return [*topics["sales"].records, *(row for row in topics["sales"].rows if self.sent_at[row.value] < moment)]
 
-    def restore_from_store(self, life: Life) -> None:
+    def restore_from_store(self, incarnation: Life) -> None:
         """Restore `orders` from the store, either alongside its cluster or as a replacement after losing every disk."""
         self.tick(3)
-        origin, data = cluster_id(life.cluster), self.path()
-        if not life.is_temporary and self.chance.random() < 0.5:
-            self.close(life)
+        origin, data = cluster_id(incarnation.cluster), self.path()
+        if not incarnation.is_temporary and self.chance.random() < 0.5:
+            self.close(incarnation)
             run("format", "--data-dir", data, f"--cluster-id={origin}")
         cluster = sl.Cluster(data, **self.settings)
         run("topics", "restore", "--store", self.store, f"--cluster-id={origin}", "-b", cluster.bootstrap_servers)
-        orders = copy.deepcopy(life.topics["orders"])
+        orders = copy.deepcopy(incarnation.topics["orders"])
         orders.committed = {}
         self.add(cluster, {"orders": orders})
 
-    def mirror(self, life: Life) -> None:
+    def mirror(self, incarnation: Life) -> None:
         """Migrate to another cluster with a transaction open, killing the mirror and both brokers along the way."""
         with sl.Cluster(schema_registry=True, offsets_topic_num_partitions=2) as new:
-            mirror = new.mirror(life.cluster)
-            with mirror.start(), self.open_transaction(life):
+            mirror = new.mirror(incarnation.cluster)
+            with mirror.start(), self.open_transaction(incarnation):
                 new.brokers[0].kill()
                 new.brokers[0].start()
             with mirror.start():
-                self.kill(life)
+                self.kill(incarnation)
             mirror.promote(timeout=120)
-            assert not (differences := new.diff(life.cluster)), differences
-            for name, topic in life.topics.items():
+            assert not (differences := new.diff(incarnation.cluster)), differences
+            for name, topic in incarnation.topics.items():
                 self.check_records(name, scanned(new, name), topic)
 
     def play(self, steps: int) -> None:

@@ -32,7 +32,7 @@ def values(cluster: sl.Cluster | sl.DataDir, topic: str = "orders") -> list[str]
 
 
 def test_snapshot_is_consistent_despite_concurrent_writes(origin: sl.Cluster, tmp_path: Path) -> None:
-    def meanwhile(_topic: str, key: bytes, value: bytes) -> tuple[bytes, bytes]:
+    def write_during_snapshot(_topic: str, key: bytes, value: bytes) -> tuple[bytes, bytes]:
         send(origin, "later")
         origin.admin().alter_offsets("billing", {("orders", 0): origin.topic("orders").latest_offsets()[0]})
         return key, value
@@ -51,7 +51,7 @@ def test_snapshot_is_consistent_despite_concurrent_writes(origin: sl.Cluster, tm
             one.send("ledger", "committed").result()
             other.send("ledger", "open").result()
             one.send("ledger", "committed too").result()
-        client.snapshot(tmp_path / "backup", mask=meanwhile)
+        client.snapshot(tmp_path / "backup", mask=write_during_snapshot)
     with sl.Cluster(from_snapshot=tmp_path / "backup") as copy, copy.producer() as producer:
         assert producer.send("orders", "new").result().offset == 2
         producer.send("ledger", "new").result()

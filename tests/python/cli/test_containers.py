@@ -48,7 +48,7 @@ def command() -> list[str]:
 
 
 @contextmanager
-def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator[sl.Client]:
+def running(nodes: list[dict[str, Any]], directory: Path, **login: str) -> Iterator[sl.Client]:
     """Run a node for each set of variables, and connect to the first."""
     ports = {(node, port): free_port() for node in "123" for port in "234"}
 
@@ -60,15 +60,15 @@ def running(nodes: list[dict[str, Any]], folder: Path, **login: str) -> Iterator
         processes = []
         for node, variables in enumerate(nodes, 1):
             environment = {name: local(node, value) for name, value in variables.items()}
-            environment["KAFKA_LOG_DIR"] = str(folder / f"data-{node}")
-            log = stack.enter_context((folder / f"log-{node}").open("w"))
+            environment["KAFKA_LOG_DIR"] = str(directory / f"data-{node}")
+            log = stack.enter_context((directory / f"log-{node}").open("w"))
             process = subprocess.Popen(command(), env=os.environ | environment, stdout=subprocess.PIPE, stderr=log)
             processes.append(stack.enter_context(process))
             stack.callback(process.kill)
         for node, process in enumerate(processes, 1):
             assert process.stdout
             ready = process.stdout.readline().decode()
-            assert "is ready" in ready, (folder / f"log-{node}").read_text()
+            assert "is ready" in ready, (directory / f"log-{node}").read_text()
             advertised = local(node, nodes[node - 1].get("KAFKA_ADVERTISED_LISTENERS", ""))
             assert set(re.findall(r"//([^,]+)", advertised)) <= set(ready.split()[-1].split(","))
         with sl.connect(f"127.0.0.1:{ports['1', '2']}", **login) as client:

@@ -18,7 +18,7 @@ from typing import Any
 import strandline as sl
 
 CLIENT, END, ADDRESS, TOPIC = sys.argv[1:5]
-LAST, IN_WORK = 9, 3
+LAST, INTERRUPTED_OFFSET = 9, 3
 READER = {"group_id": TOPIC, "auto_offset_reset": "earliest", "auto_commit_interval_ms": 3_600_000}
 collected: list[int] = []
 kept: list[object] = []
@@ -64,9 +64,9 @@ def when_idle(close: Callable[[], object]) -> None:
     threading.Timer(0.3, signal.pthread_kill, (threading.main_thread().ident, number)).start()
 
 
-def take(offset: int, close: Callable[[], object]) -> bool:
+def process_message(offset: int, close: Callable[[], object]) -> bool:
     """Process a message, and return whether to continue."""
-    if offset == IN_WORK and END not in ORDERLY and not END.startswith("idle"):
+    if offset == INTERRUPTED_OFFSET and END not in ORDERLY and not END.startswith("idle"):
         interrupt(close)
     collected.append(offset)
     if offset == LAST and END.startswith("idle"):
@@ -97,7 +97,7 @@ def read() -> None:
     try:
         with contextlib.suppress(sl.errors.ClosedError), block or contextlib.nullcontext():
             for offset in offsets:
-                if not take(offset, client.close if "client" in END else reader.close):
+                if not process_message(offset, client.close if "client" in END else reader.close):
                     break
     finally:
         if END in ("close", "finally"):
@@ -107,16 +107,16 @@ def read() -> None:
 
 
 async def read_async() -> None:
-    async def store_later(partitions: object) -> None:
+    async def store_async(partitions: object) -> None:
         await asyncio.sleep(0)
         store(partitions)
 
     async def work() -> None:
         async for message in consumer:
-            if message.offset == IN_WORK and END.startswith("cancel"):
+            if message.offset == INTERRUPTED_OFFSET and END.startswith("cancel"):
                 is_working.set()
                 await asyncio.Event().wait()
-            if not take(message.offset, lambda: None):
+            if not process_message(message.offset, lambda: None):
                 break
 
     async def work_in_block() -> None:
@@ -125,7 +125,7 @@ async def read_async() -> None:
 
     client, is_working = sl.connect(ADDRESS), asyncio.Event()
     consumer = client.async_consumer(**READER)
-    consumer.subscribe([TOPIC], on_revoke=store_later)
+    consumer.subscribe([TOPIC], on_revoke=store_async)
     task = asyncio.create_task(work_in_block() if "block" in END else work())
     if END.startswith("cancel"):
         await is_working.wait()

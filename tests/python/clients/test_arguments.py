@@ -413,7 +413,12 @@ def test_lists_dataclasses_and_models_are_sent_as_json(cluster: sl.Cluster, topi
                 producer.send(topic, wrong)  # type: ignore[arg-type]
     with cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         messages = list(consumer)
-    assert [json.loads(it.value or b"") for it in messages] == [[1, "a"], expected, {"name": "Ada"}, [expected]]
+    assert [json.loads(message.value or b"") for message in messages] == [
+        [1, "a"],
+        expected,
+        {"name": "Ada"},
+        [expected],
+    ]
     assert all(message.key == message.value for message in messages)
 
 

@@ -15,8 +15,8 @@ from support.waiting import until
 SHORT = {"broker.session.timeout.ms": 3000, "broker.heartbeat.interval.ms": 500, "log.cleaner.backoff.ms": 50}
 
 
-def processes(folder: Path) -> sl.Cluster:
-    return sl.Cluster(folder, brokers=3, isolation="process", config=SHORT)
+def processes(data_dir: Path) -> sl.Cluster:
+    return sl.Cluster(data_dir, brokers=3, isolation="process", config=SHORT)
 
 
 def create(cluster: sl.Cluster, replicas: list[int], config: dict[str, str] | None = None) -> None:

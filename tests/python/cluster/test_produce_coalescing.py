@@ -26,31 +26,31 @@ def numbered(topic: str, count: int, acks: int) -> list[bytes]:
     return [frame(topic, (7, acks, [(0, batch)])) for batch in batches]
 
 
-def requests(chance: random.Random) -> list[Request]:
+def requests(rng: random.Random) -> list[Request]:
     """Generate mostly valid requests, plus duplicates, gaps, corrupt batches, bad partitions and time jumps."""
     now, sequences, sent, generated = int(time.time() * 1000) - 10**6, dict[tuple[int, int], int](), [], []
     faults = [{"crc": 1}, {"magic": 1}, {"attributes": 16}, {"sequence": 10**6}, {"producer_epoch": 0}]
     for _ in range(300):
         batches = []
-        for partition in chance.choices([0, 1, 2], [20, 10, 1], k=chance.choice([1, 1, 2, 3])):
-            producer, count = chance.choice([-1, 1, 2]), chance.randint(1, 4)
-            now += chance.choices([0, 10_000], [50, 1])[0]
+        for partition in rng.choices([0, 1, 2], [20, 10, 1], k=rng.choice([1, 1, 2, 3])):
+            producer, count = rng.choice([-1, 1, 2]), rng.randint(1, 4)
+            now += rng.choices([0, 10_000], [50, 1])[0]
             fields = {"timestamp": now}
             if producer > 0:
                 fields |= {"producer_id": producer, "producer_epoch": 1}
                 fields["sequence"] = sequences.get((partition, producer), 0)
-            roll = chance.random()
+            roll = rng.random()
             if roll < 0.02 and sent:
-                batches.append(chance.choice(sent[-8:]))
+                batches.append(rng.choice(sent[-8:]))
                 continue
             if roll < 0.05:
-                fields |= chance.choice(faults)
+                fields |= rng.choice(faults)
             else:
                 sequences[partition, producer] = sequences.get((partition, producer), 0) + count
-            records = [wire.record(offset, None, chance.randbytes(20)) for offset in range(count)]
+            records = [wire.record(offset, None, rng.randbytes(20)) for offset in range(count)]
             sent.append((partition, wire.batch(records, **fields)))
             batches.append(sent[-1])
-        generated.append((chance.choices([7, 6], [30, 1])[0], chance.choices([-1, 1, 2], [60, 2, 1])[0], batches))
+        generated.append((rng.choices([7, 6], [30, 1])[0], rng.choices([-1, 1, 2], [60, 2, 1])[0], batches))
     return generated
 
 

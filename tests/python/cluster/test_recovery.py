@@ -38,9 +38,9 @@ int fdatasync(int file) { return slowly(SYS_fdatasync, file); }
 
 
 @contextmanager
-def processes(folder: Path, **config: object) -> Iterator[sl.Cluster]:
+def processes(data_dir: Path, **config: object) -> Iterator[sl.Cluster]:
     """Run three broker processes with the replicated topic `orders`."""
-    with sl.Cluster(folder, brokers=3, isolation="process", config={**SHORT, **config}) as cluster:
+    with sl.Cluster(data_dir, brokers=3, isolation="process", config={**SHORT, **config}) as cluster:
         cluster.create_topic("orders", replication_factor=3, min_insync_replicas=2)
         cluster.wait_healthy()
         yield cluster
@@ -107,17 +107,17 @@ def test_batches_cannot_overtake_a_rejected_batch() -> None:
 
 
 def test_losing_one_replicas_disk_or_log_does_not_truncate_the_others(tmp_path: Path) -> None:
-    def lose_the_disk(folder: Path) -> None:
-        shutil.rmtree(folder)
+    def lose_the_disk(data_dir: Path) -> None:
+        shutil.rmtree(data_dir)
 
-    def lose_the_log(folder: Path) -> None:
-        shutil.rmtree(folder / "orders-0")
+    def lose_the_log(data_dir: Path) -> None:
+        shutil.rmtree(data_dir / "orders-0")
 
-    def lose_the_tail(folder: Path) -> None:
-        (folder / "orders-0" / f"{0:020}.log").write_bytes(b"")
+    def lose_the_tail(data_dir: Path) -> None:
+        (data_dir / "orders-0" / f"{0:020}.log").write_bytes(b"")
 
-    def lose_the_files(folder: Path) -> None:
-        for file in (folder / "orders-0").iterdir():
+    def lose_the_files(data_dir: Path) -> None:
+        for file in (data_dir / "orders-0").iterdir():
             file.unlink()
 
     kill, stop = sl.Broker.kill, sl.Broker.stop

@@ -64,12 +64,12 @@ def checked(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(*command: str | Path, folder: Path) -> str:
+def run(*command: str | Path, directory: Path) -> str:
     """Run a type checker, and return its errors."""
     # Otherwise pyright would ask PyPI for a newer version.
     environment = {**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"}
     done = subprocess.run(
-        [sys.executable, "-m", *command], cwd=folder, env=environment, capture_output=True, text=True, check=False
+        [sys.executable, "-m", *command], cwd=directory, env=environment, capture_output=True, text=True, check=False
     )
     return "" if done.returncode == 0 else done.stdout + done.stderr
 
@@ -77,7 +77,7 @@ def run(*command: str | Path, folder: Path) -> str:
 def test_examples_pass_mypy_strict(tmp_path: Path) -> None:
     # Share the mypy cache with `make verify`, which checks the same libraries.
     options = ["--strict", "--config-file", ROOT / "pyproject.toml", "--cache-dir", ROOT / ".mypy_cache"]
-    reported = run("mypy", *options, ".", folder=checked(tmp_path))
+    reported = run("mypy", *options, ".", directory=checked(tmp_path))
     assert reported == ""
 
 
@@ -89,8 +89,8 @@ def test_examples_pass_pyright_strict(tmp_path: Path) -> None:
     # examples use. Complete stubs are available on PyPI as `pyarrow-stubs`.
     (tmp_path / "typings" / "pyarrow").mkdir(parents=True)
     (tmp_path / "typings" / "pyarrow" / "__init__.pyi").write_text(PYARROW)
-    assert run("pyright", "--pythonpath", sys.executable, folder=tmp_path) == ""
+    assert run("pyright", "--pythonpath", sys.executable, directory=tmp_path) == ""
     # Verify that pyright does report type errors with this setup.
     (tmp_path / "wrong.py").write_text("import strandline as sl\n\nsl.Cluster().topic(3).scan(start=object())\n")
-    reported = run("pyright", "--pythonpath", sys.executable, folder=tmp_path)
+    reported = run("pyright", "--pythonpath", sys.executable, directory=tmp_path)
     assert {"3:20", "3:34"} <= set(re.findall(r"wrong\.py:(\d+:\d+) - error", reported)), reported

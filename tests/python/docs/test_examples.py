@@ -67,8 +67,8 @@ def commands(page: Path) -> list[tuple[str, str]]:
 class Terminals:
     """Runs shell commands. A server keeps running until another server of the same kind is started."""
 
-    def __init__(self, folder: Path, ports: Ports) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, ports: Ports) -> None:
+        self.directory = directory
         self.ports = ports
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
         path = f"{strandline_binary().parent}:{os.environ['PATH']}"
@@ -93,7 +93,7 @@ class Terminals:
             return self.start("mirror", f"{command} 2>&1")
         ran = subprocess.run(
             ["bash", "-o", "pipefail", "-c", command],
-            cwd=self.folder,
+            cwd=self.directory,
             env=self.variables,
             capture_output=True,
             text=True,
@@ -105,14 +105,14 @@ class Terminals:
 
     def start(self, kind: str, command: str) -> str:
         self.stop(kind)
-        with (self.folder / "log").open("ab") as log:
+        with (self.directory / "log").open("ab") as log:
             arguments = ["bash", "-c", f"exec env {command}"]
             server = subprocess.Popen(
-                arguments, cwd=self.folder, env=self.variables, stdout=subprocess.PIPE, stderr=log
+                arguments, cwd=self.directory, env=self.variables, stdout=subprocess.PIPE, stderr=log
             )
         self.servers[kind] = server
         line = read_line(server, 120).decode()
-        assert line, tail(self.folder / "log")
+        assert line, tail(self.directory / "log")
         return line
 
     def stop(self, kind: str) -> None:
