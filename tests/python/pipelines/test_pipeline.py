@@ -48,14 +48,14 @@ SQL = "SELECT window_start, sum(ts) AS ts FROM events GROUP BY ALL"
 
 
 @pytest.mark.parametrize("query", [with_polars, with_lazy_polars, with_pandas, with_pyarrow, SQL])
-def test_each_kind_of_query_gives_the_same_rows(cluster: sl.Cluster, query: Any) -> None:
+def test_all_query_types_return_the_same_rows(cluster: sl.Cluster, query: Any) -> None:
     send(cluster, [100, 200, 1100, 2500])
     assert pipeline(cluster, query).preview(frame="pyarrow")["ts"].to_pylist() == [300, 1100, 2500]
     assert cluster.admin().list_topics() == ["in"]
     assert run(cluster, query) == [300, 1100]
 
 
-def test_windows_has_the_empty_ones_too(cluster: sl.Cluster) -> None:
+def test_windows_table_includes_empty_windows(cluster: sl.Cluster) -> None:
     send(cluster, [100, 3500])
     query = "SELECT window_start, count(ts) AS ts FROM windows LEFT JOIN events USING (window_start) GROUP BY ALL"
     assert run(cluster, query) == [1, 0, 0]
@@ -68,7 +68,7 @@ def test_a_function_can_write_several_topics(cluster: sl.Cluster) -> None:
     assert (written(cluster), written(cluster, "rest")) == ([1], [2])
 
 
-def test_a_table_has_the_last_row_of_each_key_also_after_a_restart(cluster: sl.Cluster) -> None:
+def test_table_input_keeps_latest_row_per_key_across_restarts(cluster: sl.Cluster) -> None:
     seen = []
 
     def noting(events: Any, users: Any) -> Any:
@@ -92,13 +92,13 @@ def test_a_table_has_the_last_row_of_each_key_also_after_a_restart(cluster: sl.C
     assert seen == [{"gone": 1.5, "empty": 2.5, "kept": 3.5}, *[{"empty": None, "kept": 4.5}] * 2]
 
 
-def test_a_table_without_a_topic_stops_it(cluster: sl.Cluster) -> None:
+def test_missing_table_topic_fails_the_pipeline(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="usres"):
         run(cluster, "FROM events", window=None, inputs={"events": "in", "users": sl.table("usres")})
 
 
-def test_nan_in_the_own_output_is_null_before_and_after_a_restart(cluster: sl.Cluster) -> None:
+def test_nan_in_own_output_reads_as_null_before_and_after_restart(cluster: sl.Cluster) -> None:
     seen = []
 
     def noting(events: Any, own: Any) -> Any:
@@ -113,7 +113,7 @@ def test_nan_in_the_own_output_is_null_before_and_after_a_restart(cluster: sl.Cl
 
 
 @pytest.mark.parametrize("value_format", ["avro", "protobuf"])
-def test_values_with_a_schema_on_both_sides(cluster: sl.Cluster, value_format: Any) -> None:
+def test_input_and_output_can_both_use_registry_schemas(cluster: sl.Cluster, value_format: Any) -> None:
     query = "SELECT window_start, name, sum(ts)::BIGINT AS ts FROM events JOIN users USING (id) GROUP BY ALL"
     inputs = {
         "events": sl.rows("in", time="ts", value_format="schema"),
@@ -129,7 +129,7 @@ def test_values_with_a_schema_on_both_sides(cluster: sl.Cluster, value_format: A
     assert found.to_pydict() == {"name": ["Ada", "Ada"], "ts": [300, 1100]}
 
 
-def test_an_undecodable_record_stops_it_unless_it_may_be_rejected(cluster: sl.Cluster) -> None:
+def test_undecodable_record_fails_pipeline_unless_errors_is_reject(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for value in ('{"ts": 100}', b"\xffno json", '{"ts": 1500}'):
             producer.send("in", value)
@@ -139,7 +139,7 @@ def test_an_undecodable_record_stops_it_unless_it_may_be_rejected(cluster: sl.Cl
     assert [reason.partition(":")[0] for reason in written(cluster, "p-rejected", "reason")] == ["undecodable"]
 
 
-def test_the_time_is_the_timestamp_of_the_record_by_default(cluster: sl.Cluster) -> None:
+def test_event_time_defaults_to_record_timestamp(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", retention_ms=-1)
     with cluster.producer() as producer:
         for number, time in enumerate([100, 1500, 300]):
@@ -149,7 +149,7 @@ def test_the_time_is_the_timestamp_of_the_record_by_default(cluster: sl.Cluster)
 
 
 @pytest.mark.parametrize("query", ["SELECT count(*) FROM events", "SELECT ts FROM events LIMIT 1"])
-def test_preview_refuses_a_query_whose_result_depends_on_the_slices(cluster: sl.Cluster, query: str) -> None:
+def test_preview_rejects_query_that_depends_on_batch_boundaries(cluster: sl.Cluster, query: str) -> None:
     send(cluster, [100, 1100, 2100])
     with pytest.raises(sl.PipelineError, match="its output would depend on timing"):
         pipeline(cluster, query).preview()
@@ -172,7 +172,7 @@ def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
         ({"inputs": {"events": TIMES}}, r"must be strandline\.rows"),
     ],
 )
-def test_wrong_arguments_are_refused(options: dict[str, Any], sentence: str) -> None:
+def test_pipeline_rejects_invalid_arguments(options: dict[str, Any], sentence: str) -> None:
     with pytest.raises((TypeError, ValueError), match=sentence):
         sl.Pipeline(None, "p", copy, **{"inputs": {"events": "in"}, **options})
 
@@ -191,7 +191,7 @@ job = sl.connect({cluster.bootstrap_servers!r}).pipeline(
     return str(folder / "job.py")
 
 
-def test_the_command_catches_up(
+def test_run_command_stops_at_latest_and_reports_errors(
     cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])
@@ -208,7 +208,7 @@ def test_the_command_catches_up(
     assert "two pipelines named 'p'" in capsys.readouterr().err
 
 
-def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_run_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
     send(cluster, [100, 1500])
     command = [sys.executable, "-c", "import sys, strandline_command as it; sys.exit(it.main())", "run"]
     with subprocess.Popen([*command, program(cluster, tmp_path), "--metrics", "0"], stdout=subprocess.PIPE) as process:
@@ -221,7 +221,7 @@ def test_the_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path:
     assert process.returncode == 0
 
 
-def test_sigterm_stops_all_jobs_at_once_and_keeps_a_deadline(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_sigterm_stops_all_jobs_concurrently_within_a_deadline(cluster: sl.Cluster, tmp_path: Path) -> None:
     (tmp_path / "jobs.py").write_text(f"""import threading
 import strandline as sl
 from strandline._jobs import run, service
@@ -253,7 +253,7 @@ slow = client.pipeline("slow", stuck, inputs={{"events": "in"}}, output="out")
 
 
 @pytest.mark.soak
-def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_killing_the_process_loses_and_duplicates_no_rows(cluster: sl.Cluster, tmp_path: Path) -> None:
     kills = 1 + soak.TIMES
     times = list(range(0, 60_000 * kills + 1, 100))
     send(cluster, times)
@@ -268,7 +268,7 @@ def test_killed_processes_lose_and_double_nothing(cluster: sl.Cluster, tmp_path:
 
 
 @pytest.mark.soak
-def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -> None:
+def test_killing_one_of_three_brokers_loses_and_duplicates_no_rows(three: sl.Cluster) -> None:
     three.create_topic("in", replication_factor=3)
     times = list(range(0, 30_000 * soak.TIMES + 1, 100))
     send(three, times[:-50])
@@ -281,7 +281,7 @@ def test_a_killed_broker_of_three_loses_and_doubles_nothing(three: sl.Cluster) -
     assert run(three) == times[:-1]
 
 
-def test_preview_needs_no_topic_for_the_own_output(cluster: sl.Cluster) -> None:
+def test_preview_does_not_require_own_output_topic_to_exist(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     totals = sl.table("out", key="name", schema=pa.schema({"name": pa.string(), "n": pa.int64()}))
     query = "SELECT 'all' AS name, count(*) + (SELECT coalesce(sum(n), 0) FROM totals)::BIGINT AS n FROM events"
@@ -290,7 +290,7 @@ def test_preview_needs_no_topic_for_the_own_output(cluster: sl.Cluster) -> None:
     assert "out" not in cluster.admin().list_topics()
 
 
-def test_the_command_creates_a_topic_between_two_pipelines(cluster: sl.Cluster) -> None:
+def test_run_command_creates_the_topic_linking_two_pipelines(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     second = cluster.pipeline("second", "FROM out", inputs={"out": "out"}, output="end")
     service._create_links([second, pipeline(cluster)])

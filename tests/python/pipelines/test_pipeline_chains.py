@@ -34,7 +34,7 @@ def test_partitions_are_merged_by_time_and_keep_their_order(cluster: sl.Cluster,
     assert run(cluster, window=None, batch_rows=batch_rows) == merged
 
 
-def test_a_query_that_reverses_its_rows_makes_none_late(cluster: sl.Cluster) -> None:
+def test_query_that_reverses_rows_causes_no_late_rows_downstream(cluster: sl.Cluster) -> None:
     send(cluster, range(0, 5001, 500))
     run(cluster, "SELECT ts FROM events ORDER BY ts DESC", window=None, batch_rows=4)
     assert second(cluster).preview(frame="pyarrow")["ts"].to_pylist() == list(range(0, 5001, 500))
@@ -42,7 +42,7 @@ def test_a_query_that_reverses_its_rows_makes_none_late(cluster: sl.Cluster) -> 
     assert written(cluster, "end") == list(range(0, 5000, 500))
 
 
-def test_a_watermark_closes_windows_without_rows_and_rejects_rows_behind_it(cluster: sl.Cluster) -> None:
+def test_watermark_alone_closes_windows_and_rejects_earlier_rows(cluster: sl.Cluster) -> None:
     cluster.create_topic("out", num_partitions=2)
     for times in ([100], [3000], [200]):
         send(cluster, times)
@@ -52,7 +52,7 @@ def test_a_watermark_closes_windows_without_rows_and_rejects_rows_behind_it(clus
     assert written(cluster, "q-rejected", "reason") == ["late after a watermark"]
 
 
-def test_a_watermark_does_not_apply_to_another_time(cluster: sl.Cluster) -> None:
+def test_watermark_does_not_apply_to_a_different_time_column(cluster: sl.Cluster) -> None:
     for times in ([10_100, 11_000], [11_100, 12_000], [13_000]):
         send(cluster, times)
         run(cluster, "SELECT ts, ts - 5000 AS began FROM events")
@@ -64,15 +64,18 @@ def test_a_reader_waits_for_the_slowest_of_two_writers(cluster: sl.Cluster) -> N
     cluster.create_topic("in", num_partitions=2)
     writers = [
         cluster.pipeline(
-            f"w{at}", "SELECT ts FROM a", inputs={"a": sl.rows("in", time="ts", partitions=at)}, output="out"
+            f"w{partition}",
+            "SELECT ts FROM a",
+            inputs={"a": sl.rows("in", time="ts", partitions=partition)},
+            output="out",
         )
-        for at in range(2)
+        for partition in range(2)
     ]
     for writer in writers:
         writer.run(until="latest")
-    for at, times in [(0, [100, 5000]), (1, [200, 1500]), (1, [1600, 5000])]:
-        send(cluster, times, partition=at)
-        writers[at].run(until="latest")
+    for partition, times in [(0, [100, 5000]), (1, [200, 1500]), (1, [1600, 5000])]:
+        send(cluster, times, partition=partition)
+        writers[partition].run(until="latest")
         second(cluster).run(until="latest")
     assert written(cluster, "end") == [100, 200, 1500, 1600]
 
@@ -108,16 +111,16 @@ def by_end(events: pl.DataFrame) -> pl.DataFrame:
     ],
 )
 def test_results_keep_the_order_of_the_query_within_a_window(query: Any, order: list[int]) -> None:
-    made = sl.Pipeline(None, "p", query, inputs={"events": sl.rows("in", time="ts")}, window="1s")
-    assert made.apply({"events": pa.table({"ts": [1, 2, 1001]})}, frame="pyarrow")["n"].to_pylist() == order
+    job = sl.Pipeline(None, "p", query, inputs={"events": sl.rows("in", time="ts")}, window="1s")
+    assert job.apply({"events": pa.table({"ts": [1, 2, 1001]})}, frame="pyarrow")["n"].to_pylist() == order
 
 
-def test_an_order_of_a_key_that_depends_on_the_steps_is_reported(cluster: sl.Cluster) -> None:
+def test_per_key_order_that_depends_on_batch_boundaries_warns(cluster: sl.Cluster) -> None:
     send(cluster, range(10))
-    made = pipeline(cluster, "SELECT 'k' AS k, ts FROM events ORDER BY ts DESC", window=None, key="k")
-    for way in (made.preview, lambda: made.run(until="latest")):
+    job = pipeline(cluster, "SELECT 'k' AS k, ts FROM events ORDER BY ts DESC", window=None, key="k")
+    for execute in (job.preview, lambda: job.run(until="latest")):
         with pytest.warns(UserWarning, match="each key's rows in an order that depends on timing"):
-            way()
+            execute()
 
 
 @pytest.mark.parametrize(
@@ -140,7 +143,7 @@ def test_an_order_of_a_key_that_depends_on_the_steps_is_reported(cluster: sl.Clu
         "CREATE MACRO m() AS TABLE FROM events; SELECT b FROM m()",
     ],
 )
-def test_sql_gets_each_column_that_it_can_read(query: str) -> None:
+def test_column_pruning_keeps_every_column_the_sql_can_read(query: str) -> None:
     events = pa.table({"a": [1], "b": ["x"], "s": [{"x": 2}]})
     found = sl.Pipeline(None, "p", query, inputs="events").apply({"events": events}, frame="pyarrow")
     database = duckdb.connect()
@@ -148,7 +151,7 @@ def test_sql_gets_each_column_that_it_can_read(query: str) -> None:
     assert found.to_pylist() == pa.table(database.sql(query)).to_pylist()
 
 
-def test_a_late_row_names_the_writer_that_has_another_time(
+def test_late_row_warning_names_writer_with_different_event_time(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.create_topic("in", num_partitions=2)
@@ -161,7 +164,7 @@ def test_a_late_row_names_the_writer_that_has_another_time(
     assert "set time= on the inputs of 'p'" in caplog.text
 
 
-def test_a_run_until_the_end_needs_no_retention_of_a_whole_window(cluster: sl.Cluster) -> None:
+def test_run_until_end_allows_retention_shorter_than_the_window(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     pipeline(cluster, window="1d").run(until="end")
     months = cluster.pipeline("q", "SELECT ts FROM out", inputs=sl.rows("out", time="ts"), window="1mo", output="end")

@@ -45,7 +45,7 @@ def added_beside_text(events: pl.DataFrame) -> Any:
 
 
 @pytest.mark.parametrize("query", [summed, filled, filled_beside_text, added_beside_text])
-def test_a_field_without_values_is_text_only_if_the_query_needs_that(cluster: sl.Cluster, query: Any) -> None:
+def test_all_null_field_is_a_string_only_if_the_query_requires_it(cluster: sl.Cluster, query: Any) -> None:
     for row in ({"ts": 0, "tip": None, "note": None}, {"ts": 1000, "tip": 4, "note": "a"}):
         put(cluster, row)
         pipeline(cluster, query, inputs=INFERRED).run(until="end")
@@ -53,7 +53,7 @@ def test_a_field_without_values_is_text_only_if_the_query_needs_that(cluster: sl
 
 
 @pytest.mark.parametrize("value_format", ["json", "avro", "protobuf", "json-schema"])
-def test_an_output_takes_the_later_values_of_untyped_columns(cluster: sl.Cluster, value_format: str) -> None:
+def test_output_accepts_later_values_in_initially_untyped_columns(cluster: sl.Cluster, value_format: str) -> None:
     def renamed(events: pl.DataFrame) -> Any:
         return events.select("ts", "tags", "user", remark="note")
 
@@ -70,37 +70,37 @@ def discounts(events: pd.DataFrame) -> Any:
 
 @pytest.mark.parametrize("query", ["SELECT off FROM events WHERE off > 0", discounts])
 @pytest.mark.parametrize("value", ["json", "schema"])
-def test_a_query_may_name_a_field_of_a_later_step(cluster: sl.Cluster, query: Any, value: str) -> None:
+def test_query_can_use_field_first_seen_in_a_later_micro_batch(cluster: sl.Cluster, query: Any, value: str) -> None:
     with cluster.producer() as producer:
         for columns in ({"ts": range(1700)}, {"ts": [1700], "off": [3]}, {"ts": range(1701, 6000)}):
             producer.send_table("in", pl.DataFrame(columns), value_format="json" if value == "json" else "avro")
-    made = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, batch_rows=1500)
-    assert len(made.preview(end=10)) == 0
-    made.run(until="end")
+    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, batch_rows=1500)
+    assert len(job.preview(end=10)) == 0
+    job.run(until="end")
     assert written(cluster, column="off") == [3]
 
 
 @pytest.mark.parametrize("errors", ["raise", "reject"])
-def test_a_fraction_widens_a_column_of_integers(cluster: sl.Cluster, errors: str) -> None:
+def test_fractional_value_widens_an_integer_column(cluster: sl.Cluster, errors: str) -> None:
     inputs = {"events": sl.rows("in", time="ts", errors=errors)}
-    made = pipeline(cluster, "SELECT n + items[1].n AS n FROM events", inputs=inputs)
+    job = pipeline(cluster, "SELECT n + items[1].n AS n FROM events", inputs=inputs)
     put(cluster, {"ts": 0, "n": 5, "items": [{"n": 1}]})
-    made.run(until="latest")
+    job.run(until="latest")
     put(cluster, {"ts": 1, "n": 7.5, "items": [{"n": 0.25}]}, *[{"ts": 2, "n": "junk"}] * (errors == "reject"))
-    made.run(until="latest")
-    made.run(until="end")
+    job.run(until="latest")
+    job.run(until="end")
     assert written(cluster, column="n") == [6, 7.75]
 
 
-def test_a_fraction_does_not_round_large_integers(cluster: sl.Cluster) -> None:
-    made = pipeline(cluster, "SELECT id FROM events", inputs={"events": sl.rows("in", time="ts", errors="reject")})
+def test_fractional_value_does_not_round_large_integers(cluster: sl.Cluster) -> None:
+    job = pipeline(cluster, "SELECT id FROM events", inputs={"events": sl.rows("in", time="ts", errors="reject")})
     for ts, number in enumerate([2**60 + 1, 0.5, 2**60 + 3]):
         put(cluster, {"ts": ts * 1000, "id": number})
-        made.run(until="end")
+        job.run(until="end")
     assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
 
 
-def test_a_later_field_with_int64_and_uint64_is_text_as_in_a_scan(cluster: sl.Cluster) -> None:
+def test_new_field_mixing_int64_and_uint64_becomes_a_string(cluster: sl.Cluster) -> None:
     for row in ({"ts": 0}, {"ts": 1000, "id": -1}, {"ts": 2000, "id": 2**63}):
         put(cluster, row)
         pipeline(cluster, "FROM events", inputs=INFERRED).run(until="end")
@@ -108,12 +108,12 @@ def test_a_later_field_with_int64_and_uint64_is_text_as_in_a_scan(cluster: sl.Cl
 
 
 @pytest.mark.parametrize("value_format", ["json", "json-schema", "avro"])
-def test_dicts_of_a_result_keep_their_own_names(cluster: sl.Cluster, value_format: str) -> None:
+def test_dicts_in_a_result_keep_only_their_own_keys(cluster: sl.Cluster, value_format: str) -> None:
     cells = [{"a": 1}, {"b": 2}, {"a": 3, "b": 4}]
 
     def ragged(events: pd.DataFrame) -> Any:
         own = [cells[ts] for ts in events.ts]
-        return pd.DataFrame({"n": events.ts, "own": own, "inner": [[{"in": it}] for it in own]})
+        return pd.DataFrame({"n": events.ts, "own": own, "inner": [[{"in": cell}] for cell in own]})
 
     put(cluster, *({"ts": ts} for ts in range(3)))
     with cluster.producer() as producer:
@@ -125,13 +125,15 @@ def test_dicts_of_a_result_keep_their_own_names(cluster: sl.Cluster, value_forma
     pipeline(cluster, ragged, inputs=INFERRED, window=None, value_format=value_format).run(until="end")
     with cluster.consumer("out", auto_offset_reset="earliest", stop_at_end=True) as consumer:
         rows = [message.json() if value_format == "json" else message.decode() for message in consumer]
-    assert rows[-3:] == [{"n": n, "own": it, "inner": [{"in": it}]} for n, it in enumerate(cells)]
+    assert rows[-3:] == [{"n": n, "own": cell, "inner": [{"in": cell}]} for n, cell in enumerate(cells)]
 
 
-def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluster: sl.Cluster) -> None:
+def test_time_parsing_needs_a_window_and_headers_are_opt_in(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("in", {"ts": "2024-03-01T00:00:00Z"}, headers=[("a", b"1")])
-    plain, windowed = (pipeline(cluster, "FROM events", inputs=INFERRED, window=it).preview() for it in (None, "1s"))
+    plain, windowed = (
+        pipeline(cluster, "FROM events", inputs=INFERRED, window=window).preview() for window in (None, "1s")
+    )
     assert (plain["ts"].dtype, windowed["ts"].dtype) == (pl.String, pl.Datetime("us", "UTC"))
     assert "headers" not in plain.columns
     named = {"events": sl.rows("in", columns=["headers"])}
@@ -139,7 +141,7 @@ def test_time_is_parsed_only_with_a_window_and_headers_come_only_if_named(cluste
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
-def test_a_field_of_a_schema_gets_the_type_of_its_first_value(cluster: sl.Cluster, form: str) -> None:
+def test_untyped_schema_field_takes_type_of_first_non_null_value(cluster: sl.Cluster, form: str) -> None:
     rows = [{"tip": None, "card": {"fee": None}, "sizes": []}, {"tip": 4, "card": {"fee": 0.5}, "sizes": [1]}]
     inputs = {"events": sl.rows("in", value_format="schema")}
     for row in rows:
@@ -168,7 +170,7 @@ def of_pandas(events: pd.DataFrame) -> Any:
     ],
     ids=["nulls", "decimals", "inner decimals", "fractions"],
 )
-def test_an_output_takes_what_its_input_has_taken(cluster: sl.Cluster, query: Any, form: str, cells: Any) -> None:
+def test_output_schema_evolves_with_the_input_schema(cluster: sl.Cluster, query: Any, form: str, cells: Any) -> None:
     inputs = {"events": sl.rows("in", value_format="schema")}
     for cell in cells:
         with cluster.producer() as producer:
@@ -197,7 +199,7 @@ def test_a_record_that_becomes_a_union_is_reported(
 @pytest.mark.parametrize(
     ("form", "first", "later"), [("protobuf", None, "a"), ("protobuf", [], ["a"]), ("json", {}, {"a": 1})], ids=str
 )
-def test_an_empty_first_value_changes_no_later_one(
+def test_empty_first_value_does_not_corrupt_later_values(
     cluster: sl.Cluster, query: Any, form: str, first: Any, later: Any
 ) -> None:
     inputs = {"events": sl.rows("in", value_format="schema")}
@@ -209,14 +211,14 @@ def test_an_empty_first_value_changes_no_later_one(
     assert last["x"].to_pylist() == [later]
 
 
-def test_a_number_that_is_rounded_is_reported(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_precision_loss_in_float64_is_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
     for count, price in enumerate([Decimal("19.99"), Decimal("19.99") * 7 / 31]):
         put(cluster, {"line": {"price": price}})
         pipeline(cluster, "SELECT line FROM events", inputs={"events": "in"}, window=None).run(until="end")
         assert caplog.text.count("line.price of in has values that float64 cannot represent") == count
 
 
-def passed(
+def run_per_cell(
     cluster: sl.Cluster, query: Any, form: str, cells: list[Any], compatibility: str, schema: Any = None
 ) -> Subject:
     """Run one step for each cell of plain JSON, and return the output."""
@@ -238,37 +240,39 @@ def passed(
 @pytest.mark.parametrize(
     "cells", [[None, 1, 2.5, 3], [[1], [2.5]], [[{"a": 1, "b": 1}], [{"a": 0.5, "b": 2}]]], ids=str
 )
-def test_a_fraction_promotes_the_integers_of_an_output(cluster: sl.Cluster, query: Any, form: str, cells: Any) -> None:
-    assert [row["x"] for row in passed(cluster, query, form, cells, "BACKWARD").rows()] == cells
+def test_fractional_value_promotes_integer_output_column(
+    cluster: sl.Cluster, query: Any, form: str, cells: Any
+) -> None:
+    assert [row["x"] for row in run_per_cell(cluster, query, form, cells, "BACKWARD").rows()] == cells
 
 
 @pytest.mark.parametrize(("form", "compatibility"), [("avro", "BACKWARD"), ("json-schema", "FULL")])
-def test_whole_floats_need_no_new_version(cluster: sl.Cluster, form: str, compatibility: str) -> None:
+def test_whole_number_floats_need_no_new_schema_version(cluster: sl.Cluster, form: str, compatibility: str) -> None:
     def query(events: pa.Table) -> Any:
-        return pa.table({"x": [{"a": float(it) if it else it, "b": 0.5} for it in events["x"].to_pylist()]})
+        return pa.table({"x": [{"a": float(value) if value else value, "b": 0.5} for value in events["x"].to_pylist()]})
 
-    out = passed(cluster, query, form, [0, 1], compatibility)
+    out = run_per_cell(cluster, query, form, [0, 1], compatibility)
     assert ([row["x"]["a"] for row in out.rows()], out.latest()["version"]) == ([0, 1], 1)
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
 @pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
-def test_an_output_that_cannot_be_widened_takes_gaps(cluster: sl.Cluster, query: Any, form: str) -> None:
+def test_fully_compatible_output_accepts_nulls_and_empty_lists(cluster: sl.Cluster, query: Any, form: str) -> None:
     cells = [
         {"floor": 1, "sizes": [1], "note": None, "tags": []},
         {"floor": None, "sizes": [], "note": "a", "tags": ["b"]},
     ]
-    assert [row["x"] for row in passed(cluster, query, form, cells, "FULL").rows()] == cells
+    assert [row["x"] for row in run_per_cell(cluster, query, form, cells, "FULL").rows()] == cells
 
 
 @pytest.mark.parametrize(("form", "cell"), [("avro", 5), ("protobuf", 5), ("json-schema", "a")])
-def test_an_output_that_cannot_be_widened_takes_a_first_value(cluster: sl.Cluster, form: str, cell: object) -> None:
-    out = passed(cluster, "SELECT x, 1 AS id FROM events", form, [None, None, cell, None], "FULL")
+def test_fully_compatible_output_accepts_first_non_null_value(cluster: sl.Cluster, form: str, cell: object) -> None:
+    out = run_per_cell(cluster, "SELECT x, 1 AS id FROM events", form, [None, None, cell, None], "FULL")
     assert [row["x"] for row in out.rows()] == [None, None, cell, None]
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
-def test_a_column_without_values_reaches_the_next_pipeline(cluster: sl.Cluster, form: str) -> None:
+def test_all_null_column_reaches_the_downstream_pipeline(cluster: sl.Cluster, form: str) -> None:
     rows = [{"id": 1, "x": cell} for cell in (None, 5)]
     for row in rows:
         put(cluster, row)
@@ -281,17 +285,17 @@ def test_a_column_without_values_reaches_the_next_pipeline(cluster: sl.Cluster, 
 
 
 @pytest.mark.parametrize("compatibility", ["BACKWARD", "FULL"])
-def test_no_default_replaces_the_nulls_of_a_result(cluster: sl.Cluster, compatibility: str) -> None:
+def test_avro_default_does_not_replace_nulls_in_a_result(cluster: sl.Cluster, compatibility: str) -> None:
     schema = record("Order", id="int", x=["string", "null"])
     schema["fields"][1]["default"] = "EUR"
-    out = passed(cluster, "SELECT 1 AS id, x FROM events", "avro", [None], compatibility, schema)
+    out = run_per_cell(cluster, "SELECT 1 AS id, x FROM events", "avro", [None], compatibility, schema)
     assert out.rows() == [{"id": 1, "x": None}]
 
 
-def test_no_zero_replaces_the_nulls_of_a_result(cluster: sl.Cluster) -> None:
+def test_null_in_non_optional_protobuf_field_raises(cluster: sl.Cluster) -> None:
     schema = 'syntax = "proto3"; message Order { int32 id = 1; double x = 2; }'
     with pytest.raises(sl.PipelineError, match="field x is null: it must be double"):
-        passed(cluster, "SELECT 1 AS id, x FROM events", "protobuf", [None], "BACKWARD", schema)
+        run_per_cell(cluster, "SELECT 1 AS id, x FROM events", "protobuf", [None], "BACKWARD", schema)
 
 
 @pytest.mark.parametrize(
@@ -299,7 +303,7 @@ def test_no_zero_replaces_the_nulls_of_a_result(cluster: sl.Cluster) -> None:
     [("json", [None, 9, "9"]), ("json", [None, {"a": 1}, 5]), ("json-schema", [{"zip": "10115"}, {"zip": 10116}])],
     ids=str,
 )
-def test_a_column_that_becomes_text_is_reported(
+def test_mixed_type_column_converted_to_string_is_logged(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, form: str, cells: list[object]
 ) -> None:
     inputs = {"events": sl.rows("in", value_format="json" if form == "json" else "schema")}
@@ -320,13 +324,13 @@ MAPS = {
 
 @pytest.mark.parametrize("form", MAPS)
 @pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars])
-def test_a_map_gets_no_keys_of_earlier_rows(cluster: sl.Cluster, query: Any, form: str) -> None:
+def test_map_does_not_inherit_keys_from_earlier_rows(cluster: sl.Cluster, query: Any, form: str) -> None:
     cells = [{"a": 1}, {"b": 2}, {}]
-    assert [dict(row["x"]) for row in passed(cluster, query, form, cells, "FULL", MAPS[form]).rows()] == cells
+    assert [dict(row["x"]) for row in run_per_cell(cluster, query, form, cells, "FULL", MAPS[form]).rows()] == cells
 
 
-def test_the_dicts_of_a_function_keep_their_nulls_in_a_map(cluster: sl.Cluster) -> None:
+def test_dicts_written_as_a_map_keep_null_values(cluster: sl.Cluster) -> None:
     def query(events: pd.DataFrame) -> Any:
         return pd.DataFrame({"x": [{"a": 1, "b": None}] * len(events)})
 
-    assert passed(cluster, query, "avro", [1], "FULL", MAPS["avro"]).rows() == [{"x": [("a", 1), ("b", None)]}]
+    assert run_per_cell(cluster, query, "avro", [1], "FULL", MAPS["avro"]).rows() == [{"x": [("a", 1), ("b", None)]}]

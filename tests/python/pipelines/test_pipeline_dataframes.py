@@ -18,7 +18,7 @@ def joined(events: pl.DataFrame, names: pl.DataFrame) -> pl.DataFrame:
 
 
 @pytest.mark.parametrize(("query", "frame"), [(JOIN, pd.DataFrame), (JOIN, pa.table), (joined, pl.DataFrame)])
-def test_each_call_gets_a_frame_whole(query: Any, frame: Any) -> None:
+def test_every_call_receives_the_whole_dataframe(query: Any, frame: Any) -> None:
     inputs = {"events": sl.rows("in"), "names": frame({"ts": [1, 2], "name": ["one", "two"]})}
     with sl.Cluster() as cluster:
         pipeline = cluster.pipeline("p", query, inputs=inputs, output="out")
@@ -30,6 +30,6 @@ def test_each_call_gets_a_frame_whole(query: Any, frame: Any) -> None:
     assert pipeline.apply({"events": pa.table({"ts": [2]})}, frame="pyarrow")["name"].to_pylist() == ["two"]
 
 
-def test_a_frame_needs_a_name() -> None:
+def test_dataframe_input_requires_a_name() -> None:
     with pytest.raises(TypeError, match="an unnamed state or DataFrame"):
         sl.Pipeline(None, "p", JOIN, inputs=["in", pa.table({"ts": [1]})])

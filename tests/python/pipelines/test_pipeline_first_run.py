@@ -34,23 +34,23 @@ def put(cluster: sl.Cluster, *rows: Any, topic: str = "in", **options: Any) -> N
 
 
 @pytest.mark.parametrize("inputs", ["orders", ["orders"], sl.rows("orders"), (sl.rows("orders"),)])
-def test_an_input_outside_a_dict_has_the_name_of_its_topic(inputs: Any) -> None:
-    made = sl.Pipeline(None, "p", "FROM orders", inputs=inputs)
-    assert made.apply({"orders": pa.table({"n": [1]})}, frame="pyarrow").to_pylist() == [{"n": 1}]
+def test_unnamed_input_is_named_after_its_topic(inputs: Any) -> None:
+    job = sl.Pipeline(None, "p", "FROM orders", inputs=inputs)
+    assert job.apply({"orders": pa.table({"n": [1]})}, frame="pyarrow").to_pylist() == [{"n": 1}]
 
 
-def test_until_end_closes_the_windows_that_latest_leaves_waiting(
+def test_until_end_closes_windows_that_until_latest_leaves_open(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 2500, 50, None, None])
     inputs = INFERRED | {"later": sl.rows("in", time="ts", after="3s")}
-    made = pipeline(cluster, "SELECT ts FROM events", inputs=inputs, lateness="1s")
-    status = made.run(until="latest")
+    job = pipeline(cluster, "SELECT ts FROM events", inputs=inputs, lateness="1s")
+    status = job.run(until="latest")
     assert (status.used, status.rejected, status.waiting) == (0, 3, 4)
-    said = [record.getMessage() for record in caplog.records]
-    assert [sum(text in line for line in said) for text in ("(late)", "(no time)", "4 rows waiting")] == [1, 1, 1]
-    status = made.run(until="end")
+    messages = [record.getMessage() for record in caplog.records]
+    assert [sum(text in line for line in messages) for text in ("(late)", "(no time)", "4 rows waiting")] == [1, 1, 1]
+    status = job.run(until="end")
     assert (status.used, status.waiting, status.closed, written(cluster)) == (4, 0, 3000, [100, 2500])
 
 
@@ -61,7 +61,7 @@ def with_ends(events: pd.DataFrame) -> Any:
 @pytest.mark.parametrize(
     "query", [with_ends, "SELECT window_start, window_end, count(*) AS n FROM events GROUP BY ALL"]
 )
-def test_a_query_that_needs_window_end_gets_it(query: Any) -> None:
+def test_window_end_is_added_only_if_the_query_uses_it(query: Any) -> None:
     frames = {"events": pa.table({"ts": [1, 2, 1001]})}
     found = sl.Pipeline(None, "p", query, inputs=INFERRED, window="1s").apply(frames, frame="pyarrow")
     assert [end.timestamp() for end in found["window_end"].to_pylist()] == [1, 2]
@@ -71,19 +71,19 @@ def test_a_query_that_needs_window_end_gets_it(query: Any) -> None:
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Europe/London", "America/Sao_Paulo", "Asia/Kathmandu"])
 @pytest.mark.parametrize(("window", "unit"), [("1d", "day"), ("1w", "week"), ("3 months", "quarter")])
-def test_calendar_windows_are_those_of_duckdb(zone: str, window: str, unit: str) -> None:
+def test_calendar_windows_match_duckdb_date_trunc(zone: str, window: str, unit: str) -> None:
     first = int(dt.datetime(2017, 1, 1, tzinfo=dt.timezone.utc).timestamp() * 1000)
     times = pa.array(range(first, first + 400 * 86_400_000, 900_000), pa.timestamp("ms", "UTC"))
     query = f"""SELECT count(*) FILTER (window_start = date_trunc('{unit}', ts) AND ts < window_end) AS n,
         epoch_ms(window_start) AS a, epoch_ms(window_end) AS b
         FROM events GROUP BY window_start, window_end"""
-    made = sl.Pipeline(None, "p", query, inputs=INFERRED, window=window, zone=zone)
-    found = made.apply({"events": pa.table({"ts": times})}, frame="pyarrow", check=False).to_pydict()
+    job = sl.Pipeline(None, "p", query, inputs=INFERRED, window=window, zone=zone)
+    found = job.apply({"events": pa.table({"ts": times})}, frame="pyarrow", check=False).to_pydict()
     assert (sum(found["n"]), found["a"][1:]) == (len(times), found["b"][:-1])
 
 
-def test_a_short_day_closes_at_its_local_midnight(cluster: sl.Cluster) -> None:
-    put(cluster, *({"ts": f"2024-03-{it}"} for it in ("29T12:00+01", "31T00:00+01", "31T23:59+02")))
+def test_daily_window_closes_at_local_midnight_on_dst_change(cluster: sl.Cluster) -> None:
+    put(cluster, *({"ts": f"2024-03-{time}"} for time in ("29T12:00+01", "31T00:00+01", "31T23:59+02")))
     query = """SELECT window_start, window_start::DATE::TEXT AS day, count(ts) AS n
         FROM windows LEFT JOIN events USING (window_start) GROUP BY ALL"""
     options: dict[str, Any] = {"query": query, "inputs": INFERRED, "window": "1d", "zone": "Europe/Berlin"}
@@ -112,7 +112,7 @@ def test_a_short_day_closes_at_its_local_midnight(cluster: sl.Cluster) -> None:
         ("PIVOT windows ON window_end", True),
     ],
 )
-def test_only_a_table_named_windows_counts(query: str, reads_windows: bool) -> None:
+def test_reads_windows_detects_only_the_windows_table(query: str, reads_windows: bool) -> None:
     assert parsed(query).reads_windows == reads_windows
 
 
@@ -150,14 +150,14 @@ def test_a_run_warns_of_a_likely_mistake(
         pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
 
 
-def test_an_aggregate_of_rows_that_arrive_one_by_one_is_noticed(cluster: sl.Cluster) -> None:
+def test_aggregate_without_window_warns_with_single_row_batches(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     with pytest.warns(UserWarning, match="aggregates need a window"):
         run(cluster, "SELECT count(*) AS ts FROM events", window=None, batch_rows=1)
 
 
 @pytest.mark.parametrize("denied", ["out", "p-rejected", "out-watermarks"])
-def test_a_missing_permission_is_named_at_the_start(
+def test_missing_write_permission_is_reported_at_startup(
     denied: str, caplog: pytest.LogCaptureFixture, recwarn: pytest.WarningsRecorder
 ) -> None:
     acls = [Acl("User:app", "ALL", kind, "*") for kind in ("TOPIC", "GROUP", "TRANSACTIONAL_ID")]
@@ -168,11 +168,11 @@ def test_a_missing_permission_is_named_at_the_start(
     ):
         send(cluster, [1])
         client.pipeline("p", "FROM events", inputs=INFERRED, window="1s", output="out").run(until="latest")
-    said = caplog.text + "".join(str(warning.message) for warning in recwarn)
-    assert said.count("lacks WRITE permission") == said.count(f"WRITE permission on topic {denied},") == 1
+    messages = caplog.text + "".join(str(warning.message) for warning in recwarn)
+    assert messages.count("lacks WRITE permission") == messages.count(f"WRITE permission on topic {denied},") == 1
 
 
-def test_the_own_output_as_a_table_must_keep_its_keys(cluster: sl.Cluster) -> None:
+def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     inputs = {"events": "in", "own": sl.table("out", key="ts", schema=TIMES)}
     run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
@@ -186,7 +186,7 @@ def test_the_own_output_as_a_table_must_keep_its_keys(cluster: sl.Cluster) -> No
 
 
 @pytest.mark.filterwarnings("ignore:pipeline 'p' starts after")
-def test_a_state_without_a_call_binds_only_its_start(cluster: sl.Cluster) -> None:
+def test_only_start_position_is_fixed_before_first_query_call(cluster: sl.Cluster) -> None:
     send(cluster, [0])
     assert run(cluster, start="latest", window="1h") == []
     send(cluster, [100, 1500])
@@ -195,7 +195,7 @@ def test_a_state_without_a_call_binds_only_its_start(cluster: sl.Cluster) -> Non
     assert run(cluster, start="latest") == [100]
 
 
-def test_a_pipeline_that_follows_waits_for_its_inputs(cluster: sl.Cluster) -> None:
+def test_live_pipeline_waits_for_input_topics_to_be_created(cluster: sl.Cluster) -> None:
     inputs = {"events": "in", "users": sl.table("users")}
     with pipeline(
         cluster, "SELECT ts, n FROM events, users", inputs=inputs, window=None, start="latest"
@@ -205,7 +205,7 @@ def test_a_pipeline_that_follows_waits_for_its_inputs(cluster: sl.Cluster) -> No
         until("the row is written", lambda: live.status().written)
 
 
-def test_columns_may_name_a_field_that_the_sample_lacks(cluster: sl.Cluster) -> None:
+def test_columns_can_select_a_field_missing_from_the_sample(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for number in range(3000):
             producer.send("in", {"odd": "text" if number == 701 else 1} | ({"ts": 7} if number == 700 else {}))
@@ -214,17 +214,17 @@ def test_columns_may_name_a_field_that_the_sample_lacks(cluster: sl.Cluster) -> 
 
 
 @pytest.mark.parametrize("value", ["json", "debezium"])
-def test_a_column_without_values_takes_any_function_and_then_its_type(cluster: sl.Cluster, value: str) -> None:
+def test_all_null_column_works_in_any_function_until_type_is_known(cluster: sl.Cluster, value: str) -> None:
     query = "SELECT max(n) + 1 AS n, bool_or(note LIKE 'a%') AS has FROM events GROUP BY window_start"
-    made = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, value_format="avro")
+    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, value_format="avro")
     for rows in ([(0, None), (1000, None)], [(1001, 9), (1002, 100), (2000, None)]):
         for row in ({"ts": ts, "n": n, "note": None} for ts, n in rows):
             put(cluster, row if value == "json" else {"op": "c", "after": row, "source": {"ts_ms": 1}})
-        made.run(until="latest")
+        job.run(until="latest")
     assert cluster.topic("out").to_pyarrow(value_format="schema")["n"].to_pylist() == [None, 101]
 
 
-def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster) -> None:
+def test_table_with_errors_null_continues_after_a_bad_record(cluster: sl.Cluster) -> None:
     inputs = {"events": "in", "known": sl.table("known", key="id", errors="null")}
     for value, key in [("oops", '{"id":1}'), ({"id": 2}, '{"id":2}'), ("{}", "3")]:
         put(cluster, value, topic="known", key=key)
@@ -233,7 +233,7 @@ def test_a_table_goes_on_after_a_bad_record_that_may_be_null(cluster: sl.Cluster
 
 
 @pytest.mark.parametrize("before", ["_offsets_of", "load"])
-def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.MonkeyPatch, before: str) -> None:
+def test_broker_timeout_is_fatal_only_on_first_request_of_a_run(monkeypatch: pytest.MonkeyPatch, before: str) -> None:
     timeouts: dict[str, Any] = {"default_api_timeout_ms": 500, "request_timeout_ms": 500, "max_block_ms": 500}
     with sl.Cluster(isolation="process") as cluster, sl.connect(cluster.bootstrap_servers, **timeouts) as client:
         send(cluster, [1])
@@ -246,9 +246,9 @@ def test_only_the_first_request_of_a_run_needs_an_answer(monkeypatch: pytest.Mon
 
         monkeypatch.setattr(MicroBatchWriter, before, paused_once)
         monkeypatch.setattr(Runner, "pause", lambda *_: broker.resume())
-        made = client.pipeline("p", "SELECT ts FROM events", inputs=INFERRED, output="out")
-        assert made.run(until="end").written == 1
+        job = client.pipeline("p", "SELECT ts FROM events", inputs=INFERRED, output="out")
+        assert job.run(until="end").written == 1
         broker.pause()
         with pytest.raises(sl.errors.KafkaError):
-            made.run(until="end")
+            job.run(until="end")
         broker.resume()

@@ -27,7 +27,7 @@ def run(cluster: sl.Cluster, name: str, query: str = "SELECT n FROM t", **option
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("options", [{}, {"value_format": "auto"}, {"schema": {"n": pa.int64()}}], ids=[*"abc"])
-def test_records_with_a_schema_need_no_option(cluster: sl.Cluster, form: Any, options: Any) -> None:
+def test_registry_format_is_detected_without_options(cluster: sl.Cluster, form: Any, options: Any) -> None:
     name = cluster.create_topic(f"{form}-{'-'.join(options)}").name
     assert run(cluster, name, **options) == []
     with cluster.producer() as producer:
@@ -36,7 +36,7 @@ def test_records_with_a_schema_need_no_option(cluster: sl.Cluster, form: Any, op
             assert run(cluster, name, **options) == [1, 2][:n]
 
 
-def test_stray_records_change_no_choice(cluster: sl.Cluster) -> None:
+def test_stray_records_do_not_change_the_detected_format(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("stray", "hello").result()
         assert run(cluster, "stray", errors="reject") == []
@@ -48,20 +48,20 @@ def test_stray_records_change_no_choice(cluster: sl.Cluster) -> None:
     assert cluster.topic("stray-rejected").scan().count() == 2
 
 
-def test_values_of_a_json_schema_stay_json(cluster: sl.Cluster) -> None:
+def test_json_schema_values_are_read_as_plain_json(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send_table("framed", pa.table({"day": pa.array([0], pa.date32())}), value_format="json-schema")
     assert run(cluster, "framed", "SELECT typeof(day) AS kind FROM t") == ["VARCHAR"]
 
 
-def test_auto_reads_texts(cluster: sl.Cluster) -> None:
+def test_auto_format_reads_plain_text(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("lines", "hello", key="to").result()
     query = "SELECT upper(key || value) AS line FROM t"
     assert run(cluster, "lines", query, key_format="auto", value_format="auto") == ["TOHELLO"]
 
 
-def test_each_signature_shows_the_options_for_reading(cluster: sl.Cluster) -> None:
+def test_read_options_appear_in_every_reader_signature(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("shown")
     short = ["scan", "latest", "head", "tail", "to_pandas", "to_polars", "to_pyarrow", "to_duckdb", "write_parquet"]
     for name in short:
@@ -73,7 +73,7 @@ def test_each_signature_shows_the_options_for_reading(cluster: sl.Cluster) -> No
         assert parameters.isdisjoint({"value", "isolation"})
 
 
-def test_the_older_keywords_keep_working(cluster: sl.Cluster) -> None:
+def test_legacy_read_keywords_still_work(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("older", {"n": 1}, key="a").result()
     topic = cluster.topic("older")

@@ -44,31 +44,35 @@ def step(cluster: sl.Cluster, query: str, *rows: Any, **options: Any) -> None:
     ],
     ids=str,
 )
-def test_a_rejected_row_changes_no_other(cluster: sl.Cluster, first: Any, odd: Any, later: Any) -> None:
+def test_rejected_row_does_not_affect_other_rows(cluster: sl.Cluster, first: Any, odd: Any, later: Any) -> None:
     step(cluster, "SELECT x FROM events", {"x": first}, errors="reject")
     step(cluster, "SELECT x FROM events", {"x": odd}, {"x": later}, errors="reject")
     assert plain(written(cluster, column="x")[1:]) == [later]
 
 
-def test_an_object_gains_rare_names_in_a_large_step(cluster: sl.Cluster) -> None:
+def test_struct_gains_rare_fields_in_a_large_micro_batch(cluster: sl.Cluster) -> None:
     query = "SELECT x FROM events WHERE n = 8999"
     step(cluster, query, {"n": 0, "x": {"k0": 1}})
-    step(cluster, query, *({"n": at, "x": {f"k{at % 600}": 1}} for at in range(9000)))
+    step(cluster, query, *({"n": index, "x": {f"k{index % 600}": 1}} for index in range(9000)))
     assert plain(written(cluster, column="x")) == [{"k599": 1}]
 
 
 @pytest.mark.parametrize("names", [1200, 2500])
-def test_a_column_with_too_many_names_is_reported_and_hinders_no_other(
+def test_too_many_fields_is_logged_and_spares_other_columns(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, names: int
 ) -> None:
     step(cluster, "FROM events", {"labels": {"k0": 1}, "user": {"id": 1}})
-    step(cluster, "FROM events", *({"labels": {f"k{at}": 1}, "user": {"age": 3}, "coupon": "a"} for at in range(names)))
+    step(
+        cluster,
+        "FROM events",
+        *({"labels": {f"k{index}": 1}, "user": {"age": 3}, "coupon": "a"} for index in range(names)),
+    )
     assert (written(cluster, column="coupon")[-1], written(cluster, column="user")[-1]["age"]) == ("a", 3)
     assert caplog.text.count("ignores new fields in in because labels has more than 1000") == 1
     assert "several types" not in caplog.text
 
 
-def test_names_that_sql_confuses_matter_only_if_it_reads_them(cluster: sl.Cluster) -> None:
+def test_names_differing_only_in_case_fail_only_if_sql_reads_them(cluster: sl.Cluster) -> None:
     step(cluster, "SELECT id FROM events", {"id": 1, "labels": {"env": "a", "Env": "b"}})
     assert written(cluster, column="id") == [1]
     with pytest.raises(sl.PipelineError, match="SQL treats as the same name"):
@@ -77,34 +81,34 @@ def test_names_that_sql_confuses_matter_only_if_it_reads_them(cluster: sl.Cluste
         cluster.topic("in").to_duckdb(value_format="json")
 
 
-def test_pandas_gets_the_digits_of_nested_integers_beside_nulls() -> None:
+def test_pandas_keeps_precision_of_nullable_nested_integers() -> None:
     def query(events: pd.DataFrame) -> Any:
         rows = events.dropna()
         return pd.DataFrame(
             {
-                "mapped": rows.x.map(lambda it: str(it["id"])),
-                "by_row": rows.apply(lambda it: str(it.x["id"]), axis=1),
-                "values": [str(it["id"]) for it in events.x.to_numpy() if it is not pd.NA],
-                "field": [str(it) for it in pa.array(rows.x.struct.field("id"))],
+                "mapped": rows.x.map(lambda cell: str(cell["id"])),
+                "by_row": rows.apply(lambda row: str(row.x["id"]), axis=1),
+                "values": [str(cell["id"]) for cell in events.x.to_numpy() if cell is not pd.NA],
+                "field": [str(scalar) for scalar in pa.array(rows.x.struct.field("id"))],
             }
         )
 
-    cells = [{"id": it, "day": dt.date(2026, 1, 1)} for it in (2**60 + 1, None)]
-    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
-    found = made.apply({"events": pa.table({"n": [0, 1, 2], "x": [*cells, None]})}, frame="pyarrow", check=False)
-    assert [it.to_pylist() for it in found.columns] == [[str(2**60 + 1), "None"]] * 4
+    cells = [{"id": number, "day": dt.date(2026, 1, 1)} for number in (2**60 + 1, None)]
+    job = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
+    found = job.apply({"events": pa.table({"n": [0, 1, 2], "x": [*cells, None]})}, frame="pyarrow", check=False)
+    assert [column.to_pylist() for column in found.columns] == [[str(2**60 + 1), "None"]] * 4
 
 
 NANOS = pd.Timestamp("2026-01-01 00:00:00.123456789Z")
 
 
-def test_pandas_gets_nested_nanoseconds_as_times() -> None:
+def test_pandas_receives_nested_nanosecond_values_as_timestamps() -> None:
     def query(events: pd.DataFrame) -> Any:
-        return events.x.map(lambda it: str(it[0]["at"]))
+        return events.x.map(lambda cell: str(cell[0]["at"]))
 
     cells = pa.array([[{"at": NANOS}]], pa.list_(pa.struct({"at": pa.timestamp("ns", "UTC")})))
-    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
-    assert made.apply({"events": pa.table({"x": cells})}, frame="polars").item() == str(NANOS)
+    job = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out")
+    assert job.apply({"events": pa.table({"x": cells})}, frame="polars").item() == str(NANOS)
 
 
 @pytest.mark.filterwarnings("ignore:field .* is text", "ignore:column .* objects of mixed types")
@@ -122,7 +126,7 @@ def test_pandas_gets_nested_nanoseconds_as_times() -> None:
     ],
     ids=str,
 )
-def test_the_objects_of_a_result_are_written_as_by_send_table(cluster: sl.Cluster, form: str, cells: Any) -> None:
+def test_object_columns_are_written_the_same_as_by_send_table(cluster: sl.Cluster, form: str, cells: Any) -> None:
     def query(events: pd.DataFrame) -> Any:
         return pd.DataFrame({"x": pd.Series([cells[n] for n in events.n], dtype=object)})
 
@@ -130,28 +134,30 @@ def test_the_objects_of_a_result_are_written_as_by_send_table(cluster: sl.Cluste
     with cluster.producer() as producer:
         producer.send_table("in", events)
         producer.send_table("direct", query(events), value_format=form)
-    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form)
-    assert [len(made.preview(frame=it)) for it in ("pandas", "polars")] == [len(cells)] * 2
-    made.run(until="end")
-    own, direct = (cluster.topic(it).to_pyarrow(value_format="schema")["x"].to_pylist() for it in ("out", "direct"))
+    job = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form)
+    assert [len(job.preview(frame=frame_type)) for frame_type in ("pandas", "polars")] == [len(cells)] * 2
+    job.run(until="end")
+    own, direct = (
+        cluster.topic(topic).to_pyarrow(value_format="schema")["x"].to_pylist() for topic in ("out", "direct")
+    )
     assert own == direct
 
 
-def test_objects_of_a_result_that_become_text_are_reported() -> None:
+def test_object_column_converted_to_string_warns() -> None:
     frame = pd.DataFrame({"x": [{"id": 2**63}]})
-    made = sl.Pipeline(None, "p", lambda events: frame, inputs={"events": "in"}, output="out", value_format="avro")
+    job = sl.Pipeline(None, "p", lambda events: frame, inputs={"events": "in"}, output="out", value_format="avro")
     with pytest.warns(UserWarning, match="'x' contains objects of mixed types"):
-        made.apply({"events": pa.table({"n": [1]})})
+        job.apply({"events": pa.table({"n": [1]})})
 
 
-def test_only_the_part_without_a_common_type_becomes_text() -> None:
+def test_concat_stringifies_only_the_field_without_a_common_type() -> None:
     steps = [pa.table({"x": [[{"a": a, "b": b}]]}) for a, b in [(1, 2**60 + 1), (1.5, 0.5)]]
     with pytest.warns(UserWarning, match=r"x\.b"):
         assert concat(steps)["x"].to_pylist() == [[{"a": 1, "b": str(2**60 + 1)}], [{"a": 1.5, "b": "0.5"}]]
 
 
 @pytest.mark.parametrize("column", ["id", "renamed"])
-def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any, column: str) -> None:
+def test_fractional_value_never_silently_changes_integer_keys(cluster: sl.Cluster, recwarn: Any, column: str) -> None:
     inputs = {"events": sl.rows("in", errors="reject")}
     for number in (7, 0.5, 7):
         with cluster.producer() as producer:
@@ -159,39 +165,39 @@ def test_a_fraction_changes_no_key_in_silence(cluster: sl.Cluster, recwarn: Any,
         pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column).run(until="end")
     if column == "id":
         assert cluster.topic("out").to_pyarrow(key_format="int64")["key"].to_pylist() == [7, 7]
-    assert any("whole-number floats" in str(it.message) for it in recwarn) == (column != "id")
+    assert any("whole-number floats" in str(warning.message) for warning in recwarn) == (column != "id")
 
 
 @pytest.mark.parametrize("first", [[Decimal("1.50")], [Decimal("1.50"), None]], ids=str)
-def test_the_sum_of_no_decimals_is_a_decimal(cluster: sl.Cluster, first: list[Any]) -> None:
+def test_sum_of_all_null_decimals_stays_decimal(cluster: sl.Cluster, first: list[Any]) -> None:
     def query(events: pd.DataFrame) -> Any:
         return events.groupby("offset").x.sum()
 
     inputs, steps = {"events": sl.rows("in", value_format="schema")}, [first, [None, Decimal("2.25")], [None]]
-    made = pipeline(cluster, query, inputs=inputs, window=None, value_format="avro")
+    job = pipeline(cluster, query, inputs=inputs, window=None, value_format="avro")
     for cells in steps:
         with cluster.producer() as producer:
             producer.send_table("in", pa.table({"x": pa.array(cells, pa.decimal128(9, 2))}), value_format="avro")
-        made.run(until="end")
+        job.run(until="end")
     sums = [cell or 0 for cells in steps for cell in cells]
-    assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == made.preview().x.tolist() == sums
+    assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == job.preview().x.tolist() == sums
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        lambda it: it.set_index("id", drop=False),
-        lambda it: it.groupby("id").agg({"x": ["sum", "max"]}),
-        lambda it: it.assign(x=uuid.UUID(int=1)),
+        lambda frame: frame.set_index("id", drop=False),
+        lambda frame: frame.groupby("id").agg({"x": ["sum", "max"]}),
+        lambda frame: frame.assign(x=uuid.UUID(int=1)),
     ],
     ids=["index", "levels", "uuid"],
 )
-def test_a_result_may_be_any_frame_that_can_be_sent(change: Any) -> None:
+def test_result_can_be_any_dataframe_that_send_table_accepts(change: Any) -> None:
     def query(events: pd.DataFrame) -> Any:
         return change(events)
 
-    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", key="id")
-    assert made.apply({"events": pa.table({"id": [1, 2], "x": [3, 4]})}).id.tolist() == [1, 2]
+    job = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", key="id")
+    assert job.apply({"events": pa.table({"id": [1, 2], "x": [3, 4]})}).id.tolist() == [1, 2]
 
 
 def in_pandas(events: pd.DataFrame) -> Any:
@@ -214,20 +220,20 @@ def in_polars(events: pl.DataFrame) -> Any:
     ],
     ids=str,
 )
-def test_a_part_without_values_has_a_protobuf_field_and_takes_any_type(
+def test_untyped_value_gets_protobuf_field_and_accepts_any_later_type(
     cluster: sl.Cluster, query: Any, empty: Any, full: Any
 ) -> None:
-    made = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
+    job = pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format="protobuf")
     for cells in ([empty], [empty, full]):
         with cluster.producer() as producer:
             producer.send("in", {"n": 1, "x": cells[-1]})
-        made.run(until="end")
+        job.run(until="end")
         assert cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist() == cells
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
 @pytest.mark.parametrize("second", [[Decimal("1.10")], [Decimal("2.00")], [0, Decimal("1.10")], [0, 0.5]], ids=str)
-def test_a_fraction_of_any_type_promotes_integers(cluster: sl.Cluster, form: str, second: list[Any]) -> None:
+def test_decimals_and_floats_both_promote_integer_output(cluster: sl.Cluster, form: str, second: list[Any]) -> None:
     steps: list[list[Any]] = [[0], second, [Decimal("9.99")], [0]]
 
     def query(events: pd.DataFrame) -> Any:
@@ -238,10 +244,10 @@ def test_a_fraction_of_any_type_promotes_integers(cluster: sl.Cluster, form: str
             producer.send("in", {"n": n})
         pipeline(cluster, query, inputs={"events": "in"}, window=None, value_format=form).run(until="end")
     found = cluster.topic("out").to_pyarrow(value_format="schema")["x"].to_pylist()
-    assert [Decimal(str(it)) for it in found] == [cell for cells in steps for cell in cells]
+    assert [Decimal(str(value)) for value in found] == [cell for cells in steps for cell in cells]
 
 
-def test_objects_of_several_kinds_must_not_depend_on_the_slices(cluster: sl.Cluster) -> None:
+def test_preview_detects_batch_dependence_in_heterogeneous_dicts(cluster: sl.Cluster) -> None:
     def query(events: pd.DataFrame) -> Any:
         return pd.DataFrame({"x": [{"ab"[n % 2]: len(events)} for n in events.n]})
 

@@ -33,19 +33,19 @@ def put(cluster: sl.Cluster, *rows: Any, topic: str = "in", **options: Any) -> N
 
 
 def values(cluster: sl.Cluster, topic: str = "out") -> list[Any]:
-    return [json.loads(it) for it in cluster.topic(topic).scan().to_pyarrow()["value"].to_pylist()]
+    return [json.loads(value) for value in cluster.topic(topic).scan().to_pyarrow()["value"].to_pylist()]
 
 
 def fields(events: pa.Table) -> pa.Table:
-    return events.select([it for it in events.column_names if it not in (*RECORD, "window_start")])
+    return events.select([name for name in events.column_names if name not in (*RECORD, "window_start")])
 
 
 def applied(query: Any, **options: Any) -> Any:
-    made = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", **options)
-    return made.apply({"events": pa.table({"n": [1]})}, frame="pyarrow")
+    job = sl.Pipeline(None, "p", query, inputs={"events": "in"}, output="out", **options)
+    return job.apply({"events": pa.table({"n": [1]})}, frame="pyarrow")
 
 
-def test_start_returns_with_latest_fixed(cluster: sl.Cluster) -> None:
+def test_start_resolves_latest_offsets_before_returning(cluster: sl.Cluster) -> None:
     send(cluster, [0])
     with cluster.producer(linger_ms=0) as producer, pipeline(cluster, window=None, start="latest").start() as live:
         producer.send("in", {"ts": 1}).result()
@@ -56,7 +56,7 @@ def test_start_returns_with_latest_fixed(cluster: sl.Cluster) -> None:
 @pytest.mark.filterwarnings("ignore:start is offset 2")
 @pytest.mark.parametrize("by_reset", [False, True])
 @pytest.mark.parametrize("kind", ["time", "offset", "list", "dict"])
-def test_a_start_that_is_not_reached_yet_is_kept(cluster: sl.Cluster, kind: str, by_reset: bool) -> None:
+def test_future_start_position_is_preserved_across_runs(cluster: sl.Cluster, kind: str, by_reset: bool) -> None:
     soon = dt.datetime.now(UTC) + dt.timedelta(minutes=10)
     start = {"time": soon, "offset": 2, "list": [2], "dict": {0: 2}}[kind]
     send(cluster, [0])
@@ -68,18 +68,18 @@ def test_a_start_that_is_not_reached_yet_is_kept(cluster: sl.Cluster, kind: str,
     assert run(cluster, window=None) == [2]
 
 
-def test_times_select_the_records_of_a_scan(cluster: sl.Cluster) -> None:
+def test_start_and_end_times_select_the_same_records_as_a_scan(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", retention_ms=-1)
     for time in (1000, 3000, 1500, 9000, 4000):
         put(cluster, {"ts": time}, timestamp=time)
-    start, end = (dt.datetime.fromtimestamp(it, UTC) for it in (2, 5))
+    start, end = (dt.datetime.fromtimestamp(seconds, UTC) for seconds in (2, 5))
     assert cluster.topic("in").scan(start, end, value_format="json").to_pyarrow()["ts"].to_pylist() == [3000, 4000]
     assert pipeline(cluster, window=None).preview(start, end)["ts"].to_pylist() == [3000, 4000]
     assert run(cluster, window=None, start=start) == [3000, 9000, 4000]
 
 
 @pytest.mark.parametrize("start", [{1: 1}, 1])
-def test_offsets_for_some_partitions(cluster: sl.Cluster, start: Any) -> None:
+def test_start_offsets_apply_to_a_subset_of_partitions(cluster: sl.Cluster, start: Any) -> None:
     cluster.create_topic("in", num_partitions=2)
     send(cluster, [1, 2], partition=1)
     options = {"inputs": {"events": sl.rows("in", partitions=[1])}, "window": None}
@@ -100,17 +100,17 @@ ODD = {"ts": 1, "value.error": "a", "error": "b", "__typename": "c", "__time": "
         ({"schema": pa.schema({"ts": pa.float64(), "more": pa.string()})}, {"ts": 1.0, "more": None}),
     ],
 )
-def test_an_input_has_the_same_columns_everywhere(cluster: sl.Cluster, options: Any, expected: Any) -> None:
+def test_input_columns_match_in_preview_apply_and_run(cluster: sl.Cluster, options: Any, expected: Any) -> None:
     rows, seen = [ODD, {**ODD, "ts": 1001}], []
 
     def noting(events: pa.Table) -> None:
         seen.append(fields(events).to_pylist()[0])
 
     put(cluster, *rows)
-    made = pipeline(cluster, noting, inputs={"events": sl.rows("in", **{"time": "ts", **options})})
-    made.preview(check=False)
-    made.apply({"events": pa.Table.from_pylist(rows)}, check=False)
-    made.run(until="latest")
+    job = pipeline(cluster, noting, inputs={"events": sl.rows("in", **{"time": "ts", **options})})
+    job.preview(check=False)
+    job.apply({"events": pa.Table.from_pylist(rows)}, check=False)
+    job.run(until="latest")
     assert repr(seen) == repr([expected] * 3)
 
 
@@ -122,7 +122,7 @@ def test_a_field_named_error_keeps_its_name_in_avro(cluster: sl.Cluster) -> None
     assert values(cluster) == [{"error": "full", "__op": "c"}]
 
 
-def test_columns_can_rename_headers_and_name_what_is_missing(cluster: sl.Cluster) -> None:
+def test_columns_can_rename_headers_and_reports_missing_columns(cluster: sl.Cluster) -> None:
     put(cluster, {"v": 1})
     renamed = pipeline(cluster, fields, inputs={"events": sl.rows("in", columns={"h": "headers"})}, window=None)
     assert renamed.preview().to_pylist() == [{"h": []}]
@@ -132,7 +132,7 @@ def test_columns_can_rename_headers_and_name_what_is_missing(cluster: sl.Cluster
 
 @pytest.mark.parametrize("field", ["window_start", "timestamp"])
 @pytest.mark.parametrize("is_listed", [False, True])
-def test_the_time_has_the_name_that_the_query_uses(cluster: sl.Cluster, field: str, is_listed: bool) -> None:
+def test_time_option_uses_the_same_column_name_as_the_query(cluster: sl.Cluster, field: str, is_listed: bool) -> None:
     rows, name = [{field: 1}, {field: 1001}], f"value.{field}"
     put(cluster, *rows)
     inputs = {"events": sl.rows("in", time=name, columns=[name] if is_listed else None)}
@@ -141,22 +141,24 @@ def test_the_time_has_the_name_that_the_query_uses(cluster: sl.Cluster, field: s
     assert (found["ts"].to_pylist(), run(cluster, query, inputs=inputs)) == ([1, 1001], [1])
 
 
-def test_a_table_has_the_same_columns_everywhere(cluster: sl.Cluster) -> None:
+def test_table_columns_match_in_preview_and_apply(cluster: sl.Cluster) -> None:
     schema = pa.schema({"id": pa.int64(), "n": pa.int64()})
     inputs = {"events": "in", "known": sl.table("out", key="user", columns={"user": "id", "m": "n"}, schema=schema)}
-    made = pipeline(cluster, "FROM known", inputs=inputs, window=None)
+    job = pipeline(cluster, "FROM known", inputs=inputs, window=None)
     rows = [{"id": 1, "n": 1}, {"id": 1, "n": 2}]
     send(cluster, [1])
-    assert made.preview(frame="pyarrow").column_names == ["user", "m"]
+    assert job.preview(frame="pyarrow").column_names == ["user", "m"]
     put(cluster, *rows, topic="out")
     frames = {"events": pa.table({"ts": [1]}), "known": pa.Table.from_pylist(rows)}
-    for found in (made.preview(frame="pyarrow"), made.apply(frames, frame="pyarrow")):
+    for found in (job.preview(frame="pyarrow"), job.apply(frames, frame="pyarrow")):
         assert found.to_pylist() == [{"user": 1, "m": 2}]
 
 
-def test_inputs_that_rename_other_times_each_report_their_rows(cluster: sl.Cluster) -> None:
+def test_late_rows_are_tracked_per_input_with_renamed_time_columns(cluster: sl.Cluster) -> None:
     def inputs(*sources: str) -> Any:
-        return {name: sl.rows("in", time="t", columns={"t": it}) for name, it in zip("ab", sources, strict=True)}
+        return {
+            name: sl.rows("in", time="t", columns={"t": source}) for name, source in zip("ab", sources, strict=True)
+        }
 
     put(cluster, {"x": 5000, "y": 5000}, {"x": 5001, "y": 1}, {"x": 6000, "y": 6000})
     pipeline(cluster, "FROM a", inputs=inputs("x", "y")).run(until="latest")
@@ -165,7 +167,7 @@ def test_inputs_that_rename_other_times_each_report_their_rows(cluster: sl.Clust
         run(cluster, "FROM a", inputs=inputs("x", "x"))
 
 
-def test_forms_of_iso_8601() -> None:
+def test_parse_times_accepts_iso_8601_variants_and_epoch_millis() -> None:
     noon = dt.datetime(2024, 1, 2, 12, tzinfo=UTC)
     forms = {
         "20240102T120000Z": noon,
@@ -188,18 +190,21 @@ def test_forms_of_iso_8601() -> None:
         None: None,
     }
     assert parse_times(pa.chunked_array([list(forms)])).to_pylist() == list(forms.values())
-    assert [parse_times(pa.chunked_array([[it]], pa.string()))[0].as_py() for it in forms] == list(forms.values())
+    assert [parse_times(pa.chunked_array([[text]], pa.string()))[0].as_py() for text in forms] == list(forms.values())
 
 
-def test_a_rejected_row_has_the_text_of_its_time(cluster: sl.Cluster) -> None:
+def test_rejected_row_keeps_its_unparsed_time_string(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": "noon"}, {"ts": "999999999999999"})
     run(cluster, "FROM events", inputs={"events": sl.rows("in", time="ts", columns={"at": "ts"})})
-    assert [it["row"] for it in values(cluster, "p-rejected")] == [{"at": "noon"}, {"at": "999999999999999"}]
+    assert [rejected["row"] for rejected in values(cluster, "p-rejected")] == [
+        {"at": "noon"},
+        {"at": "999999999999999"},
+    ]
 
 
 @pytest.mark.parametrize("value", ["json", "schema"])
 @pytest.mark.parametrize("window", [None, "1s"])
-def test_a_first_record_of_junk_is_rejected(cluster: sl.Cluster, value: str, window: str | None) -> None:
+def test_undecodable_first_record_is_rejected(cluster: sl.Cluster, value: str, window: str | None) -> None:
     inputs = {"events": sl.rows("in", time="ts", value=value, errors="reject", columns=["ts"])}
     put(cluster, b"junk")
     assert pipeline(cluster, inputs=inputs, window=window).run(until="latest").rejected == 1
@@ -209,7 +214,7 @@ def test_a_first_record_of_junk_is_rejected(cluster: sl.Cluster, value: str, win
 
 
 @pytest.mark.parametrize("value", ["json", "schema"])
-def test_much_junk_is_rejected_or_stops_it_with_advice(cluster: sl.Cluster, value: str) -> None:
+def test_all_undecodable_records_are_rejected_or_raise_with_a_hint(cluster: sl.Cluster, value: str) -> None:
     put(cluster, *[b"junk"] * 600)
     with pytest.raises(sl.PipelineError, match='errors="reject"'):
         run(cluster, inputs={"events": sl.rows("in", value=value)})
@@ -217,13 +222,13 @@ def test_much_junk_is_rejected_or_stops_it_with_advice(cluster: sl.Cluster, valu
     assert pipeline(cluster, inputs=inputs).run(until="latest").rejected == 600
 
 
-def test_a_row_that_the_sample_misses_among_junk_has_its_fields(cluster: sl.Cluster) -> None:
+def test_unsampled_valid_row_among_undecodable_rows_keeps_its_fields(cluster: sl.Cluster) -> None:
     put(cluster, *[b"junk"] * 2345, {"ts": 1}, *[b"junk"] * 7000)
     assert run(cluster, inputs={"events": sl.rows("in", errors="reject")}, window=None) == [1]
 
 
 @pytest.mark.parametrize("shape", ["%s", "{'a': [%s]}", "map {'k': %s}", "array_value(%s)", "union_value(a := %s)"])
-def test_what_duckdb_exports_wrongly_is_refused_at_any_depth(shape: str) -> None:
+def test_values_duckdb_exports_incorrectly_are_rejected_at_any_depth(shape: str) -> None:
     wrong = ["'12:00:00+02'::TIMETZ", "'1'::BIT", "1::UHUGEINT", "'infinity'::TIMESTAMP_NS", "'-infinity'::DATE"]
     for cell in [*wrong, "'infinity'::TIMESTAMPTZ", "'-infinity'::TIMESTAMP_S"]:
         sql = f"SELECT {shape % cell} AS c"
@@ -242,7 +247,7 @@ def test_nested_sums_are_written_as_protobuf(cluster: sl.Cluster) -> None:
     assert found.to_pylist() == [{"s": {"n": 3}, "l": [3], "m": [("k", 3)]}]
 
 
-def test_names_that_sql_confuses_are_refused(cluster: sl.Cluster) -> None:
+def test_sql_rejects_names_that_differ_only_in_case(cluster: sl.Cluster) -> None:
     put(cluster, {"s": [{"id": 1, "ID": 2}]})
     with pytest.raises(sl.PipelineError, match="which SQL treats as the same name"):
         run(cluster, "FROM events", inputs={"events": "in"}, window=None)
@@ -250,24 +255,24 @@ def test_names_that_sql_confuses_are_refused(cluster: sl.Cluster) -> None:
         pipeline(cluster, "FROM a", inputs={"a": "in", "A": "other"})
 
 
-def test_pandas_keeps_an_index_without_a_name_and_nested_integers() -> None:
+def test_pandas_preserves_unnamed_index_and_nested_integers() -> None:
     assert applied(lambda events: pd.DataFrame({"n": [1]}, index=["a"])).to_pylist() == [{"n": 1, "index": "a"}]
 
     def same(events: pd.DataFrame) -> pd.DataFrame:
         return events
 
     rows = [{"l": [2**53 + 1, None], "s": {"n": 2**53 + 1}}, {"l": [], "s": {"n": None}}]
-    made = sl.Pipeline(None, "p", same, inputs={"events": "in"}, output="out")
-    assert made.apply({"events": pa.Table.from_pylist(rows)}, frame="pyarrow").to_pylist() == rows
+    job = sl.Pipeline(None, "p", same, inputs={"events": "in"}, output="out")
+    assert job.apply({"events": pa.Table.from_pylist(rows)}, frame="pyarrow").to_pylist() == rows
 
 
-def test_a_time_that_cannot_be_written_is_named(cluster: sl.Cluster) -> None:
+def test_unwritable_timestamp_raises_pipeline_error(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     with pytest.raises(sl.PipelineError, match="could not write"):
         run(cluster, lambda events: pa.table({"t": pa.array([2**63 - 1], pa.timestamp("us"))}), window=None)
 
 
-def test_results_cannot_go_to_the_state(cluster: sl.Cluster) -> None:
+def test_output_cannot_be_the_state_topic(cluster: sl.Cluster) -> None:
     with pytest.raises(ValueError, match="must not be its state topic"):
         pipeline(cluster, output="p-state")
     with pytest.raises(sl.PipelineError, match="which is its state topic"):
@@ -275,10 +280,10 @@ def test_results_cannot_go_to_the_state(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("is_created_again", [False, True])
-def test_a_deleted_state_stops_it_and_the_advice_doubles_nothing(cluster: sl.Cluster, is_created_again: bool) -> None:
+def test_deleted_state_topic_fails_and_reset_avoids_duplicates(cluster: sl.Cluster, is_created_again: bool) -> None:
     send(cluster, [1])
-    made = pipeline(cluster, window=None)
-    live = made.start()
+    job = pipeline(cluster, window=None)
+    live = job.start()
     until("the group has the offsets", lambda: cluster.topic("in").scan(sl.committed("p")).count() == 0)
     cluster.topic("p-state").delete()
     if is_created_again:
@@ -286,14 +291,14 @@ def test_a_deleted_state_stops_it_and_the_advice_doubles_nothing(cluster: sl.Clu
     send(cluster, [2])
     with pytest.raises(sl.PipelineError, match="its topic p-state was deleted"):
         live.wait(60)
-    made.reset(sl.committed("p"))
+    job.reset(sl.committed("p"))
     assert run(cluster, window=None) == [1, 2]
     cluster.topic("p-state").delete()
     with pytest.warns(UserWarning, match="may write duplicate results"):
         run(cluster, window=None)
 
 
-def test_a_closed_client_in_the_query_is_no_quiet_end(cluster: sl.Cluster) -> None:
+def test_closed_error_raised_by_the_query_is_not_swallowed(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     producer = cluster.producer()
     producer.close()
@@ -301,18 +306,18 @@ def test_a_closed_client_in_the_query_is_no_quiet_end(cluster: sl.Cluster) -> No
         pipeline(cluster, lambda events: producer.send("other", "x"), window=None).start().wait(60)
 
 
-def test_the_command_runs_a_writer_before_its_reader(cluster: sl.Cluster) -> None:
+def test_run_command_orders_upstream_pipelines_first(cluster: sl.Cluster) -> None:
     second = cluster.pipeline("second", "FROM out", inputs={"out": "out"}, output="end")
     assert list(service._in_order({"second": second, "p": pipeline(cluster)})) == ["p", "second"]
 
 
 @pytest.mark.parametrize("window", ["1.5ms", dt.timedelta(seconds=1) / 64])
-def test_a_window_is_not_rounded(window: Any) -> None:
+def test_window_rejects_fractional_milliseconds(window: Any) -> None:
     with pytest.raises(ValueError, match="it must be a whole number of milliseconds"):
         sl.Pipeline(None, "p", "FROM events", inputs={"events": "in"}, window=window, output="out")
 
 
-def test_intervals_are_previewed() -> None:
+def test_apply_returns_intervals_as_timedeltas() -> None:
     query = "SELECT window_start, to_days(1) + to_seconds(count(*)) AS span FROM events GROUP BY ALL"
     spans = sl.Pipeline(None, "p", query, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
     found = spans.apply({"events": pa.table({"ts": [0, 1, 1000]})})

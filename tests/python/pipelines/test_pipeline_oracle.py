@@ -134,16 +134,16 @@ def rows_of(table: Any, columns: list[str]) -> Counter[tuple[Any, ...]]:
 @pytest.mark.soak
 @pytest.mark.parametrize("job", JOBS)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_failures_and_batch_sizes_give_the_rows_of_the_oracle(
+def test_output_matches_oracle_under_random_crashes_and_batch_sizes(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, job: str, seed: int
 ) -> None:
-    chance, (query, second) = random.Random(f"{job}{seed}"), JOBS[job]
-    crash_often(monkeypatch, chance)
+    rng, (query, second) = random.Random(f"{job}{seed}"), JOBS[job]
+    crash_often(monkeypatch, rng)
     inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)}
     if second:
         inputs["b"] = sl.rows(second[0], time="ts", schema=SCHEMA, before=f"{second[1]}ms", after=f"{second[2]}ms")
     topics = {name: rows.topic for name, rows in inputs.items()}
-    run_through(own, chance, sorted({*topics.values()}), query, inputs=inputs, window="1s", lateness=f"{LATENESS}ms")
+    run_through(own, rng, sorted({*topics.values()}), query, inputs=inputs, window="1s", lateness=f"{LATENESS}ms")
 
     database = oracle(own, topics)
     rejected: Counter[tuple[Any, ...]] = Counter()
@@ -159,15 +159,15 @@ def test_any_failures_and_batch_sizes_give_the_rows_of_the_oracle(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", SEEDS)
-def test_totals_in_the_own_output_count_each_row_once(
+def test_totals_read_from_own_output_count_each_row_once(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance = random.Random(seed)
-    crash_often(monkeypatch, chance)
+    rng = random.Random(seed)
+    crash_often(monkeypatch, rng)
     totals = sl.table("out", key="who", schema=pa.schema({"who": pa.string(), "total": pa.int64()}))
     query = """SELECT who, sum(amount) + coalesce(any_value(total), 0) AS total
                FROM a LEFT JOIN totals USING (who) WHERE who IS NOT NULL GROUP BY who"""
-    run_through(own, chance, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")
+    run_through(own, rng, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")
     expected = oracle(own, {"a": "a"}).sql("SELECT who, sum(amount) FROM log_a WHERE who IS NOT NULL GROUP BY who")
     assert {row["who"]: row["total"] for row in read(own, "out").to_pylist()} == dict(expected.fetchall())
 
@@ -197,7 +197,7 @@ TOTALS = """WITH marked AS (SELECT *, coalesce(ts // 100 - lag(ts // 100) OVER w
     SELECT id, who, sum(amount) OVER (PARTITION BY who, life ORDER BY ts, id, partition) AS total FROM lives"""
 TOTAL = {"who": pa.string(), "total": pa.int64()}
 # The query and the options of each pipeline, the step of its frontier, and the query of the oracle.
-REMEMBERING: dict[str, tuple[Any, dict[str, Any], int, str]] = {
+STATEFUL_JOBS: dict[str, tuple[Any, dict[str, Any], int, str]] = {
     "sessions": (BY_WINDOW, {"window": sl.sessions("350ms", by="who")}, 1, SESSIONS.format(10**9)),
     "longest": (BY_WINDOW, {"window": sl.sessions("350ms", by="who", longest="500ms")}, 1, SESSIONS.format(500)),
     "overlapping": (BY_WINDOW, {"window": "1s", "every": "300ms"}, 300, OVERLAPPING),
@@ -211,20 +211,25 @@ REMEMBERING: dict[str, tuple[Any, dict[str, Any], int, str]] = {
 }
 
 
-@pytest.mark.parametrize("job", REMEMBERING)
+@pytest.mark.parametrize("job", STATEFUL_JOBS)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_state_sessions_and_overlapping_windows_give_the_rows_of_the_oracle(
+def test_state_sessions_and_overlapping_windows_match_oracle(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, job: str, seed: int
 ) -> None:
-    chance, (query, options, step, of_oracle) = random.Random(f"{job}{seed}"), REMEMBERING[job]
-    crash_often(monkeypatch, chance, rate=0.15)
-    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)} | {it: options[it] for it in options if it == "totals"}
-    options = {it: options[it] for it in options if it != "totals"} | {"inputs": inputs, "lateness": f"{LATENESS}ms"}
-    run_through(own, chance, ["a"], query, **options)
+    rng, (query, options, step, oracle_query) = random.Random(f"{job}{seed}"), STATEFUL_JOBS[job]
+    crash_often(monkeypatch, rng, rate=0.15)
+    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)} | {
+        name: options[name] for name in options if name == "totals"
+    }
+    options = {name: options[name] for name in options if name != "totals"} | {
+        "inputs": inputs,
+        "lateness": f"{LATENESS}ms",
+    }
+    run_through(own, rng, ["a"], query, **options)
 
     database = oracle(own, {"a": "a"}, step)
     database.execute("DELETE FROM a WHERE id = -1")
-    expected = database.sql(of_oracle)
+    expected = database.sql(oracle_query)
     rows = Counter(expected.fetchall())
     assert len(rows) > 10
     assert rows_of(read(own, "out"), expected.columns) == rows
@@ -250,12 +255,12 @@ TICK = 250
 
 
 def chain(cluster: sl.Cluster, prefix: str, chance: random.Random) -> list[sl.Pipeline]:
-    made, topic = [], "raw"
+    pipelines, topic = [], "raw"
     for name, (query, time, window) in CHAIN.items():
         inputs, topic = {"a": sl.rows(topic, time=time)}, cluster.create_topic(prefix + name, num_partitions=3).name
         options: dict[str, Any] = {"window": window, "idle": "1s", "batch_rows": chance.choice([30, 10_000])}
-        made.append(cluster.pipeline(topic, query, inputs=inputs, output=topic, key="who", **options))
-    return made
+        pipelines.append(cluster.pipeline(topic, query, inputs=inputs, output=topic, key="who", **options))
+    return pipelines
 
 
 class Process:
@@ -284,24 +289,24 @@ def by_key(rows: list[Any]) -> dict[str, list[Any]]:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
+def test_chain_output_per_key_is_the_same_live_and_in_a_backfill(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance, clock, log = random.Random(seed), [100_000], list[dict[str, Any]]()
+    rng, clock, log = random.Random(seed), [100_000], list[dict[str, Any]]()
     # Partition 2 has one rare key, and partition 3 stays empty.
     own.create_topic("raw", num_partitions=4)
-    processes = [Process(pipeline, clock) for pipeline in chain(own, "", chance)]
+    processes = [Process(pipeline, clock) for pipeline in chain(own, "", rng)]
 
     def tick(paused: int | None = None) -> None:
-        for process in (it for at, it in enumerate(processes) if at != paused):
+        for process in (candidate for index, candidate in enumerate(processes) if index != paused):
             process.take()
         clock[0] += TICK
 
     def produce(times: range) -> None:
         with own.producer(linger_ms=0) as producer:
             for time in times:
-                who = chance.choices("wxyz", [9, 9, 1, 9])[0]
-                amount = chance.choice([9, 100]) if len(log) // 15 % 2 else None
+                who = rng.choices("wxyz", [9, 9, 1, 9])[0]
+                amount = rng.choice([9, 100]) if len(log) // 15 % 2 else None
                 log.append({"id": len(log), "ts": time, "who": who, "amount": amount})
                 producer.send("raw", log[-1], partition="wxyz".index(who) % 3)
 
@@ -310,16 +315,16 @@ def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
         database.register("raw", pa.Table.from_pylist(log))
         for name, query in EXPECTED.items():
             expected = database.sql(query)
-            found = [[row[it] for it in expected.columns] for row in read(own, prefix + name).to_pylist()]
+            found = [[row[column] for column in expected.columns] for row in read(own, prefix + name).to_pylist()]
             ours, theirs = by_key(found), by_key(expected.fetchall())
             assert all(rows == theirs[who][: len(rows)] for who, rows in ours.items())
             if ours != theirs:
                 return False
         return True
 
-    crash_often(monkeypatch, chance, rate=0.04)
+    crash_often(monkeypatch, rng, rate=0.04)
     # Each phase is longer than `idle`. A number is the pipeline that is paused.
-    for phase in [None, *chance.sample([0, 1, 2, "silence", "broker"], 5), None]:
+    for phase in [None, *rng.sample([0, 1, 2, "silence", "broker"], 5), None]:
         began = clock[0]
         if phase == "broker":
             # The rows of the pause arrive after the pipelines have seen the broker again.
@@ -341,7 +346,7 @@ def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
     until("the silence has closed the last windows", has_closed_all)
     for process in processes:
         process.open.close()
-    for pipeline in chain(own, "again-", chance):
+    for pipeline in chain(own, "again-", rng):
         status = pipeline.run(until="end")
         assert (status.used, status.rejected, status.waiting) == (status.read, 0, 0)
     assert is_complete("again-")
@@ -352,8 +357,8 @@ def test_a_chain_gives_each_key_the_same_rows_live_and_in_a_backfill(
 @pytest.mark.parametrize("errors", ["raise", "null", "reject"])
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.filterwarnings("ignore:pipeline 'p' rejects")
-def test_the_query_gets_the_rows_of_one_scan(own: sl.Cluster, errors: str, seed: int) -> None:
-    chance = random.Random(f"{errors}{seed}")
+def test_query_receives_the_same_rows_as_a_single_scan(own: sl.Cluster, errors: str, seed: int) -> None:
+    rng = random.Random(f"{errors}{seed}")
     # The values of each field, in the order in which they begin to occur.
     later: dict[str, list[Any]] = {
         "n": [None, 9, 100, 2.5],
@@ -364,9 +369,9 @@ def test_the_query_gets_the_rows_of_one_scan(own: sl.Cluster, errors: str, seed:
 
     def without_nulls(value: Any) -> Any:
         if isinstance(value, dict):
-            return {name: without_nulls(it) for name, it in value.items() if it is not None}
+            return {name: without_nulls(item) for name, item in value.items() if item is not None}
         if isinstance(value, list):
-            return [without_nulls(it) for it in value]
+            return [without_nulls(item) for item in value]
         # Rows that were written before a column became text have its earlier type.
         return json.dumps(value) if value is True or value == 1 else value
 
@@ -380,9 +385,9 @@ def test_the_query_gets_the_rows_of_one_scan(own: sl.Cluster, errors: str, seed:
     for stage in range(4):
         with own.producer() as producer:
             for number in range(12):
-                row = {name: chance.choice(kinds[: stage + 1]) for name, kinds in later.items()}
-                row = {"id": 2 + 12 * stage + number} | {name: it for name, it in row.items() if it is not ...}
-                producer.send("a", b"junk" if errors != "raise" and chance.random() < 0.1 else row)
+                row = {name: rng.choice(kinds[: stage + 1]) for name, kinds in later.items()}
+                row = {"id": 2 + 12 * stage + number} | {name: value for name, value in row.items() if value is not ...}
+                producer.send("a", b"junk" if errors != "raise" and rng.random() < 0.1 else row)
         copy.run(until="latest")
     scanned = read(own, "a", errors="null")
     expected = values(scanned.filter(scanned["id"].is_valid()) if errors == "reject" else scanned)

@@ -30,7 +30,7 @@ def put(cluster: sl.Cluster, *rows: Any, topic: str = "in", **options: Any) -> N
             producer.send(topic, row, **options)
 
 
-def test_a_null_does_not_round_the_integers_of_pandas(cluster: sl.Cluster) -> None:
+def test_null_does_not_round_large_integers_in_pandas(cluster: sl.Cluster) -> None:
     def copy(events: pd.DataFrame) -> pd.DataFrame:
         return events[["n"]]
 
@@ -39,14 +39,14 @@ def test_a_null_does_not_round_the_integers_of_pandas(cluster: sl.Cluster) -> No
     assert written(cluster, column="n") == [2**53 + 1, None]
 
 
-def test_a_state_topic_that_retention_would_empty_is_refused(cluster: sl.Cluster) -> None:
+def test_non_compacted_state_topic_is_rejected(cluster: sl.Cluster) -> None:
     send(cluster, [1])
     cluster.create_topic("p-state")
     with pytest.raises(sl.PipelineError, match="it must be compact"):
         run(cluster)
 
 
-def test_a_schema_that_would_lose_a_row_of_an_open_window_stops_it(cluster: sl.Cluster) -> None:
+def test_schema_change_that_drops_a_row_of_an_open_window_raises(cluster: sl.Cluster) -> None:
     def run_with(kind: pa.DataType) -> list[Any]:
         schema = pa.schema({"ts": pa.int64(), "n": kind})
         return run(cluster, inputs={"events": sl.rows("in", time="ts", errors="reject", schema=schema)})
@@ -60,7 +60,7 @@ def test_a_schema_that_would_lose_a_row_of_an_open_window_stops_it(cluster: sl.C
     assert run_with(pa.float64()) == [1, 2]
 
 
-def test_a_key_in_several_partitions_has_its_newest_row(cluster: sl.Cluster) -> None:
+def test_table_key_in_several_partitions_resolves_to_newest_row(cluster: sl.Cluster) -> None:
     cluster.create_topic("table", num_partitions=2)
     now = cluster.clock.timestamp
     for key, newer in (("changed", {"v": "new"}), ("deleted", None)):
@@ -72,7 +72,7 @@ def test_a_key_in_several_partitions_has_its_newest_row(cluster: sl.Cluster) -> 
     assert written(cluster, column="v") == ["new"]
 
 
-def test_each_scheduled_run_waits_for_a_silent_partition_and_leaves_no_lag(cluster: sl.Cluster) -> None:
+def test_scheduled_runs_wait_for_idle_partition_and_leave_no_lag(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", num_partitions=2)
     for end in (2_000, 4_000):
         send(cluster, [end - 1_000, end])
@@ -81,7 +81,7 @@ def test_each_scheduled_run_waits_for_a_silent_partition_and_leaves_no_lag(clust
     assert cluster.admin().committed_offsets("p")["in", 0].offset == 4
 
 
-def test_it_goes_on_after_a_week_without_rows(cluster: sl.Cluster) -> None:
+def test_pipeline_continues_after_a_week_without_rows(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", retention_ms=-1)
     with pipeline(cluster, window=None).start() as live:
         for count in (1, 2):
@@ -90,7 +90,7 @@ def test_it_goes_on_after_a_week_without_rows(cluster: sl.Cluster) -> None:
             cluster.clock.advance("8d" if count == 1 else "0s")
 
 
-def test_a_large_rejected_row_is_only_named(cluster: sl.Cluster) -> None:
+def test_oversized_rejected_row_is_reported_without_its_content(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": 5_000, "text": ""}, {"ts": 1, "text": "x" * 1_048_400}, {"ts": 2, "text": "short"})
     run(cluster, inputs={"events": sl.rows("in", time="ts")})
     assert [row and row["text"] for row in written(cluster, "p-rejected", "row")] == [None, "short"]
@@ -103,7 +103,7 @@ def test_a_sum_of_integers_is_written_as_protobuf(cluster: sl.Cluster) -> None:
     assert cluster.topic("out").to_pyarrow(value_format="schema")["total"].to_pylist() == [3]
 
 
-def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
+def test_sql_resolves_column_names_that_differ_only_in_case(cluster: sl.Cluster) -> None:
     put(cluster, {"Offset": 99, "ts": 0, "at": 5_000, "id": 1, "ID": 2})
 
     def preview(query: str, columns: Any) -> Any:
@@ -119,7 +119,7 @@ def test_sql_gets_the_columns_that_it_names(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("way", ["start", "reset", "preview"])
-def test_a_start_at_a_time_gives_whole_windows_with_their_margins(cluster: sl.Cluster, way: str) -> None:
+def test_start_time_yields_complete_windows_including_margins(cluster: sl.Cluster, way: str) -> None:
     base = cluster.clock.timestamp // 60_000 * 60_000 - 600_000
     with cluster.producer() as producer:
         for second in (-130, -30, 1, -1, 20, -125, 40, 200):
@@ -141,7 +141,7 @@ def test_a_start_at_a_time_gives_whole_windows_with_their_margins(cluster: sl.Cl
     assert (written(cluster, column="n"), written(cluster, column="m")) == ([3], [2])
 
 
-def test_a_start_that_may_cut_a_window_warns(cluster: sl.Cluster) -> None:
+def test_start_offset_that_may_split_a_window_warns(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2, 1001])
     with pytest.warns(UserWarning, match="first windows and margins may be incomplete"):
         assert run(cluster, start={0: 1}) == [2]
@@ -157,7 +157,7 @@ def test_a_start_that_may_cut_a_window_warns(cluster: sl.Cluster) -> None:
         pd.cut([1, 2], [0, 1, 2]),
     ],
 )
-def test_a_frame_is_written_as_by_send_table(cluster: sl.Cluster, cells: Any) -> None:
+def test_dataframe_result_is_written_the_same_as_by_send_table(cluster: sl.Cluster, cells: Any) -> None:
     frame = pd.DataFrame({"ts": [1, 2], "cell": cells})
     send(cluster, [1, 1001])
     pipeline(cluster, lambda events: frame).run(until="latest")
@@ -167,7 +167,7 @@ def test_a_frame_is_written_as_by_send_table(cluster: sl.Cluster, cells: Any) ->
     assert sorted(map(json.loads, ours), key=str) == sorted(map(json.loads, sent), key=str)
 
 
-def test_results_that_would_be_written_wrongly_are_refused(cluster: sl.Cluster) -> None:
+def test_invalid_keys_and_results_raise_instead_of_being_written(cluster: sl.Cluster) -> None:
     send(cluster, [1, 1001])
     with pytest.raises(ValueError, match="pandas probably converted integers to floats"):
         run(cluster, lambda events: pd.DataFrame({"k": [100, None]}), key="k")
@@ -182,7 +182,7 @@ def test_results_that_would_be_written_wrongly_are_refused(cluster: sl.Cluster) 
         pipeline(cluster, "SELECT window_start FROM windows").preview()
 
 
-def test_one_odd_time_is_the_only_rejected_row(cluster: sl.Cluster) -> None:
+def test_unparsable_time_rejects_only_its_own_row(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for ts in (1, "n/a", "2", 1001):
             producer.send("in", {"ts": ts}, partition=0)
@@ -200,7 +200,7 @@ def test_a_column_of_nulls_gets_its_type_later(cluster: sl.Cluster, value_format
     assert notes.to_pylist() == [None, "late", None]
 
 
-def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_input_keeps_updating_while_no_rows_arrive(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     read, positions = KeptTable.read, []
 
     def noting(table: KeptTable, ends: Any) -> None:
@@ -234,7 +234,7 @@ def test_a_table_is_read_while_no_row_arrives(cluster: sl.Cluster, monkeypatch: 
     ],
 )
 @pytest.mark.filterwarnings("ignore:a is read as text because double cannot represent")
-def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: list[str]) -> None:
+def test_concat_converts_columns_without_a_common_type_to_strings(old: Any, new: Any, texts: list[str]) -> None:
     joined = concat([pa.table({"a": cells, "ts": [1]}) for cells in (old, new)])
     assert joined.to_pydict() == {"a": texts, "ts": [1, 1]}
 
@@ -249,13 +249,13 @@ def test_versions_without_a_common_type_become_text(old: Any, new: Any, texts: l
         (pa.array([[{"n": -1}]]), pa.array([[{"n": 2**63}]], pa.list_(pa.struct({"n": pa.uint64()}))), None),
     ],
 )
-def test_versions_are_joined_as_in_a_scan(old: Any, new: Any, kind: pa.DataType | None) -> None:
+def test_concat_unifies_column_types_like_a_scan(old: Any, new: Any, kind: pa.DataType | None) -> None:
     joined = concat([pa.table({"a": cells}) for cells in (old, new)])["a"]
     assert joined.to_pylist() == old.to_pylist() + new.to_pylist()
     assert kind in (None, joined.type)
 
 
-def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> None:
+def test_restart_with_sql_macro_and_deleted_records_does_not_warn(cluster: sl.Cluster) -> None:
     query = "CREATE MACRO twice(n) AS 2 * n; SELECT twice(ts) AS ts FROM events"
     send(cluster, [1, 2])
     assert run(cluster, query, window=None, batch_rows=1) == [2, 4]
@@ -264,7 +264,7 @@ def test_a_restart_begins_clean_and_without_a_warning(cluster: sl.Cluster) -> No
     assert run(cluster, query, window=None) == [2, 4, 6]
 
 
-def test_a_value_without_the_key_column_has_the_key_of_its_record(cluster: sl.Cluster) -> None:
+def test_table_falls_back_to_record_key_if_value_has_no_key_column(cluster: sl.Cluster) -> None:
     put(cluster, {"c": "NO"}, topic="users", key="ada")
     put(cluster, {"c": "SE", "k": "bob"}, topic="users", key="bob")
     put(cluster, None, topic="users", key=b"\xff")
@@ -274,7 +274,7 @@ def test_a_value_without_the_key_column_has_the_key_of_its_record(cluster: sl.Cl
     assert sorted(joined["c"]) == ["NO", "SE"]
 
 
-def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
+def test_columns_named_like_time_columns_keep_their_values(cluster: sl.Cluster) -> None:
     frames = {"events": pa.table({"ts": [1, 2], "window_start": ["a", "b"]})}
     query = 'SELECT window_start, list(ts ORDER BY ts) AS ts, max("value.window_start") AS own FROM events GROUP BY 1'
     found = pipeline(cluster, query, inputs=INFERRED).apply(frames, frame="pyarrow")
@@ -283,20 +283,20 @@ def test_names_of_times_keep_their_values(cluster: sl.Cluster) -> None:
         pipeline(cluster, "SELECT '12:00:00+02'::timetz AS t FROM events").apply(frames)
 
 
-def test_a_renamed_window_is_sorted_and_a_time_is_rounded_down(cluster: sl.Cluster) -> None:
+def test_renamed_window_start_is_sorted_and_times_round_down(cluster: sl.Cluster) -> None:
     frames = {"events": pa.table({"ts": ["1965-12-31T23:59:59.9999999Z", "1966-01-01T00:00:01Z"]})}
     query = "SELECT window_start AS second FROM events ORDER BY 1 DESC"
     found = pipeline(cluster, query, inputs=INFERRED).apply(frames)
     assert [moment.year for moment in found["second"]] == [1965, 1966]
 
 
-def test_a_field_named_timestamp_is_not_ignored_in_silence(cluster: sl.Cluster) -> None:
+def test_field_named_timestamp_warns_when_not_used_as_event_time(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": 1, "timestamp": 1})
     with pytest.warns(UserWarning, match='time="value.timestamp"'):
         pipeline(cluster, inputs={"events": "in"}).preview()
 
 
-def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
+def test_nested_values_pass_through_pandas_unchanged(cluster: sl.Cluster) -> None:
     def same(events: pd.DataFrame) -> pd.DataFrame:
         return events
 
@@ -312,7 +312,9 @@ def test_pandas_passes_nested_values_on_unchanged(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize(("api", "topic"), [("DescribeConfigs", None), ("Metadata", "copy-state")])
-def test_a_first_run_waits_until_its_new_topic_is_known(cluster: sl.Cluster, api: str, topic: str | None) -> None:
+def test_first_run_retries_until_new_topic_metadata_is_available(
+    cluster: sl.Cluster, api: str, topic: str | None
+) -> None:
     put(cluster, {"n": 1})
     with sl.connect(cluster.bootstrap_servers) as client:
         copy = client.pipeline("copy", "SELECT n FROM events", inputs={"events": "in"}, output="out")

@@ -34,7 +34,7 @@ def decoded(cluster: sl.Cluster) -> Any:
     return cluster.topic("out").to_pyarrow(value_format="schema")["y"].to_pylist()
 
 
-def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -> None:
+def test_only_struct_fields_used_as_strings_become_strings(cluster: sl.Cluster) -> None:
     calls = []
 
     def query(events: pl.DataFrame) -> Any:
@@ -47,7 +47,7 @@ def test_only_the_part_that_a_query_needs_as_text_is_text(cluster: sl.Cluster) -
     assert len(calls) < 50
 
 
-def test_a_column_of_nan_has_its_protobuf_field_at_once(cluster: sl.Cluster) -> None:
+def test_all_nan_column_gets_its_protobuf_field_immediately(cluster: sl.Cluster) -> None:
     def query(events: pd.DataFrame) -> Any:
         return events[["n"]].assign(y=float("nan"))
 
@@ -58,12 +58,12 @@ def test_a_column_of_nan_has_its_protobuf_field_at_once(cluster: sl.Cluster) -> 
 @pytest.mark.parametrize(
     ("form", "change", "cells", "expected"),
     [
-        *((form, lambda it: it.round(1), [None, 2.54], 2.5) for form in ("avro", "protobuf")),
+        *((form, lambda column: column.round(1), [None, 2.54], 2.5) for form in ("avro", "protobuf")),
         *((form, pd.to_datetime, [None, MOMENT], pd.Timestamp(MOMENT)) for form in ("avro", "protobuf")),
-        ("avro", lambda it: it.str[0], [[], ["a"]], "a"),
+        ("avro", lambda column: column.str[0], [[], ["a"]], "a"),
     ],
 )
-def test_a_computed_column_without_values_fixes_no_type(
+def test_all_null_computed_column_does_not_pin_the_output_type(
     cluster: sl.Cluster, form: str, change: Any, cells: list[Any], expected: object
 ) -> None:
     def query(events: pd.DataFrame) -> Any:
@@ -77,36 +77,38 @@ def test_a_computed_column_without_values_fixes_no_type(
     ("column", "later", "expected"),
     [
         ("coalesce(x, 0.3)", 12.55, [0.3, 12.55]),
-        *(('coalesce(sum(x) OVER (PARTITION BY "offset"), 0)', it, [0, it]) for it in (1.5, 2**60 + 1)),
+        *(('coalesce(sum(x) OVER (PARTITION BY "offset"), 0)', number, [0, number]) for number in (1.5, 2**60 + 1)),
         ("coalesce(x, 0.0)", 125, [0, 125]),
         ("coalesce(x, 0.3)::DECIMAL(9, 2)", 12.55, [Decimal("0.30"), Decimal("12.55")]),
     ],
 )
-def test_a_literal_fixes_no_digits(cluster: sl.Cluster, column: str, later: float, expected: list[Any]) -> None:
+def test_sql_literal_does_not_pin_decimal_precision(
+    cluster: sl.Cluster, column: str, later: float, expected: list[Any]
+) -> None:
     run_each(cluster, f"SELECT {column} AS y FROM events", [None, later], value_format="avro")
     assert decoded(cluster) == expected
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("column", ["x * 1", "x * 1.0", "sum(x)", "max(x)", "round(x, 2)", "abs(x)", "x + n - 1"])
-def test_arithmetic_without_values_fixes_no_type(cluster: sl.Cluster, form: str, column: str) -> None:
+def test_arithmetic_on_nulls_does_not_pin_the_output_type(cluster: sl.Cluster, form: str, column: str) -> None:
     run_each(cluster, f'SELECT "offset" AS o, {column} AS y FROM events GROUP BY ALL', [None, 12.25], value_format=form)
     assert decoded(cluster) == [None, 12.25]
 
 
 @pytest.mark.parametrize(("column", "later", "field"), [("x", "a", b"\x0a\x01a"), ("x::INT", 5, b"\x08\x05")])
-def test_text_and_casts_keep_the_protobuf_numbers_of_their_columns(
+def test_string_and_cast_columns_keep_their_protobuf_field_numbers(
     cluster: sl.Cluster, column: str, later: object, field: bytes
 ) -> None:
     run_each(cluster, f"SELECT {column} AS x, n FROM events", [None, later], value_format="protobuf")
     values = cluster.topic("out").to_pyarrow()["value"].to_pylist()
-    assert [it[6:] for it in values] == [b"\x10\x01", field + b"\x10\x01"]
+    assert [value[6:] for value in values] == [b"\x10\x01", field + b"\x10\x01"]
 
 
 @pytest.mark.parametrize(
     ("cells", "expected"), [([None], [None, "a"]), ([[]], [[], ["a"]]), ([None, 5], [None, "5", "a"])]
 )
-def test_the_text_of_another_producer_in_a_placeholder_is_read(cluster: sl.Cluster, cells: Any, expected: Any) -> None:
+def test_placeholder_field_reads_string_from_another_producer(cluster: sl.Cluster, cells: Any, expected: Any) -> None:
     run_each(cluster, "SELECT x AS y FROM events", cells, value_format="protobuf")
     with cluster.producer() as producer:
         producer.send("out", cluster.topic("out").to_pyarrow()["value"][0].as_py() + b"\x0a\x01a")
@@ -114,7 +116,7 @@ def test_the_text_of_another_producer_in_a_placeholder_is_read(cluster: sl.Clust
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
-def test_an_item_of_no_list_fixes_no_type(cluster: sl.Cluster, form: str) -> None:
+def test_indexing_a_null_list_does_not_pin_the_output_type(cluster: sl.Cluster, form: str) -> None:
     run_each(cluster, "SELECT x[1] AS y FROM events", [None, [7]], value_format=form)
     assert decoded(cluster) == [None, 7]
 
@@ -126,11 +128,11 @@ def test_an_empty_object_reaches_the_next_pipeline(cluster: sl.Cluster, form: st
     for cell in cells:
         run_each(cluster, "SELECT x FROM events", [cell], value_format=form)
         cluster.pipeline("next", "SELECT x FROM e", inputs=inputs, output="last").run(until="end")
-    assert [json.loads(it)["x"] for it in cluster.topic("last").to_pyarrow()["value"].to_pylist()] == cells
+    assert [json.loads(value)["x"] for value in cluster.topic("last").to_pyarrow()["value"].to_pylist()] == cells
 
 
 @pytest.mark.parametrize("frame", [list, pd.DataFrame, pl.DataFrame])
-def test_a_frame_gets_placeholders_too(cluster: sl.Cluster, frame: Any) -> None:
+def test_send_table_writes_protobuf_placeholders_for_untyped_columns(cluster: sl.Cluster, frame: Any) -> None:
     rows = [{"x": None, "y": {"a": None, "b": []}}, {"x": 1, "y": {"a": 0.5, "b": [True]}}]
     with cluster.producer() as producer:
         for row in rows * 2:
@@ -139,7 +141,9 @@ def test_a_frame_gets_placeholders_too(cluster: sl.Cluster, frame: Any) -> None:
 
 
 @pytest.mark.parametrize(("name", "cell"), [("y", 1), ("a b", 1), ("a b", None)])
-def test_the_own_nulls_of_a_function_take_no_protobuf_number(cluster: sl.Cluster, name: str, cell: object) -> None:
+def test_null_column_created_by_query_gets_no_protobuf_field_number(
+    cluster: sl.Cluster, name: str, cell: object
+) -> None:
     def query(events: pd.DataFrame) -> Any:
         return pd.DataFrame({name: None, "n": events.n})
 
@@ -147,9 +151,7 @@ def test_the_own_nulls_of_a_function_take_no_protobuf_number(cluster: sl.Cluster
     assert cluster.topic("out").to_pyarrow()["value"][0].as_py()[6:] == b"\x08\x01"
 
 
-def test_a_column_that_pandas_gets_without_a_type_is_logged(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_untyped_column_passed_to_pandas_is_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
     def query(events: pd.DataFrame) -> Any:
         return events[events.x != 1][["n"]]
 
@@ -157,7 +159,7 @@ def test_a_column_that_pandas_gets_without_a_type_is_logged(
     assert caplog.text.count("type is null: events.x") == 1
 
 
-def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
+def test_query_error_lists_untyped_input_fields(cluster: sl.Cluster) -> None:
     def query(events: pl.DataFrame) -> Any:
         return events.select(pl.col("x").round(1))
 
@@ -177,7 +179,7 @@ def test_an_error_names_the_fields_without_a_type(cluster: sl.Cluster) -> None:
     ],
     ids=str,
 )
-def test_a_key_that_gets_other_bytes_is_logged(
+def test_change_in_key_serialization_is_logged(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, column: str, key: Any, cells: list[Any], count: int
 ) -> None:
     run_each(cluster, f"SELECT n, {column} AS y FROM events", cells, key=key)
@@ -186,7 +188,7 @@ def test_a_key_that_gets_other_bytes_is_logged(
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_a_map_may_have_had_no_keys(cluster: sl.Cluster, form: str) -> None:
+def test_map_column_accepts_keys_after_an_empty_first_result(cluster: sl.Cluster, form: str) -> None:
     run_each(cluster, 'SELECT histogram(x) AS y FROM events GROUP BY "offset"', [None, "a"], value_format=form)
     assert decoded(cluster) == [[] if form == "protobuf" else None, [("a", 1)]]
 
@@ -199,7 +201,7 @@ def test_intervals_are_durations_in_protobuf(cluster: sl.Cluster) -> None:
         run_each(cluster, query.replace("days", "months"), [1], value_format="protobuf")
 
 
-def test_the_error_for_a_repeated_field_asks_for_a_list(cluster: sl.Cluster) -> None:
+def test_scalar_for_repeated_field_raises_error_expecting_a_list(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send_table("out", pa.table({"y": [["a"]]}), value_format="protobuf")
         with pytest.raises(ValueError, match="a list of string"):

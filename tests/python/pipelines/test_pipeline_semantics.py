@@ -24,7 +24,7 @@ def reasons(cluster: sl.Cluster) -> list[str]:
     return written(cluster, "p-rejected", "reason")
 
 
-def test_a_backfill_of_ordered_partitions_rejects_nothing_and_holds_few_windows(cluster: sl.Cluster) -> None:
+def test_ordered_backfill_rejects_no_rows_and_uses_bounded_memory(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", num_partitions=2)
     dense, sparse = range(0, 20_001, 20), range(0, 20_001, 200)
     send(cluster, dense)
@@ -34,13 +34,13 @@ def test_a_backfill_of_ordered_partitions_rejects_nothing_and_holds_few_windows(
     assert reasons(cluster) == []
 
 
-def test_too_many_open_rows_stop_it_with_advice(cluster: sl.Cluster) -> None:
+def test_exceeding_the_memory_limit_raises_with_a_hint(cluster: sl.Cluster) -> None:
     send(cluster, range(900))
     with pytest.raises(sl.PipelineError, match=r"memory limit of 1,000: use shorter windows"):
         run(cluster, memory=1000)
 
 
-def test_the_last_window_of_a_silent_topic_is_written(cluster: sl.Cluster) -> None:
+def test_last_window_is_written_when_the_topic_goes_idle(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 1950])
     with pipeline(cluster, idle="10ms").start() as live:
@@ -57,7 +57,7 @@ def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Clu
     assert run(cluster, idle="10ms") == [100]
 
 
-def test_a_run_ends_if_the_partition_that_it_waits_for_gets_a_row(
+def test_run_waiting_on_empty_partition_ends_when_a_row_arrives(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.create_topic("in", num_partitions=2)
@@ -70,7 +70,7 @@ def test_a_run_ends_if_the_partition_that_it_waits_for_gets_a_row(
     assert run(cluster, idle="1h") == [100]
 
 
-def test_an_idle_input_with_a_margin_does_not_pause_the_others_for_ever(cluster: sl.Cluster) -> None:
+def test_idle_input_with_margin_does_not_block_other_inputs(cluster: sl.Cluster) -> None:
     cluster.create_topic("views")
     send(cluster, range(0, 20_001, 500))
     inputs = {"events": sl.rows("in", time="ts"), "views": sl.rows("views", time="ts", after="5s", schema=TIMES)}
@@ -108,7 +108,7 @@ def test_a_partition_that_ends_in_aborted_records_is_read_to_its_end(cluster: sl
     assert run(cluster, idle="0s") == [100, 200]
 
 
-def test_a_row_of_the_year_2099_closes_no_window_and_holds_no_offset(cluster: sl.Cluster) -> None:
+def test_far_future_row_neither_closes_windows_nor_pins_its_offset(cluster: sl.Cluster) -> None:
     send(cluster, [4_070_908_800_000, None, 100, 1500])
     assert run(cluster) == [100]
     assert reasons(cluster) == ["more than 5 minutes ahead of the record's timestamp", "no time"]
@@ -127,7 +127,7 @@ def test_a_late_row_is_still_late_after_a_restart(cluster: sl.Cluster) -> None:
     assert reasons(cluster) == ["late"]
 
 
-def test_nothing_is_doubled_after_the_offsets_of_the_group_are_gone(cluster: sl.Cluster) -> None:
+def test_deleting_group_offsets_causes_no_duplicates(cluster: sl.Cluster) -> None:
     send(cluster, [100, 1500])
     assert run(cluster) == [100]
     until("the group has the offsets", lambda: cluster.topic("in").scan(sl.committed("p")).count() == 0)
@@ -136,7 +136,7 @@ def test_nothing_is_doubled_after_the_offsets_of_the_group_are_gone(cluster: sl.
     assert run(cluster) == [100, 1500]
 
 
-def test_a_new_process_fences_the_old_one_which_says_why(cluster: sl.Cluster) -> None:
+def test_new_process_fences_old_process_with_a_clear_error(cluster: sl.Cluster) -> None:
     send(cluster, [100, 1500])
 
     def overtaken(events: Any) -> Any:
@@ -148,7 +148,7 @@ def test_a_new_process_fences_the_old_one_which_says_why(cluster: sl.Cluster) ->
     assert run(cluster) == [100]
 
 
-def test_an_old_process_does_not_fence_the_new_one_when_it_retries(
+def test_retrying_old_process_does_not_fence_the_new_process(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def overtaken(*_: Any, **__: Any) -> None:
@@ -162,7 +162,7 @@ def test_an_old_process_does_not_fence_the_new_one_when_it_retries(
         run(cluster)
 
 
-def test_it_continues_after_an_error_that_may_pass(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipeline_continues_after_a_transient_error(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(*_: Any, **__: Any) -> None:
         monkeypatch.undo()
         raise sl.errors.NotEnoughReplicasError("for the test")
@@ -174,7 +174,7 @@ def test_it_continues_after_an_error_that_may_pass(cluster: sl.Cluster, monkeypa
 
 @pytest.mark.parametrize("change", ["deleted", "created again", "window"])
 @pytest.mark.filterwarnings("ignore:pipeline 'p' starts after the first records")
-def test_a_state_that_cannot_be_continued_names_reset(cluster: sl.Cluster, change: str) -> None:
+def test_unresumable_state_raises_and_suggests_reset(cluster: sl.Cluster, change: str) -> None:
     send(cluster, [100, 1500])
     assert run(cluster) == [100]
     if change == "deleted":
@@ -199,13 +199,13 @@ def test_added_partitions_are_read_from_their_beginning(cluster: sl.Cluster) -> 
     assert run(cluster, window=None, start="latest") == [2]
 
 
-def test_a_retention_shorter_than_the_window_is_refused(cluster: sl.Cluster) -> None:
+def test_retention_shorter_than_the_window_is_rejected(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", retention_ms=60_000)
     with pytest.raises(sl.PipelineError, match=r"retention\.ms for topic in is 60000"):
         run(cluster, window="1h")
 
 
-def test_the_output_is_sorted_and_has_the_time_of_writing(cluster: sl.Cluster) -> None:
+def test_output_is_sorted_by_window_and_stamped_with_write_time(cluster: sl.Cluster) -> None:
     send(cluster, [2100, 100, 1100, 9000])
     began = cluster.topic("in").scan().to_pyarrow()["timestamp"][0].as_py()
     pipeline(cluster, "SELECT window_start FROM events ORDER BY ts DESC", lateness="5s").run(until="latest")
@@ -216,7 +216,9 @@ def test_the_output_is_sorted_and_has_the_time_of_writing(cluster: sl.Cluster) -
 
 
 @pytest.mark.parametrize("kind", [CrashError, KeyboardInterrupt])
-def test_an_exception_commits_nothing_and_has_the_offsets(cluster: sl.Cluster, kind: type[BaseException]) -> None:
+def test_query_exception_commits_nothing_and_reports_the_offsets(
+    cluster: sl.Cluster, kind: type[BaseException]
+) -> None:
     def failing(events: pa.Table) -> None:
         raise kind
 
@@ -231,7 +233,7 @@ def test_an_exception_commits_nothing_and_has_the_offsets(cluster: sl.Cluster, k
     assert reasons(cluster) == ["late"]
 
 
-def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cluster) -> None:
+def test_second_start_stops_the_first_and_keeps_the_input_schema(cluster: sl.Cluster) -> None:
     types = []
 
     def noting(events: pa.Table) -> pa.Table:
@@ -251,7 +253,7 @@ def test_starting_again_leaves_one_pipeline_with_the_same_columns(cluster: sl.Cl
     assert repr(second) == "Pipeline 'p': stopped; 1 read, 1 written, 0 rejected, lag 0"
 
 
-def test_a_transaction_that_has_timed_out_is_no_takeover(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transaction_timeout_is_not_mistaken_for_fencing(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     send_table = MicroBatchWriter.send
 
     def timing_out(store: MicroBatchWriter, *arguments: Any, **options: Any) -> None:
@@ -274,7 +276,7 @@ def test_a_reset_stops_a_first_run(cluster: sl.Cluster) -> None:
         run(cluster, resetting)
 
 
-def test_a_restart_goes_on_if_only_rows_of_a_margin_are_gone(
+def test_restart_continues_if_only_margin_rows_were_deleted(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     inputs = {"events": sl.rows("in", time="ts"), "earlier": sl.rows("in", time="ts", before="5s")}
@@ -287,9 +289,9 @@ def test_a_restart_goes_on_if_only_rows_of_a_margin_are_gone(
     assert "continues with an incomplete margin" in caplog.text
 
 
-def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cluster) -> None:
+def test_legacy_state_without_watermarks_resumes_its_open_windows(cluster: sl.Cluster) -> None:
     send(cluster, [100, 1500, 1600, 2000])
-    lane = {"next": 3, "oldest": 1, "clock": 100, "moves": [], "held": 2}
+    partition_state = {"next": 3, "oldest": 1, "clock": 100, "moves": [], "held": 2}
     state = {
         "format": 1,
         "run": "3d55d03b1468",
@@ -301,7 +303,7 @@ def test_a_state_without_watermarks_goes_on_with_its_open_windows(cluster: sl.Cl
             "begin": -(2**62),
             "since": -(2**62),
             "ahead": {},
-            "lanes": {"events": {"0": lane}},
+            "lanes": {"events": {"0": partition_state}},
         },
     }
     cluster.create_topic("p-state", cleanup_policy="compact")

@@ -48,18 +48,18 @@ def applied(query: Any, frame: dict[str, Any], rows: Any = None, **options: Any)
     return sl.Pipeline(None, "p", query, inputs=inputs, **options).apply({"a": pa.table(frame)}, frame="pyarrow")
 
 
-def test_a_call_gets_only_its_keys_and_a_reset_empties_the_state(own: sl.Cluster) -> None:
+def test_query_receives_state_only_for_its_keys_and_reset_clears_it(own: sl.Cluster) -> None:
     got: list[dict[Any, int]] = []
 
     def count(a: Any, totals: Any) -> dict[str, Any]:
         got.append(known := dict(zip(*totals.to_pydict().values(), strict=True)))
-        rows = [{"user": it["user"], "n": known.get(it["user"], 0) + 1, "gone": it["gone"]} for it in a.to_pylist()]
+        rows = [{"user": row["user"], "n": known.get(row["user"], 0) + 1, "gone": row["gone"]} for row in a.to_pylist()]
         return {"totals": pa.Table.from_pylist(rows)}
 
     inputs = {"a": "a", "totals": sl.state(key="user", schema=TOTAL)}
     counting = own.pipeline("p", count, inputs=inputs, tombstones="gone")
     for users in (["x", "y", None, "", "\\N"], ["x", None, ""], ["y"], ["y", "x", "\\N"]):
-        feed(own, *({"user": it, "gone": users == ["y"]} for it in users))
+        feed(own, *({"user": user, "gone": users == ["y"]} for user in users))
         counting.run(until="latest")
     assert got == [{}, {"x": 1, None: 1, "": 1}, {"y": 1}, {"x": 2, "\\N": 1}]
     counting.reset(start="latest")
@@ -77,7 +77,7 @@ def test_a_call_gets_only_its_keys_and_a_reset_empties_the_state(own: sl.Cluster
         counting.run(until="latest")
 
 
-def test_each_type_of_a_state_survives_a_restart(own: sl.Cluster) -> None:
+def test_state_columns_of_every_type_survive_a_restart(own: sl.Cluster) -> None:
     columns = {
         "key": pa.array([1, 2, 3], pa.int32()),
         "timestamp": pa.array([1_700_000_000_123_456_789, -1, None], pa.timestamp("ns", "Europe/Berlin")),
@@ -108,7 +108,7 @@ def test_each_type_of_a_state_survives_a_restart(own: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize("batch_rows", [2, 1000])
-def test_ttl_counts_from_the_last_row_of_a_key_for_any_slices(own: sl.Cluster, batch_rows: int) -> None:
+def test_ttl_counts_from_last_row_of_key_for_any_batch_size(own: sl.Cluster, batch_rows: int) -> None:
     events = [("x", 0), ("y", 10), ("x", 999), ("y", 1010), ("x", 1998), ("x", 2998), ("z", 9000)]
     feed(own, *({"user": user, "ts": time} for user, time in events))
     new = "SELECT user, min(ts) AS ts FROM a ANTI JOIN seen USING (user) GROUP BY user"
@@ -120,29 +120,31 @@ def test_ttl_counts_from_the_last_row_of_a_key_for_any_slices(own: sl.Cluster, b
     assert first.preview(frame="pyarrow")["seen"].to_pylist() == [{"user": "z"}]
 
 
-def test_a_state_whose_key_the_rows_lack_is_given_whole() -> None:
+def test_full_state_is_passed_if_input_has_no_state_key_column() -> None:
     states = {"sums": sl.state(key="parity", schema={"parity": pa.int8(), "n": pa.int64()}, ttl="1h")}
     query = "SELECT parity, sum(n) AS n FROM (FROM sums UNION ALL SELECT n % 2, n FROM a) GROUP BY ALL ORDER BY ALL"
     found = applied({"sums": query}, {"n": range(10), "ts": range(10)}, states=states)
     assert found["sums"].to_pydict() == {"parity": [0, 1], "n": [20, 25]}
 
 
-def test_rows_by_key_are_those_of_a_dict_and_need_bounded_memory() -> None:
-    chance, rows, model = random.Random(1), KeyedRows(pa.schema({"n": pa.int64()}), None), dict[bytes, int]()
+def test_keyed_rows_match_a_dict_and_use_bounded_memory() -> None:
+    rng, rows, model = random.Random(1), KeyedRows(pa.schema({"n": pa.int64()}), None), dict[bytes, int]()
     for step in range(60):
-        changes = [(b"%d" % chance.randrange(900), step * 1000 + at, chance.random() < 0.2) for at in range(400)]
+        changes = [(b"%d" % rng.randrange(900), step * 1000 + index, rng.random() < 0.2) for index in range(400)]
         keys, values, deleted = zip(*changes, strict=True)
         rows.put(pa.table({KEY: keys, "n": values, TOMBSTONE: deleted, TIME: values}))
         for key, value, is_deleted in changes:
             model.pop(key, None)
             model |= {} if is_deleted else {key: value}
-        asked = [b"%d" % it for it in chance.sample(range(900), 50)]
-        assert rows.get(pa.array(asked))["n"].to_pylist() == sorted(model[it] for it in asked if it in model)
+        requested = [b"%d" % number for number in rng.sample(range(900), 50)]
+        assert rows.get(pa.array(requested))["n"].to_pylist() == sorted(
+            model[wanted] for wanted in requested if wanted in model
+        )
     assert rows.get()["n"].to_pylist() == sorted(model.values())
     assert len(rows._table.store) < 7000
 
 
-def test_mistakes_with_a_state_are_named() -> None:
+def test_state_misuse_produces_specific_errors() -> None:
     frame, states = (
         {"user": ["x", "X", "x"], "n": [1, 2, 3], "ts": [1, 2, 3]},
         {"totals": sl.state(key="user", schema=TOTAL)},
@@ -165,20 +167,26 @@ def test_mistakes_with_a_state_are_named() -> None:
 
 
 @pytest.mark.parametrize("value_format", ["json", "avro"])
-def test_a_result_deletes_keys_also_if_it_has_only_keys(value_format: Any) -> None:
+def test_tombstones_delete_keys_even_if_result_has_no_value_columns(value_format: Any) -> None:
     def changes(a: Any) -> Any:
         return a.select(["user", "gone"] if all(a["gone"].to_pylist()) else ["user", "n", "gone"])
 
     with sl.Cluster(schema_registry=True) as own:
         options = {"key": "user", "keep_key": False, "tombstones": "gone", "value_format": value_format}
         for deleted in ([True], [False, True], [True]):
-            feed(own, *({"user": f"u{at}", "n": None if it else at, "gone": it} for at, it in enumerate(deleted)))
+            feed(
+                own,
+                *(
+                    {"user": f"u{index}", "n": None if is_deleted else index, "gone": is_deleted}
+                    for index, is_deleted in enumerate(deleted)
+                ),
+            )
             own.pipeline("p", changes, inputs="a", output="out", **options).run(until="latest")
         assert records(own, "out") == [("u0", False), ("u0", True), ("u1", False), ("u0", False)]
         assert own.topic("out").scan(value_format="json" if value_format == "json" else "schema").columns[4:-1] == ["n"]
 
 
-def test_a_reset_warns_of_an_output_that_is_an_input_unless_it_clears_it(own: sl.Cluster) -> None:
+def test_reset_without_clear_warns_if_output_is_also_an_input(own: sl.Cluster) -> None:
     feed(own, {"user": "x", "n": 5})
     inputs = {"a": "a", "totals": sl.table("out", key="user", schema=pa.schema(TOTAL))}
     adding = own.pipeline("p", ADD, inputs=inputs, output="out", key="user")
@@ -191,7 +199,7 @@ def test_a_reset_warns_of_an_output_that_is_an_input_unless_it_clears_it(own: sl
     assert own.topic("out").configs()["cleanup.policy"].value == "compact"
 
 
-def test_a_reset_warns_of_the_next_pipeline_unless_both_begin_again(own: sl.Cluster) -> None:
+def test_reset_warns_about_downstream_pipeline_unless_both_are_cleared(own: sl.Cluster) -> None:
     feed(own, {"user": "x", "n": 5})
     first = own.pipeline("first", "SELECT user, n FROM a", inputs={"a": "a"}, output="between")
     inputs = {"a": "between", "totals": sl.state(key="user", schema=TOTAL)}
@@ -211,12 +219,15 @@ def test_a_reset_warns_of_the_next_pipeline_unless_both_begin_again(own: sl.Clus
         first.reset()
 
 
-def test_a_crash_while_an_output_is_cleared_leaves_no_retention(
+def test_crash_while_clearing_output_leaves_retention_disabled(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def configs() -> list[tuple[str | None, str]]:
         entries = own.topic("out").configs()
-        return [(entries[it].value, entries[it].source) for it in ("cleanup.policy", "retention.ms", "retention.bytes")]
+        return [
+            (entries[name].value, entries[name].source)
+            for name in ("cleanup.policy", "retention.ms", "retention.bytes")
+        ]
 
     feed(own, {"user": "x", "n": 5})
     own.create_topic("out", config={"cleanup.policy": "compact", "retention.bytes": 1000})
@@ -227,13 +238,13 @@ def test_a_crash_while_an_output_is_cleared_leaves_no_retention(
     assert configs() == before
 
 
-def test_a_row_at_the_end_of_a_session_begins_the_next() -> None:
+def test_row_at_session_end_starts_the_next_session() -> None:
     frame = {"ts": [0, 999, 1999, 2500, 3000, 3499], "user": ["x"] * 6}
     found = applied(BOUNDS, frame, window=sl.sessions("1s", by="user", longest="1500ms"))
-    assert [tuple(it.values()) for it in found.to_pylist()] == [(0, 1500, 2), (1999, 3499, 3), (3499, 4499, 1)]
+    assert [tuple(row.values()) for row in found.to_pylist()] == [(0, 1500, 2), (1999, 3499, 3), (3499, 4499, 1)]
 
 
-def test_a_restart_continues_after_a_session_that_was_cut(own: sl.Cluster) -> None:
+def test_restart_continues_after_session_split_at_maximum_length(own: sl.Cluster) -> None:
     # The open session of y makes each restart read a part of the closed session of x.
     window, inputs = sl.sessions("1s", by="user", longest="2s"), {"a": sl.rows("a", time="ts")}
     visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, output="out", idle=None)
@@ -251,7 +262,7 @@ def test_a_restart_continues_after_a_session_that_was_cut(own: sl.Cluster) -> No
 
 
 @pytest.mark.parametrize("options", [{"window": sl.sessions("1s", by="user")}, {"window": "2s", "every": "1s"}])
-def test_a_chain_takes_the_watermark_of_sessions_and_overlapping_windows(own: sl.Cluster, options: Any) -> None:
+def test_sessions_and_overlapping_windows_propagate_watermarks(own: sl.Cluster, options: Any) -> None:
     query = "SELECT window_start AS at, user FROM a GROUP BY ALL"
     first = own.pipeline("p", query, inputs={"a": sl.rows("a", time="ts")}, output="out", idle=None, **options)
     inputs = {"a": sl.rows("out", time="at")}
@@ -268,7 +279,9 @@ def test_a_chain_takes_the_watermark_of_sessions_and_overlapping_windows(own: sl
     assert sum(written(own, "counts", "n")) == len(written(own, column="at"))
 
 
-def test_overlapping_windows_are_the_same_in_small_calls(own: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overlapping_windows_are_correct_when_split_across_calls(
+    own: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("strandline.pipeline._windows.MAX_COPIES", 4)
     send(own, [-1, 0, 1000, 1001, 9000], topic="a")
     query = """SELECT epoch_ms(windows.window_end) AS e, count(ts) AS n
@@ -292,14 +305,14 @@ def test_overlapping_windows_are_the_same_in_small_calls(own: sl.Cluster, monkey
         ("ns", "1700000000123999999"),
     ],
 )
-def test_a_time_has_a_path_and_a_unit(unit: Any, time: Any) -> None:
+def test_event_time_supports_nested_paths_and_units(unit: Any, time: Any) -> None:
     rows = sl.rows("a", time="meta.at", unit=unit)
     query = "SELECT * EXCLUDE (window_start), epoch_ms(window_start) AS s FROM a"
     expected = [{"meta": {"at": time}, "s": 1_700_000_000_123}]
     assert applied(query, {"meta": [{"at": time}]}, rows, window="1ms").to_pylist() == expected
 
 
-def test_columns_take_paths_and_a_name_with_a_dot_comes_first(own: sl.Cluster) -> None:
+def test_columns_accept_paths_and_prefer_literal_dotted_names(own: sl.Cluster) -> None:
     stream = own.create_topic("a").stream("earliest", value_format="json", columns=["meta.at"], batch_rows=2)
     feed(own, {"meta": {"at": 1, "b": {"c": 2, "d": 3}, "b.d": 4, "e": 5}, "meta.e": 6}, {"meta": None})
     columns = ["meta.at", "meta.b.c", "meta.b.d", "meta.e"]
@@ -314,7 +327,7 @@ def test_columns_take_paths_and_a_name_with_a_dot_comes_first(own: sl.Cluster) -
         own.topic("a").scan(value_format="json", columns=["meta.x"])
 
 
-def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_status_names_the_partition_the_pipeline_waits_for(own: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
     own.create_topic("in", num_partitions=2)
     send(own, [0, 5000])
     waiting, clock = pipeline(own, idle="30s"), [0.0]
@@ -332,7 +345,7 @@ def test_a_pipeline_names_the_partition_that_it_waits_for(own: sl.Cluster, caplo
 
 @pytest.mark.parametrize("key", ["id", "who"])
 @pytest.mark.parametrize("has_users_first", [False, True])
-def test_a_run_warns_of_a_state_that_is_hidden_from_its_rows(
+def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], key: str, has_users_first: bool
 ) -> None:
     users, orders = new_topic(retention_ms=-1), new_topic()
@@ -355,10 +368,12 @@ def test_a_run_warns_of_a_state_that_is_hidden_from_its_rows(
             pipeline.run(until="latest")
         producer.send_table(orders, [{"id": 100 + n, "buyer": n % 5} for n in range(20)])
         pipeline.run(until="latest")
-    assert ["only the state rows for its own keys" in str(it.message) for it in caught] == [True] * (key == "id")
+    assert ["only the state rows for its own keys" in str(warning.message) for warning in caught] == [True] * (
+        key == "id"
+    )
 
 
-def test_the_warning_of_a_lag_names_the_state(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_error_for_lag_function_suggests_sl_state(cluster: sl.Cluster, topic: sl.Topic) -> None:
     pipeline = cluster.pipeline(topic.name, "SELECT lag(n) OVER () AS before FROM t", inputs={"t": topic})
     with pytest.raises(sl.PipelineError, match=r"sl\.state"):
         pipeline.apply({"t": pa.table({"n": range(20)})})

@@ -32,7 +32,7 @@ def send(cluster: sl.Cluster, data: Any, **options: Any) -> sl.Topic:
 
 
 @pytest.mark.parametrize("form", ["json", "json-schema", "avro"])
-def test_a_polars_schema_restores_the_frame(cluster: sl.Cluster, form: Any) -> None:
+def test_polars_schema_round_trips_the_dataframe(cluster: sl.Cluster, form: Any) -> None:
     cells = [
         (1, pl.Int8),
         (2**32 - 1, pl.UInt32),
@@ -54,7 +54,7 @@ def test_a_polars_schema_restores_the_frame(cluster: sl.Cluster, form: Any) -> N
 
 
 @pytest.mark.parametrize("form", ["json", "avro"])
-def test_pandas_dtypes_restore_the_frame(cluster: sl.Cluster, form: Any) -> None:
+def test_pandas_dtypes_round_trip_the_dataframe(cluster: sl.Cluster, form: Any) -> None:
     dtypes = ["int8", "Int32", "float32", "Float64", "bool", "boolean", "string", "str", "category", "int16[pyarrow]"]
     frame = pd.DataFrame({f"c{index}": pd.Series([1, 0]).astype(dtype) for index, dtype in enumerate(dtypes)})
     frame["size"] = pd.Categorical(["large", "small"], ["small", "medium", "large"], ordered=True)
@@ -75,7 +75,7 @@ def test_a_value_outside_a_declared_type_is_an_invalid_record(cluster: sl.Cluste
 
 @pytest.mark.parametrize("dtype", ["float32", "float64"])
 @pytest.mark.parametrize("items", ["float", "double", ["null", "float"], ["double", "null"], ["float", "double"]])
-def test_bulk_vectors_match_the_item_writer(cluster: sl.Cluster, dtype: str, items: Any) -> None:
+def test_bulk_vector_encoding_matches_per_item_encoding(cluster: sl.Cluster, dtype: str, items: Any) -> None:
     schema = {"type": "record", "name": "Row", "fields": [{"name": "v", "type": {"type": "array", "items": items}}]}
     plain = [[0.5, -math.inf], [], [float(n) for n in range(70)]]
     vectors = [*plain, [math.nan], [1.0, None if "null" in items else 2.0]]
@@ -87,7 +87,7 @@ def test_bulk_vectors_match_the_item_writer(cluster: sl.Cluster, dtype: str, ite
     assert topic.to_pyarrow()["value"].to_pylist() == expected * 2 + expected[: len(plain)]
 
 
-def test_the_advice_for_avro_durations_works(cluster: sl.Cluster) -> None:
+def test_cast_suggested_for_avro_durations_works(cluster: sl.Cluster) -> None:
     waits = pa.array([dt.timedelta(seconds=1)])
     with pytest.raises(ValueError, match=r'cast the durations in column "wait" to integers first$'):
         send(cluster, pa.table({"wait": waits}), value_format="avro")

@@ -20,7 +20,7 @@ def change(after: Any, op: str = "c", **more: Any) -> dict[str, Any]:
     return {"before": None, "after": after, "op": op, "source": {"ts_ms": 0}, **more}
 
 
-def test_changes_with_schemas_and_no_registry_are_no_rows_of_nulls(topic: Subject) -> None:
+def test_avro_events_without_a_registry_raise_instead_of_reading_null(topic: Subject) -> None:
     topic.send_avro(record("Envelope", after=record("Row", id="int"), op="string"), change({"id": 1}))
     with sl.connect(topic.cluster.bootstrap_servers) as client, pytest.raises(sl.KafkaError, match="schema_registry="):
         client.topic(topic.topic).scan(value_format="debezium", errors="null")
@@ -37,7 +37,7 @@ CONNECT = [
 
 
 @pytest.mark.parametrize("is_registered", [False, True])
-def test_changes_in_json_have_the_types_of_their_schema(topic: Subject, is_registered: bool) -> None:
+def test_json_events_use_the_types_in_their_connect_schema(topic: Subject, is_registered: bool) -> None:
     payload = change({name: sent for name, _, _, sent, _ in CONNECT})
     if is_registered:
         kinds = {
@@ -64,12 +64,12 @@ def test_changes_in_json_have_the_types_of_their_schema(topic: Subject, is_regis
 
 
 @pytest.mark.parametrize("in_avro", [False, True])
-def test_documents_of_mongodb_are_rows(topic: Subject, in_avro: bool) -> None:
+def test_mongodb_documents_are_read_as_rows(topic: Subject, in_avro: bool) -> None:
     changes = [change('{"_id": {"$oid": "ab"}, "n": 0.1}', patch=None), change(None, "u", patch='{"$set": {"n": 2}}')]
     if in_avro:
         text = ["null", "string"]
         schema = record("Envelope", before=text, after=text, patch=text, op=text, source=record("Source", ts_ms="long"))
-        topic.send(topic.register(schema), *(avro(schema, one) for one in changes))
+        topic.send(topic.register(schema), *(avro(schema, event) for event in changes))
     else:
         topic.send_json(*changes)
     assert topic.rows("debezium", columns=["_id", "n", "patch", "op"]) == [
@@ -79,7 +79,7 @@ def test_documents_of_mongodb_are_rows(topic: Subject, in_avro: bool) -> None:
 
 
 @pytest.mark.parametrize("in_avro", [False, True])
-def test_a_column_called_op_is_not_the_operation(topic: Subject, in_avro: bool) -> None:
+def test_column_named_op_is_kept_apart_from_the_debezium_operation(topic: Subject, in_avro: bool) -> None:
     changes = [change({"op": "own"}), change(None, "t")]
     if in_avro:
         source = ["null", record("Source", ts_ms=["null", "long"])]
@@ -96,18 +96,18 @@ def test_a_column_called_op_is_not_the_operation(topic: Subject, in_avro: bool) 
 
 
 @pytest.mark.parametrize("in_avro", [False, True])
-def test_the_time_of_a_change_may_be_any_number(topic: Subject, in_avro: bool) -> None:
-    one = change({"id": 1}, source={"ts_ms": 2**63 - 1})
+def test_out_of_range_source_time_is_read_as_a_string(topic: Subject, in_avro: bool) -> None:
+    event = change({"id": 1}, source={"ts_ms": 2**63 - 1})
     if in_avro:
         row, source = record("Row", id="int"), record("Source", ts_ms="long")
-        topic.send_avro(record("Envelope", after=row, op="string", source=source), one)
+        topic.send_avro(record("Envelope", after=row, op="string", source=source), event)
     else:
-        topic.send_json(one)
+        topic.send_json(event)
     [text] = topic.scan("debezium").to_polars()["source_time"].to_list()
     assert text == ("292278994-08-17T07:12:55.807Z" if in_avro else str(2**63 - 1))
 
 
-def test_a_flattened_change_is_an_error(topic: Subject) -> None:
+def test_flattened_change_event_raises(topic: Subject) -> None:
     topic.send_json({"id": 1, "message": "hello", "op": "c"})
     with pytest.raises((ValueError, sl.KafkaError), match="flattened"):
         topic.rows("debezium")
@@ -125,7 +125,7 @@ def test_an_update_never_shows_the_old_row(topic: Subject, in_avro: bool) -> Non
 
 
 @pytest.mark.parametrize(("keys", "sent"), [("string", {"1": "BQ=="}), ("int32", [[1, "BQ=="]])])
-def test_decimals_in_the_maps_of_a_change_are_decimals(topic: Subject, keys: str, sent: Any) -> None:
+def test_decimal_map_values_are_decoded(topic: Subject, keys: str, sent: Any) -> None:
     fields = [{"field": "x", "type": "map", "keys": {"type": keys}, "values": PRICE}]
     schema = {"type": "struct", "fields": [{"field": "after", "type": "struct", "fields": fields}]}
     topic.send_json({"schema": schema, "payload": {"after": {"x": sent}, "op": "c"}})
@@ -133,7 +133,7 @@ def test_decimals_in_the_maps_of_a_change_are_decimals(topic: Subject, keys: str
 
 
 @pytest.mark.parametrize("has_schema", [False, True])
-def test_text_is_not_the_bytes_of_another_change(topic: Subject, has_schema: bool) -> None:
+def test_string_field_is_not_decoded_with_another_events_bytes_type(topic: Subject, has_schema: bool) -> None:
     def change(kind: str, x: str) -> dict[str, Any]:
         row = {"field": "after", "type": "struct", "fields": [{"field": "x", "type": kind}]}
         return {"schema": {"type": "struct", "fields": [row]}, "payload": {"after": {"x": x}, "op": "c"}}
@@ -143,7 +143,7 @@ def test_text_is_not_the_bytes_of_another_change(topic: Subject, has_schema: boo
     assert [row["x"] for row in topic.rows("debezium")] == ["01", "cafe"]
 
 
-def test_a_declared_schema_chooses_the_fields_of_the_row(cluster: sl.Cluster) -> None:
+def test_declared_schema_selects_the_row_fields(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("declared-changes", '{"after": {"id": 1, "owed": 1.10, "more": 2}, "op": "c"}')
     schema = pa.schema({"id": pa.int32(), "owed": pa.string()})

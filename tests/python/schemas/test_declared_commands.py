@@ -31,7 +31,7 @@ def run(topic: Subject, folder: Path, schema: str, command: str, *arguments: obj
 
 
 @pytest.mark.parametrize("schema", [AVRO, PROTO], ids=["avro", "protobuf"])
-def test_each_kind_of_file_gets_the_types_of_the_schema(topic: Subject, tmp_path: Path, schema: str) -> None:
+def test_every_input_format_is_converted_to_the_declared_types(topic: Subject, tmp_path: Path, schema: str) -> None:
     pq.write_table(pa.Table.from_pylist(ROWS), tmp_path / "t.parquet", flavor="spark")
     assert not run(topic, tmp_path, schema, "load", tmp_path / "t.parquet", "--key", "zip")
     assert not run(topic, tmp_path, schema, "load", "-", "--format", "csv", stdin=CSV)
@@ -41,14 +41,14 @@ def test_each_kind_of_file_gets_the_types_of_the_schema(topic: Subject, tmp_path
     assert topic.ask("GET", f"/subjects/{topic.name}/versions") == [1]
 
 
-def test_a_string_of_a_json_schema_keeps_the_digits_of_a_csv_file(topic: Subject, tmp_path: Path) -> None:
+def test_json_schema_string_field_keeps_csv_digits_verbatim(topic: Subject, tmp_path: Path) -> None:
     kinds = {"zip": {"type": "string"}, "version": {"anyOf": [{"type": "string"}, {"type": "null"}]}}
     schema = json.dumps({"type": "object", "properties": kinds})
     assert not run(topic, tmp_path, schema, "load", "-", "--format", "csv", stdin="zip,version\n10115,1.10\n")
     assert topic.rows() == [{"zip": "10115", "version": "1.10"}]
 
 
-def test_a_file_with_a_row_that_does_not_fit_is_not_sent(topic: Subject, tmp_path: Path) -> None:
+def test_load_sends_nothing_if_any_row_violates_the_schema(topic: Subject, tmp_path: Path) -> None:
     error = run(
         topic, tmp_path, AVRO, "load", "-", "--format", "csv", stdin=CSV + "1,much,2026-01-01\n" + "2,5,2026-01-01\n"
     )
@@ -56,7 +56,7 @@ def test_a_file_with_a_row_that_does_not_fit_is_not_sent(topic: Subject, tmp_pat
     assert topic.scan("binary").count() == 0
 
 
-def test_produce_ends_at_the_first_value_that_does_not_fit(topic: Subject, tmp_path: Path) -> None:
+def test_produce_stops_at_first_value_that_violates_the_schema(topic: Subject, tmp_path: Path) -> None:
     schema = json.dumps({"type": "object", "properties": {"n": {"type": "integer"}}})
     error = run(
         topic, tmp_path, schema, "produce", "--value-format", "json", stdin='{"n": 2.0}\n{"n": 2.5}\n{"n": 3}\n'
@@ -65,7 +65,7 @@ def test_produce_ends_at_the_first_value_that_does_not_fit(topic: Subject, tmp_p
     assert topic.scan("text").to_pyarrow()["value"].to_pylist() == ['{"n":2}']
 
 
-def test_a_day_number_warns_and_a_header_may_have_capitals(topic: Subject, tmp_path: Path) -> None:
+def test_spreadsheet_day_number_warns_and_csv_headers_ignore_case(topic: Subject, tmp_path: Path) -> None:
     (tmp_path / "schema").write_text(json.dumps(record("R", id="long", day=logical("int", "date"))))
     options = ["-b", topic.cluster.bootstrap_servers, "--schema", str(tmp_path / "schema")]
     options += ["--schema-registry", topic.cluster.schema_registry_url]
@@ -82,7 +82,9 @@ def test_a_day_number_warns_and_a_header_may_have_capitals(topic: Subject, tmp_p
 
 
 @pytest.mark.parametrize("command", [["produce"], ["load", "-", "--format", "jsonl"], ["load", "-", "--format", "csv"]])
-def test_a_number_in_another_unit_is_written_with_a_warning(topic: Subject, tmp_path: Path, command: list[str]) -> None:
+def test_timestamp_in_the_wrong_unit_is_written_with_a_warning(
+    topic: Subject, tmp_path: Path, command: list[str]
+) -> None:
     (tmp_path / "schema").write_text(json.dumps(record("R", at=logical("long", "timestamp-micros"))))
     line = [str(strandline_binary()), command[0], topic.topic, *command[1:], "-b", topic.cluster.bootstrap_servers]
     line += ["--schema", str(tmp_path / "schema"), "--schema-registry", topic.cluster.schema_registry_url]

@@ -23,8 +23,10 @@ def scalars(draw: random.Random) -> dict[str, tuple[pa.DataType, Make]]:
     """Return the column and a source of values for each kind that Avro and Protobuf share."""
 
     def integer(bits: int, is_signed: bool = True) -> Make:
-        least = -(2 ** (bits - 1)) * is_signed
-        return lambda: draw.choice([0, least, least + 2**bits - 1, least + draw.getrandbits(bits), draw.getrandbits(8)])
+        minimum = -(2 ** (bits - 1)) * is_signed
+        return lambda: draw.choice(
+            [0, minimum, minimum + 2**bits - 1, minimum + draw.getrandbits(bits), draw.getrandbits(8)]
+        )
 
     return {
         "bool": (pa.bool_(), lambda: draw.random() < 0.5),
@@ -55,8 +57,8 @@ def nested(draw: random.Random, kinds: dict[str, tuple[Any, pa.DataType, Make]])
 def avro_type(draw: random.Random, depth: int, choice: str = "") -> tuple[Any, pa.DataType, Make]:
     choice = choice or draw.choice(["single"] * 3 + ["record", "array", "map", "union"] * (depth > 0))
     if choice == "record":
-        fields = {f"f{at}": avro_type(draw, depth - 1) for at in range(draw.randint(1, 5))}
-        return record(f"R{next(_NAMES)}", **{name: it[0] for name, it in fields.items()}), *nested(draw, fields)
+        fields = {f"f{index}": avro_type(draw, depth - 1) for index in range(draw.randint(1, 5))}
+        return record(f"R{next(_NAMES)}", **{name: field[0] for name, field in fields.items()}), *nested(draw, fields)
     if choice != "single":
         kind, column, make = avro_type(draw, depth - 1, draw.choice(["single", "record"]) if choice == "union" else "")
         if choice == "union":
@@ -67,12 +69,12 @@ def avro_type(draw: random.Random, depth: int, choice: str = "") -> tuple[Any, p
                 pa.list_(column),
                 lambda: [make() for _ in range(draw.choice([0, 2]))],
             )
-        entries = lambda: {f"k{at}": make() for at in range(draw.choice([0, 2]))}  # noqa: E731
+        entries = lambda: {f"k{index}": make() for index in range(draw.choice([0, 2]))}  # noqa: E731
         return {"type": "map", "values": kind}, pa.map_(pa.string(), column), entries
     shared = scalars(draw)
     singles: list[tuple[Any, pa.DataType, Make]] = [
-        *((it, *shared[it]) for it in ("float", "double", "string", "bytes")),
-        *((kind, *shared[it]) for kind, it in [("boolean", "bool"), ("int", "int32"), ("long", "int64")]),
+        *((name, *shared[name]) for name in ("float", "double", "string", "bytes")),
+        *((kind, *shared[name]) for kind, name in [("boolean", "bool"), ("int", "int32"), ("long", "int64")]),
         (logical("long", "timestamp-micros"), *shared["google.protobuf.Timestamp"]),
         (logical("int", "date"), pa.date32(), lambda: dt.date.fromordinal(draw.randint(1, 3_000_000))),
         (logical("long", "time-micros"), pa.time64("us"), lambda: shared["google.protobuf.Timestamp"][1]().time()),
@@ -103,8 +105,10 @@ def message_type(draw: random.Random, depth: int, messages: list[str]) -> tuple[
             ]
         )
 
-    fields, name = {f"f{at}": field() for at in range(draw.randint(1, 5))}, f"M{next(_NAMES)}"
-    lines = [f"{kind} {own} = {1 + 9 * at};" for at, (own, (kind, _, _)) in enumerate(fields.items())]
+    fields, name = {f"f{index}": field() for index in range(draw.randint(1, 5))}, f"M{next(_NAMES)}"
+    lines = [
+        f"{kind} {field_name} = {1 + 9 * index};" for index, (field_name, (kind, _, _)) in enumerate(fields.items())
+    ]
     messages.append(f"message {name} {{ {' '.join(lines)} }}")
     return name, *nested(draw, fields)
 
@@ -123,11 +127,11 @@ def written(topic: Subject, schema: str, form: Any, rows: list[Any], column: pa.
 
 
 @pytest.mark.parametrize("seed", seeds(20))
-def test_avro_has_the_bytes_of_fastavro(topic: Subject, seed: int) -> None:
+def test_avro_encoding_matches_fastavro(topic: Subject, seed: int) -> None:
     schema, column, make = avro_type(random.Random(seed), 3, "record")
     rows = [make() for _ in range(5)]
     values = written(topic, json.dumps(schema), "avro", rows, column)
-    assert [it[5:] for it in values] == [avro(schema, row) for row in rows]
+    assert [value[5:] for value in values] == [avro(schema, row) for row in rows]
 
 
 def filled(message: Any, value: Any) -> Any:
@@ -150,10 +154,10 @@ def filled(message: Any, value: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", seeds(20))
-def test_protobuf_reads_the_messages_that_it_would_write(topic: Subject, seed: int) -> None:
+def test_protobuf_encoding_parses_to_the_expected_messages(topic: Subject, seed: int) -> None:
     messages: list[str] = []
     name, column, make = message_type(random.Random(seed), 2, messages)
     schema = "\n".join(['syntax = "proto3";', 'import "google/protobuf/timestamp.proto";', *reversed(messages)])
     rows = [make() for _ in range(5)]
     values, kind = written(topic, schema, "protobuf", rows, column), topic.message(name)
-    assert [kind.FromString(it[6:]) for it in values] == [filled(kind(), row) for row in rows]
+    assert [kind.FromString(value[6:]) for value in values] == [filled(kind(), row) for row in rows]

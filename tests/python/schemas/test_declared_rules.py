@@ -52,7 +52,7 @@ class Item:
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_enums_and_literals_take_only_their_values(topic: Subject, form: Any) -> None:
+def test_enums_and_literals_reject_other_values(topic: Subject, form: Any) -> None:
     drink = {"name": "any", "cup": {"size": Size.LARGE}, "shots": [1, 2.0], "stock": {"small": "low"}, "access": 3}
     wrong = {
         'cup.size is "huge": it must be one of "small", "very large"': {"cup": {"size": "huge"}},
@@ -62,11 +62,11 @@ def test_enums_and_literals_take_only_their_values(topic: Subject, form: Any) ->
         'has a key that is "huge"': {"stock": {"huge": "low"}},
         'is "high": it must be one of "low"': {"stock": {"small": "high"}},
     }
-    rows = [drink, drink | {"state": "paid"}, *(drink | it for it in wrong.values())]
+    rows = [drink, drink | {"state": "paid"}, *(drink | change for change in wrong.values())]
     sent = topic.producer.send_table(topic.topic, rows, schema=Drink, value_format=form)
     for problem, (_, error) in zip(wrong, sent.failed, strict=True):
         assert re.search(problem, str(error))
-    written = [(it["cup"], it["state"], it["shots"]) for it in topic.rows("auto", schema=Drink)]
+    written = [(row["cup"], row["state"], row["shots"]) for row in topic.rows("auto", schema=Drink)]
     assert written == [({"size": "very large"}, state, [1, 2]) for state in (None, "paid")]
 
 
@@ -80,7 +80,7 @@ def test_a_literal_restricts_only_its_own_branch_of_a_union(topic: Subject, form
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_model_without_a_format_gets_that_of_its_topic(topic: Subject, form: Any) -> None:
+def test_model_without_value_format_uses_the_topics_format(topic: Subject, form: Any) -> None:
     with topic.cluster.producer() as first:
         first.send(topic.topic, {"item": "tea"}, schema=Item, value_format=form)
     topic.producer.send(topic.topic, {"item": "tea"}, schema=Item)
@@ -90,7 +90,7 @@ def test_a_model_without_a_format_gets_that_of_its_topic(topic: Subject, form: A
     assert (others, plain) == ([own, own], b'{"item":"tea"}')
 
 
-def test_auto_with_a_schema_refuses_values_without_fields(topic: Subject) -> None:
+def test_auto_format_with_a_schema_rejects_plain_text(topic: Subject) -> None:
     topic.send_json(b"plain text")
     with pytest.raises(Exception, match="offset 0"):
         topic.rows("auto", schema=Item)
@@ -102,7 +102,7 @@ def pasted(error: object, argument: str = "schema") -> Any:
 
 
 @pytest.mark.parametrize("form", FORMATS[1:])
-def test_a_row_that_inference_refuses_ends_with_a_declaration(topic: Subject, form: Any) -> None:
+def test_error_for_row_rejected_by_inference_suggests_a_schema(topic: Subject, form: Any) -> None:
     texts = {
         "json-schema": ({"type": "object", "properties": {"n": {"type": "integer", "maximum": 9}}}, "JSON"),
         "avro": (record("R", n="int"), "AVRO"),
@@ -115,7 +115,7 @@ def test_a_row_that_inference_refuses_ends_with_a_declaration(topic: Subject, fo
 
 
 @pytest.mark.parametrize(("cell", "error"), [(2**40, sl.errors.PipelineError), ("x", ValueError)])
-def test_a_pipeline_names_its_own_argument(new: New, cell: Any, error: type[Exception]) -> None:
+def test_pipeline_error_suggests_output_schema_argument(new: New, cell: Any, error: type[Exception]) -> None:
     source, output = new(), new()
     output.register('syntax = "proto3"; message R { int32 n = 1; }', "PROTOBUF")
     source.send_json({"n": cell})
@@ -125,7 +125,7 @@ def test_a_pipeline_names_its_own_argument(new: New, cell: Any, error: type[Exce
     assert pasted(refusal.value, "output_schema") == pa.table({"n": [cell]}).schema
 
 
-def test_the_declaration_for_protobuf_takes_decimals_and_dates(topic: Subject) -> None:
+def test_suggested_protobuf_schema_accepts_decimals_and_dates(topic: Subject) -> None:
     rows = [{"price": Decimal("9.99"), "day": dt.date(2026, 1, 1)}]
     with pytest.raises(ValueError, match="which Protobuf does not support") as refusal:
         topic.producer.send_table(topic.topic, rows, value_format="protobuf")
@@ -134,7 +134,7 @@ def test_the_declaration_for_protobuf_takes_decimals_and_dates(topic: Subject) -
 
 
 @pytest.mark.parametrize("form", FORMATS[1:])
-def test_the_advice_for_a_null_does_not_guess_its_type(topic: Subject, form: Any) -> None:
+def test_hint_for_null_value_does_not_guess_its_type(topic: Subject, form: Any) -> None:
     required = pa.schema([pa.field("price", pa.float64(), nullable=False)])
     topic.producer.send_table(topic.topic, [{"price": 1.5}], value_format=form, schema=required)
     rows = [{"price": None}]
@@ -144,7 +144,7 @@ def test_the_advice_for_a_null_does_not_guess_its_type(topic: Subject, form: Any
     assert topic.producer.send_table(topic.topic, rows, value_format=form, schema=nullable).rows == 1
 
 
-def test_the_advice_for_nanosecond_times_works(new: New) -> None:
+def test_casts_suggested_for_nanosecond_times_work(new: New) -> None:
     times = pa.array([1001], pa.time64("ns"))
     avro = new()
     [(_, error)] = avro.producer.send_table(avro.topic, pa.table({"at": times}), value_format="avro").failed
@@ -158,7 +158,9 @@ def test_the_advice_for_nanosecond_times_works(new: New) -> None:
     assert protobuf.producer.send_table(protobuf.topic, strings, value_format="protobuf").rows == 1
 
 
-def test_both_producers_write_dicts_that_fit_without_arrow(topic: Subject, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_and_async_producers_encode_matching_dicts_without_arrow(
+    topic: Subject, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def main() -> None:
         async with topic.cluster.async_producer() as producer:
             await producer.send_table(topic.topic, [{"item": "cake"}], value_format="avro")
@@ -172,9 +174,7 @@ def test_both_producers_write_dicts_that_fit_without_arrow(topic: Subject, monke
 
 @pytest.mark.parametrize("has_schema", [False, True])
 @pytest.mark.parametrize("container", [list, set])
-def test_the_async_producer_sends_a_list_as_it_was_at_the_call(
-    topic: Subject, container: Any, has_schema: bool
-) -> None:
+def test_async_send_table_snapshots_the_list_at_call_time(topic: Subject, container: Any, has_schema: bool) -> None:
     async def main() -> None:
         async with topic.cluster.async_producer() as producer:
             rows = [{"tags": container(["a"])}]

@@ -54,7 +54,7 @@ PROPERTIES = {
 }
 JSON_SCHEMA = {"type": "object", "properties": PROPERTIES, "required": ["item"], "additionalProperties": False}
 DECLARATIONS = [(schema, form) for schema in (Order, Line, ARROW) for form in FORMATS]
-DECLARATIONS += [(it, None) for it in (json.dumps(AVRO), AVRO, PROTO, json.dumps(JSON_SCHEMA))]
+DECLARATIONS += [(schema, None) for schema in (json.dumps(AVRO), AVRO, PROTO, json.dumps(JSON_SCHEMA))]
 
 
 def values(topic: Subject, column: str = "value") -> list[bytes]:
@@ -67,7 +67,7 @@ def versions(topic: Subject) -> Any:
 
 
 @pytest.mark.parametrize(("schema", "form"), DECLARATIONS)
-def test_each_way_of_sending_writes_the_same_bytes_under_one_version(topic: Subject, schema: Any, form: Any) -> None:
+def test_all_send_methods_write_the_same_bytes_and_schema_version(topic: Subject, schema: Any, form: Any) -> None:
     row, options = {"tip": 2, "item": "tea", "count": 3.0}, {"schema": schema, "value_format": form}
     for value in (row, Order(item="tea", count=3, tip=2), Line("tea", 3, 2)):
         topic.producer.send(topic.topic, value, **options)
@@ -80,7 +80,7 @@ def test_each_way_of_sending_writes_the_same_bytes_under_one_version(topic: Subj
     ]
     for table in tables:
         assert topic.producer.send_table(topic.topic, table, **options).failed == []
-    assert len({it.replace(b"2.0", b"2") for it in values(topic)}) == 1
+    assert len({encoded.replace(b"2.0", b"2") for encoded in values(topic)}) == 1
     assert topic.rows("json" if form == "json" else "schema") == [{"item": "tea", "count": 3, "tip": 2.0}] * 8
     assert versions(topic) == [1] or form == "json"
 
@@ -103,7 +103,7 @@ def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject,
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_field_that_is_missing_gets_its_default_or_is_refused(topic: Subject, form: Any) -> None:
+def test_missing_field_gets_its_default_or_is_rejected(topic: Subject, form: Any) -> None:
     topic.producer.send(topic.topic, {"item": "tea"}, schema=Order, value_format=form).result()
     assert topic.rows("json" if form == "json" else "schema") == [{"item": "tea", "count": 1, "tip": None}]
     for row, problem in [({}, "item is required: expected"), ({"item": None}, "item is null: it must be")]:
@@ -112,7 +112,7 @@ def test_a_field_that_is_missing_gets_its_default_or_is_refused(topic: Subject, 
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_default_that_the_schema_lacks_does_not_become_null(topic: Subject, form: Any) -> None:
+def test_model_default_missing_from_the_schema_is_still_applied(topic: Subject, form: Any) -> None:
     class Parcel(pydantic.BaseModel):
         item: str
         sent: dt.datetime | None = NOON
@@ -151,7 +151,7 @@ ID = UUID(int=7)
         ({"type": "map", "values": "long"}, [("a", 1)], {"a": 1}),
     ],
 )
-def test_a_value_is_converted_if_that_is_exact(topic: Subject, kind: Any, given: Any, written: Any) -> None:
+def test_lossless_conversions_are_applied(topic: Subject, kind: Any, given: Any, written: Any) -> None:
     schema = record("R", a=kind)
     topic.producer.send(topic.topic, {"a": given}, schema=schema)
     assert values(topic)[0][5:] == avro(schema, {"a": written})
@@ -183,12 +183,12 @@ def test_a_value_is_converted_if_that_is_exact(topic: Subject, kind: Any, given:
         ({"type": "array", "items": "long"}, {"a": 1}),
     ],
 )
-def test_a_value_that_would_change_is_refused(topic: Subject, kind: Any, given: Any) -> None:
+def test_lossy_conversions_are_rejected(topic: Subject, kind: Any, given: Any) -> None:
     with pytest.raises(ValueError, match=r"field a is .*: it must be "):
         topic.producer.send(topic.topic, {"a": given}, schema=record("R", a=kind))
 
 
-def test_epoch_milliseconds_in_a_field_of_microseconds_are_written_with_a_warning(topic: Subject) -> None:
+def test_epoch_millis_in_micros_field_are_written_with_a_warning(topic: Subject) -> None:
     schema = record("R", at=MICROS)
     topic.register(schema)
     rows = [{"at": 1_767_268_800_000}, {"at": 1_767_268_800_000_000}]
@@ -199,14 +199,14 @@ def test_epoch_milliseconds_in_a_field_of_microseconds_are_written_with_a_warnin
         async with topic.cluster.async_producer() as producer:
             await producer.send_table(topic.topic, table, **options)
 
-    doubt = "field at is read as microseconds since 1970, but its numbers look like milliseconds"
+    warning = "field at is read as microseconds since 1970, but its numbers look like milliseconds"
     for options in declarations:
         for table in tables:
-            with pytest.warns(UserWarning, match=doubt):
+            with pytest.warns(UserWarning, match=warning):
                 topic.producer.send_table(topic.topic, table, **options)
-            with pytest.warns(UserWarning, match=doubt):
+            with pytest.warns(UserWarning, match=warning):
                 asyncio.run(send_later(table, options))
-        with pytest.warns(UserWarning, match=doubt):
+        with pytest.warns(UserWarning, match=warning):
             topic.producer.send(topic.topic, rows[0], **options).result()
         topic.producer.send(topic.topic, rows[1], **options).result()
     assert [value[5:] for value in values(topic)] == [avro(schema, row) for row in rows] * 10
@@ -257,14 +257,14 @@ class Event:
     what: Placed | Cancelled
 
 
-def test_the_class_of_an_object_chooses_the_branch_of_a_union(topic: Subject) -> None:
+def test_object_class_selects_the_union_branch(topic: Subject) -> None:
     options: dict[str, Any] = {"schema": Event, "value_format": "avro"}
     topic.producer.send_table(topic.topic, [Event(Cancelled(1)), {"what": {"Cancelled": {"id": 1}}}], **options)
     topic.producer.send_table(topic.topic, topic.scan(columns=["what"]), **options)
     assert topic.rows() == [{"what": {"Placed": None, "Cancelled": {"id": 1}}}] * 4
 
 
-def test_a_value_that_contains_itself_is_refused(topic: Subject) -> None:
+def test_circular_value_is_rejected(topic: Subject) -> None:
     node: dict[str, Any] = {}
     node["next"] = node
     with pytest.raises(ValueError, match="contains itself"):
@@ -286,13 +286,15 @@ def test_a_value_that_contains_itself_is_refused(topic: Subject) -> None:
         ({"schema": dataclasses.make_dataclass("D", [("a", dict)])}, "field a is <class 'dict'>"),
     ],
 )
-def test_a_wrong_declaration_is_named(topic: Subject, options: dict[str, Any], problem: str) -> None:
+def test_invalid_schema_declaration_raises_a_specific_error(
+    topic: Subject, options: dict[str, Any], problem: str
+) -> None:
     with pytest.raises((TypeError, ValueError), match=problem):
         topic.producer.send(topic.topic, {"item": "tea"}, **options)
     assert "error_code" in versions(topic)
 
 
-def test_keys_have_a_subject_of_their_own(topic: Subject) -> None:
+def test_key_schema_is_registered_under_its_own_subject(topic: Subject) -> None:
     options: dict[str, Any] = {"key_schema": {"item": pa.string()}, "key_format": "avro", "schema": AVRO}
     topic.producer.send(topic.topic, {"item": "tea"}, {"item": "tea"}, **options)
     topic.producer.send(topic.topic, None, {"item": "tea"}, key_format="avro", schema=AVRO)
@@ -307,7 +309,7 @@ def test_keys_have_a_subject_of_their_own(topic: Subject) -> None:
 
 
 @pytest.mark.parametrize("convert", [list, pa.Table.from_pylist])
-def test_a_column_that_the_schema_names_stays_in_the_value(topic: Subject, convert: Any) -> None:
+def test_key_and_timestamp_columns_in_the_schema_stay_in_the_value(topic: Subject, convert: Any) -> None:
     now = dt.datetime.now(UTC).replace(microsecond=1)
     rows = convert([{"id": 7, "at": now, "gone": gone, "p": 0} for gone in (False, True)])
     schema = pa.schema({"id": pa.int32(), "at": pa.timestamp("us", "UTC")})
@@ -331,10 +333,10 @@ def test_send_uses_the_latest_schema_of_its_topic(topic: Subject) -> None:
     topic.producer.send(topic.topic, {"item": "cake"}, value_format="avro")
     topic.register(record(topic.topic, item=["null", "string"], tip=(["null", "double"], None)))
     topic.producer.send(topic.topic, {"item": "soup", "tip": 1}, value_format="avro").result()
-    assert [(it["item"], it["tip"]) for it in topic.rows()] == [("tea", None), ("cake", None), ("soup", 1.0)]
+    assert [(row["item"], row["tip"]) for row in topic.rows()] == [("tea", None), ("cake", None), ("soup", 1.0)]
 
 
-def test_a_refusal_of_inference_ends_with_a_declaration(new: New) -> None:
+def test_inference_error_suggests_a_working_schema(new: New) -> None:
     row = {"a": 1, "at": NOON, "b": {"c": [1.5], "d": True}, "e": Decimal("1.5"), "f": b"x", "g": "text"}
     known, other = new(), new()
     known.register(record("R", a="string"))
@@ -347,7 +349,7 @@ def test_a_refusal_of_inference_ends_with_a_declaration(new: New) -> None:
     assert other.rows() == [row]
 
 
-def test_a_client_that_may_not_register_looks_its_schema_up(topic: Subject) -> None:
+def test_schema_is_looked_up_when_auto_register_is_disabled(topic: Subject) -> None:
     registry = {"url": topic.cluster.schema_registry_url, "auto.register.schemas": "false"}
     with sl.connect(topic.cluster.bootstrap_servers, schema_registry=registry) as client, client.producer() as producer:
         with pytest.raises(sl.errors.SchemaRegistryError, match="not found"):
@@ -357,7 +359,7 @@ def test_a_client_that_may_not_register_looks_its_schema_up(topic: Subject) -> N
     assert values(topic)[0][1:5] == number.to_bytes(4, "big")
 
 
-def test_a_generated_class_is_written_as_confluents_serializer_writes_it(topic: Subject) -> None:
+def test_generated_protobuf_class_matches_confluent_serializer(topic: Subject) -> None:
     pool = descriptor_pool.DescriptorPool()
     money = descriptor_pb2.FileDescriptorProto(name="money.proto", package="shop", syntax="proto3")
     money.message_type.add(name="Money").field.add(name="cents", number=1, type=3, label=1)
@@ -379,12 +381,12 @@ def test_a_generated_class_is_written_as_confluents_serializer_writes_it(topic: 
     assert (versions(topic), topic.rows()) == ([1], [{"price": {"cents": 5}}] * 4)
 
 
-def test_a_json_schema_checks_its_conditions(topic: Subject) -> None:
+def test_json_schema_constraints_are_validated(topic: Subject) -> None:
     with pytest.raises(ValueError, match=r'count: -1 does not satisfy "minimum"'):
         topic.producer.send(topic.topic, {"item": "tea", "count": -1}, schema=JSON_SCHEMA, value_format="json")
 
 
-def test_the_async_producer_takes_the_same_arguments(topic: Subject) -> None:
+def test_async_producer_accepts_schema_and_value_format(topic: Subject) -> None:
     async def main() -> None:
         async with topic.cluster.async_producer() as producer:
             await producer.send_table(topic.topic, [Line("tea")], schema=Line, value_format="protobuf")
@@ -417,11 +419,11 @@ def test_each_output_of_a_pipeline_keeps_its_declared_schema(new: New, form: Any
     for amount in (None, 5, 7.5):
         source.send_json({"amount": amount})
         pipeline.run(until="latest")
-    assert (sums.rows(), versions(sums)) == ([{"total": it} for it in (None, 5.0, 7.5)], [1])
-    assert (counts.rows(), versions(counts)) == ([{"n": it} for it in (0, 1, 1)], [1])
+    assert (sums.rows(), versions(sums)) == ([{"total": total} for total in (None, 5.0, 7.5)], [1])
+    assert (counts.rows(), versions(counts)) == ([{"n": count} for count in (0, 1, 1)], [1])
 
 
-def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None:
+def test_apply_converts_to_and_validates_the_declared_schema() -> None:
     def applied(query: str, schema: Any = None) -> Any:
         pipeline = sl.Pipeline(None, "p", query, inputs="sales", output="out", output_schema=schema)
         return pipeline.apply({"sales": pa.table({"amount": [5, 7]})}, frame="pyarrow", check=False)
@@ -438,7 +440,7 @@ def test_a_preview_has_the_declared_types_and_refuses_what_a_run_would() -> None
     assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()
 
 
-def test_epoch_milliseconds_warn_in_an_output_of_microseconds(topic: Subject) -> None:
+def test_epoch_millis_in_micros_output_column_warn(topic: Subject) -> None:
     topic.send_json({"t": 1_767_268_800_000})
     output = f"{topic.topic}-out"
     schema = record("R", t=MICROS)
@@ -449,7 +451,7 @@ def test_epoch_milliseconds_warn_in_an_output_of_microseconds(topic: Subject) ->
         assert pipeline.run(until="latest").written == 1
 
 
-def test_epoch_milliseconds_warn_in_a_state_of_microseconds() -> None:
+def test_epoch_millis_in_micros_state_column_warn() -> None:
     inputs: dict[str, Any] = {
         "rows": "rows",
         "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
@@ -460,7 +462,7 @@ def test_epoch_milliseconds_warn_in_a_state_of_microseconds() -> None:
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_the_objects_of_a_frame_keep_their_own_types(topic: Subject, form: Any) -> None:
+def test_object_columns_are_converted_value_by_value(topic: Subject, form: Any) -> None:
     schema = pa.schema({"n": pa.float64(), "raw": pa.binary(), "tags": pa.list_(pa.struct({"a": pa.int32()}))})
     frame = pd.DataFrame({"n": [1, Decimal("2.5"), "x"], "raw": [b"\xff", None, None], "tags": [[{"a": 1}], [{}], []]})
     [(row, error)] = topic.producer.send_table(topic.topic, frame, schema=schema, value_format=form).failed
@@ -473,6 +475,6 @@ def test_the_objects_of_a_frame_keep_their_own_types(topic: Subject, form: Any) 
 @pytest.mark.parametrize(
     ("schema", "problem"), [("{", "not valid Avro"), ({"other": Total}, "has no entry for the output topic out")]
 )
-def test_a_wrong_output_schema_is_refused_at_once(schema: Any, problem: str) -> None:
+def test_invalid_output_schema_is_rejected_at_construction(schema: Any, problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         sl.Pipeline(None, "p", lambda sales: sales, inputs="sales", output="out", output_schema=schema)

@@ -21,7 +21,7 @@ PLACED, PAID = record("Placed", item="string"), record("Paid", method="string")
 PROTO3 = 'syntax = "proto3"; import "google/protobuf/timestamp.proto"; '
 
 
-def test_a_union_of_events_has_a_column_for_each(topic: Subject) -> None:
+def test_top_level_union_has_one_column_per_record_type(topic: Subject) -> None:
     topic.send_avro(PLACED, {"item": "desk"})
     topic.send_avro(["null", PLACED, PAID], {"item": "lamp"}, {"method": "card"}, None)
     assert topic.rows() == [
@@ -37,18 +37,18 @@ def test_a_union_of_events_has_a_column_for_each(topic: Subject) -> None:
     ]
 
 
-def test_a_record_or_null_has_the_fields_of_the_record(topic: Subject) -> None:
+def test_nullable_top_level_record_is_flattened_into_columns(topic: Subject) -> None:
     topic.send_avro(["null", PLACED], {"item": "lamp"}, None)
     assert topic.rows() == [{"item": "lamp"}, {"item": None}]
 
 
-def test_a_type_that_becomes_a_union_is_one_of_its_branches(topic: Subject) -> None:
+def test_type_widened_to_a_union_is_read_as_its_branch(topic: Subject) -> None:
     topic.send_avro(record("Row", x="string"), {"x": "1"})
     topic.send_avro(record("Row", x=["string", "int"]), {"x": "1"}, {"x": 1})
     assert [row["x"] for row in topic.rows()] == [{"string": "1", "int": None}] * 2 + [{"string": None, "int": 1}]
 
 
-def test_branches_with_one_name_have_their_namespaces(topic: Subject) -> None:
+def test_union_branches_with_the_same_name_are_namespace_qualified(topic: Subject) -> None:
     schema = record("Row", x=[record("a.Event", n="int"), record("b.Event", n="int")])
     topic.send_avro(schema, {"x": ("a.Event", {"n": 1})}, {"x": ("b.Event", {"n": 2})})
     assert [row["x"] for row in topic.rows()] == [
@@ -57,13 +57,13 @@ def test_branches_with_one_name_have_their_namespaces(topic: Subject) -> None:
     ]
 
 
-def test_a_type_within_itself_keeps_all_digits(topic: Subject) -> None:
+def test_recursive_type_is_read_as_json_without_losing_precision(topic: Subject) -> None:
     schema = record("Node", at=logical("long", "timestamp-micros"), x="double", next=["null", "Node"])
     topic.send_avro(schema, {"at": 0, "x": 0.0, "next": {"at": 1_000_001, "x": float("-inf"), "next": None}})
     assert json.loads(topic.rows()[0]["next"]) == {"at": "1970-01-01T00:00:01.000001Z", "x": "-Infinity", "next": None}
 
 
-def test_a_version_outside_the_sample_adds_its_inner_fields(topic: Subject) -> None:
+def test_unsampled_schema_version_adds_its_nested_fields(topic: Subject) -> None:
     old, new = record("Row", to=record("To", a="int")), record("Row", to=record("To", a="int", b=("int", 0)))
     first, other = topic.register(old), topic.register(new, subject=f"other-{topic.name}")
     topic.send(first, *[b"\2"] * 400)
@@ -72,7 +72,7 @@ def test_a_version_outside_the_sample_adds_its_inner_fields(topic: Subject) -> N
     assert topic.rows()[400] == {"to": {"a": 1, "b": 2}}
 
 
-def test_a_long_that_no_double_holds_keeps_its_digits(topic: Subject) -> None:
+def test_long_not_representable_as_double_is_read_as_a_string(topic: Subject) -> None:
     topic.send_avro(record("Row", x="long"), {"x": 2**53 + 1})
     topic.send_avro(record("Row", x="double"), {"x": 0.5})
     assert topic.rows() == [{"x": str(2**53 + 1)}, {"x": "0.5"}]
@@ -94,7 +94,7 @@ def test_a_time_longer_than_a_day_is_text(topic: Subject) -> None:
     assert topic.rows() == [{"t": "25:00:00.000"}]
 
 
-def test_ids_are_those_of_the_context_of_the_subject(topic: Subject) -> None:
+def test_schema_ids_resolve_in_the_subjects_context(topic: Subject) -> None:
     topic.register(record("Row", age="long"), subject=f"people-{topic.name}")
     context = f":.{topic.topic}:"
     topic.register(record("Money", cents="long"), subject=f"{context}money")
@@ -103,12 +103,12 @@ def test_ids_are_those_of_the_context_of_the_subject(topic: Subject) -> None:
     assert topic.rows() == [{"price": {"cents": 5}}] == [message.decode() for message in topic.messages()]
 
 
-def test_a_notebook_shows_the_decoded_value(topic: Subject) -> None:
+def test_message_html_repr_shows_the_decoded_value(topic: Subject) -> None:
     topic.send_avro(PLACED, {"item": "<lamp>"})
     assert "{&#x27;item&#x27;: &#x27;&lt;lamp&gt;&#x27;}" in topic.messages()[0]._repr_html_()
 
 
-def test_inner_fields_outside_a_json_schema_are_columns(topic: Subject) -> None:
+def test_nested_fields_missing_from_the_json_schema_are_read(topic: Subject) -> None:
     meta = {"type": "object", "properties": {"id": {"type": "integer"}}}
     number = topic.register(
         {"type": "object", "properties": {"meta": meta, "all": {"type": "array", "items": meta}}}, "JSON"
@@ -123,14 +123,14 @@ def test_inner_fields_outside_a_json_schema_are_columns(topic: Subject) -> None:
         topic.rows()
 
 
-def test_an_object_with_thousands_of_names_is_text(topic: Subject) -> None:
+def test_object_with_thousands_of_keys_is_read_as_a_json_string(topic: Subject) -> None:
     schema = {"type": "object", "properties": {"seen": {"type": "object", "properties": {"all": {"type": "integer"}}}}}
     values = [{f"user{row}-{n}": n for n in range(70)} for row in range(30)]
     topic.send(topic.register(schema, "JSON"), *(json.dumps({"seen": value}).encode() for value in values))
     assert [json.loads(row["seen"]) for row in topic.rows()] == values
 
 
-def test_a_message_after_a_map_keeps_its_index(topic: Subject) -> None:
+def test_nested_message_after_a_map_entry_keeps_its_index(topic: Subject) -> None:
     file = descriptor_pb2.FileDescriptorProto(name="order.proto", syntax="proto3")
     order = file.message_type.add(name="Order")
     entry = order.nested_type.add(name="TagsEntry", options={"map_entry": True})
@@ -147,7 +147,7 @@ def test_a_message_after_a_map_keeps_its_index(topic: Subject) -> None:
 
 
 @pytest.mark.parametrize("as_descriptor", [False, True])
-def test_editions_decide_about_presence(topic: Subject, as_descriptor: bool) -> None:
+def test_protobuf_editions_control_field_presence(topic: Subject, as_descriptor: bool) -> None:
     text = """edition = "2023"; option features.field_presence = IMPLICIT;
         message Stock { int32 left = 1; int32 sold = 2 [features.field_presence = EXPLICIT]; }"""
     number = topic.register(text, "PROTOBUF")
@@ -157,7 +157,7 @@ def test_editions_decide_about_presence(topic: Subject, as_descriptor: bool) -> 
     assert topic.rows() == [{"left": 0, "sold": None}]
 
 
-def test_timestamps_have_the_finest_unit_that_holds_them(topic: Subject) -> None:
+def test_timestamps_use_the_finest_unit_that_covers_their_range(topic: Subject) -> None:
     number = topic.register(PROTO3 + "message Offer { google.protobuf.Timestamp until = 1; }", "PROTOBUF")
     offer = topic.message("Offer")
     topic.send(number, b"\0" + offer(until={"seconds": 253402300799}).SerializeToString())
@@ -177,7 +177,7 @@ def test_timestamps_have_the_finest_unit_that_holds_them(topic: Subject) -> None
         ("string", "bytes", b"\n\1a", [b"a", b"a"]),
     ],
 )
-def test_compatible_protobuf_versions_are_one_column(
+def test_compatible_protobuf_field_types_merge_into_one_column(
     topic: Subject, old: str, then: str, data: bytes, expected: Any
 ) -> None:
     for kind in (old, then):
@@ -186,13 +186,13 @@ def test_compatible_protobuf_versions_are_one_column(
     assert [row["x"] for row in topic.rows()] == expected
 
 
-def test_two_messages_may_have_one_name_for_different_types(topic: Subject) -> None:
+def test_same_field_name_with_different_types_is_read_as_a_string(topic: Subject) -> None:
     number = topic.register(PROTO3 + "message A { double x = 1; } message B { map<int32, bool> x = 1; }", "PROTOBUF")
     topic.send(number, b"\0", b"\2\2" + topic.message("B")(x={0: False}).SerializeToString())
     assert topic.rows() == [{"x": "0.0"}, {"x": '{"0":false}'}]
 
 
-def test_pieces_oneofs_and_extensions_are_read_as_by_protobuf(topic: Subject) -> None:
+def test_split_messages_oneofs_and_extensions_follow_protobuf_rules(topic: Subject) -> None:
     text = """syntax = "proto2";
         message Row { oneof paid { int32 cash = 1; int32 card = 2; } optional To to = 3; extensions 9 to 10; }
         message To { optional int32 a = 1; optional int32 b = 2; }
@@ -209,18 +209,18 @@ def test_pieces_oneofs_and_extensions_are_read_as_by_protobuf(topic: Subject) ->
         (logical("int", "date"), 2**31 - 1, "5881580-07-11"),
     ],
 )
-def test_a_time_that_polars_lacks_is_text(topic: Subject, kind: Any, number: int, text: str) -> None:
+def test_time_outside_the_polars_range_is_read_as_a_string(topic: Subject, kind: Any, number: int, text: str) -> None:
     topic.send_avro(record("Row", x=kind), {"x": number})
     assert topic.scan().to_polars()["x"].to_list() == [text] == [topic.messages()[0].decode()["x"]]
 
 
-def test_a_year_that_python_lacks_is_text_only_in_a_message(topic: Subject) -> None:
+def test_year_outside_python_range_is_a_string_only_in_decode(topic: Subject) -> None:
     topic.send_avro(record("Row", x=logical("long", "timestamp-millis")), {"x": 253402300800_000})
     assert topic.scan().to_polars()["x"].dt.year().to_list() == [10_000]
     assert topic.messages()[0].decode() == {"x": "10000-01-01T00:00:00.000Z"}
 
 
-def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
+def test_schema_id_ambiguous_between_contexts_raises(topic: Subject) -> None:
     one, other = (f".{topic.topic}{name}" for name in "ab")
     topic.register(record("Row", celsius="int"), subject=f":{one}:{topic.name}")
     topic.send(topic.register(record("Row", cents="int"), subject=f":{other}:{topic.name}"), b"\n")
@@ -232,14 +232,14 @@ def test_an_id_of_several_contexts_is_an_error(topic: Subject) -> None:
         assert client.topic(topic.topic).scan(value_format="schema").to_polars()["cents"].to_list() == [5]
 
 
-def test_branches_that_look_the_same_in_json_have_their_names(topic: Subject) -> None:
+def test_ambiguous_union_branches_are_tagged_by_name_in_json(topic: Subject) -> None:
     schema = record("Term", op=["null", "int", record("Neg", arg="Term"), record("Abs", arg="Term")])
     topic.send(topic.register(schema), b"\4\4\2\2", b"\4\6\2\2")
     found = [json.loads(row["op"]["Neg"]["arg"]) for row in topic.rows()]
     assert found == [{"op": {name: {"arg": {"op": 1}}}} for name in ("Neg", "Abs")]
 
 
-def test_a_message_keeps_its_nanoseconds(topic: Subject) -> None:
+def test_decode_preserves_protobuf_nanoseconds(topic: Subject) -> None:
     imports = 'import "google/protobuf/duration.proto"; '
     text = PROTO3 + imports + "message M { google.protobuf.Duration span = 1; google.protobuf.Timestamp at = 2; }"
     topic.send(topic.register(text, "PROTOBUF"), b"\0\x0a\2\x10\7\x12\2\x10\x09")
@@ -247,27 +247,27 @@ def test_a_message_keeps_its_nanoseconds(topic: Subject) -> None:
 
 
 @pytest.mark.parametrize("count", [2, 20])
-def test_the_last_entry_of_a_key_counts(topic: Subject, count: int) -> None:
+def test_last_entry_wins_for_duplicate_protobuf_map_keys(topic: Subject, count: int) -> None:
     entries = b"\x0a\4\x08\2\x10\1" + b"".join(b"\x0a\4\x08\1\x10" + bytes([value]) for value in range(count))
     number = topic.register(PROTO3 + "message M { map<int32, int32> x = 1; }", "PROTOBUF")
     topic.send(number, b"\0" + entries, b"\0", b"\0" + entries)
     assert [row["x"] for row in topic.rows()] == [[(2, 1), (1, count - 1)], [], [(2, 1), (1, count - 1)]]
 
 
-def test_bytes_are_not_the_decimal_of_another_version(topic: Subject) -> None:
+def test_bytes_are_not_decoded_as_another_versions_decimal(topic: Subject) -> None:
     topic.send_avro(record("Row", x=logical("bytes", "decimal", precision=5, scale=2)), {"x": Decimal("0.05")})
     topic.send_avro(record("Row", x="bytes"), {"x": b"\xab"})
     assert topic.rows() == [{"x": "0.05"}, {"x": "ab"}]
 
 
-def test_strings_decimals_and_bytes_are_text_in_any_order(topic: Subject) -> None:
+def test_mixed_string_decimal_and_bytes_versions_read_as_strings(topic: Subject) -> None:
     price = logical("bytes", "decimal", precision=5, scale=2)
     for kind, value in [("string", "hi"), (price, Decimal("1.50")), ("bytes", b"\x12")]:
         topic.send_avro(record("Row", x=kind), {"x": value})
     assert [row["x"] for row in topic.rows()] == ["hi", "1.50", "12"]
 
 
-def test_a_number_among_times_of_several_units_is_text(topic: Subject) -> None:
+def test_mixed_long_and_timestamp_versions_read_as_strings(topic: Subject) -> None:
     for kind in ("long", logical("long", "timestamp-millis"), logical("long", "timestamp-micros")):
         topic.send_avro(record("Row", x=kind), {"x": 1000})
     assert [row["x"] for row in topic.rows()] == ["1000", "1970-01-01T00:00:01.000Z", "1970-01-01T00:00:00.001Z"]

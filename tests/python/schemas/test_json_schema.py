@@ -39,17 +39,19 @@ def send(topic: Subject, form: str, *rows: dict[str, Any]) -> list[str]:
         ({"type": "integer"}, [1, 1.5e22], ["1", "1.5e+22"]),
     ],
 )
-def test_valid_json_is_read_and_kept_apart(topic: Subject, kind: Any, values: list[Any], read: list[Any]) -> None:
+def test_distinct_valid_values_remain_distinguishable(
+    topic: Subject, kind: Any, values: list[Any], read: list[Any]
+) -> None:
     topic.send(topic.register(with_x(kind), "JSON"), *(json.dumps({"x": value}).encode() for value in values))
     assert [row["x"] for row in topic.rows()] == read
 
 
-def test_a_schema_for_any_value_reads_more_than_objects(topic: Subject) -> None:
+def test_empty_schema_reads_objects_and_scalars(topic: Subject) -> None:
     topic.send(topic.register({}, "JSON"), b'{"a": 1}', b"5")
     assert topic.rows() == [{"a": 1, "value": None}, {"a": None, "value": 5}]
 
 
-def test_another_value_in_the_place_of_a_string_is_an_error(topic: Subject) -> None:
+def test_non_string_value_in_a_string_property_raises(topic: Subject) -> None:
     topic.send(topic.register(with_x({"type": "string"}), "JSON"), b'{"x":"5"}', b'{"x":5}', b'{"x":{"a":1}}')
     with pytest.raises(sl.KafkaError, match=r'offset 1 .* x: 5 does not satisfy "type"'):
         topic.rows()
@@ -57,7 +59,7 @@ def test_another_value_in_the_place_of_a_string_is_an_error(topic: Subject) -> N
 
 
 @pytest.mark.parametrize("other", [with_x({"type": "array", "items": {"type": "string"}}), {"type": "object"}])
-def test_text_is_not_the_bytes_of_another_version(topic: Subject, other: Any) -> None:
+def test_string_is_not_decoded_as_another_versions_bytes(topic: Subject, other: Any) -> None:
     raw = with_x({"type": "array", "items": {"type": "string", "strandline.type": "bytes"}})
     topic.send(topic.register(raw, "JSON"), *[b'{"x":["01"]}'] * 400)
     # This record is outside the sample.
@@ -66,7 +68,7 @@ def test_text_is_not_the_bytes_of_another_version(topic: Subject, other: Any) ->
     assert topic.rows()[399:401] == [{"x": ["01"]}, {"x": ["cafe"]}]
 
 
-def test_the_numbers_of_a_value_keep_their_digits(topic: Subject) -> None:
+def test_numbers_in_values_keep_full_precision(topic: Subject) -> None:
     price = {"type": "number", "strandline.type": "decimal(20,2)"}
     number = topic.register(
         {"properties": {"x": {"type": "number"}, "prices": {"type": "array", "items": price}}}, "JSON"
@@ -81,11 +83,11 @@ def test_the_numbers_of_a_value_keep_their_digits(topic: Subject) -> None:
     ]
 
 
-def test_the_numbers_of_a_json_schema_keep_their_digits(topic: Subject) -> None:
-    most = "99999999999999999999.99"
-    topic.register(json.dumps(with_x({"maximum": 0}, additionalProperties=False)).replace("0", most), "JSON")
-    [error] = send(topic, "json-schema", {"x": Decimal(most), "y": 1}, {"x": Decimal(most + "1"), "y": 1})
-    assert (most in error, most in topic.latest()["schema"], topic.latest()["version"]) == (True, True, 2)
+def test_numbers_in_schema_keywords_keep_full_precision(topic: Subject) -> None:
+    maximum = "99999999999999999999.99"
+    topic.register(json.dumps(with_x({"maximum": 0}, additionalProperties=False)).replace("0", maximum), "JSON")
+    [error] = send(topic, "json-schema", {"x": Decimal(maximum), "y": 1}, {"x": Decimal(maximum + "1"), "y": 1})
+    assert (maximum in error, maximum in topic.latest()["schema"], topic.latest()["version"]) == (True, True, 2)
 
 
 @pytest.mark.parametrize(
@@ -114,14 +116,14 @@ def test_an_invalid_row_is_not_sent(topic: Subject, schema: Any, valid: Any, inv
     assert [oracle.is_valid(json.loads(message.value[5:])) for message in topic.messages()] == [True]
 
 
-def test_nested_choices_are_checked_once_each(topic: Subject) -> None:
+def test_nested_one_of_is_validated_without_exponential_blowup(topic: Subject) -> None:
     choices = {f"d{n}": {"oneOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(40)}
     topic.register(with_x({"$ref": "#/definitions/d0"}, definitions={**choices, "d40": {}}), "JSON")
     [error] = send(topic, "json-schema", {"x": 1})
     assert 'does not satisfy "oneOf"' in error
 
 
-def test_maps_and_dates_are_read_back_and_infinity_fails(topic: Subject) -> None:
+def test_maps_and_dates_round_trip_and_infinity_fails_its_row(topic: Subject) -> None:
     maps = pa.array([[("a", 1), ("b", 2)]] * 2, pa.map_(pa.string(), pa.int32()))
     table = pa.table({"map": maps, "day": pa.array([0, 0], pa.date64()), "x": [[0.5], [float("inf")]]})
     [(_, error)] = topic.producer.send_table(topic.topic, table, value_format="json-schema").failed

@@ -44,7 +44,7 @@ class Order(Camel):
 
 
 ORDER = Order(order_id=7, card_number="4111", order_lines=[Line(unit_price=2.5, pack_size=Size.LARGE)])
-OWN_NAMES = {"order_id": 7, "card_number": "none", "order_lines": [{"unit_price": 2.5, "pack_size": "l"}]}
+BY_FIELD_NAME = {"order_id": 7, "card_number": "none", "order_lines": [{"unit_price": 2.5, "pack_size": "l"}]}
 
 
 def reading(form: str) -> str:
@@ -58,19 +58,19 @@ def test_an_instance_is_written_as_pydantic_dumps_it(topic: Subject, form: Any) 
     for key in (None, "order_id", "orderId"):
         assert topic.producer.send_table(topic.topic, [ORDER], key=key, **options).failed == []
     assert topic.rows(reading(form)) == [json.loads(ORDER.model_dump_json())] * 4
-    assert topic.rows(reading(form), schema=Order) == [OWN_NAMES] * 4
+    assert topic.rows(reading(form), schema=Order) == [BY_FIELD_NAME] * 4
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_dicts_and_frames_may_have_the_own_names(topic: Subject, form: Any) -> None:
-    tables: list[Any] = [[OWN_NAMES], pa.Table.from_pylist([OWN_NAMES])]
+def test_dicts_and_tables_can_use_field_names_instead_of_aliases(topic: Subject, form: Any) -> None:
+    tables: list[Any] = [[BY_FIELD_NAME], pa.Table.from_pylist([BY_FIELD_NAME])]
     for table in tables:
         assert topic.producer.send_table(topic.topic, table, schema=Order, value_format=form).failed == []
     assert topic.rows(reading(form)) == [json.loads(ORDER.model_dump_json()) | {"netAmount": None}] * 2
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf"])
-def test_a_topic_with_the_own_names_is_read_and_continued(topic: Subject, form: Any) -> None:
+def test_aliased_model_can_read_and_write_topic_that_uses_field_names(topic: Subject, form: Any) -> None:
     class Line(BaseModel):
         unit_price: float
         pack_size: str = "s"
@@ -82,10 +82,10 @@ def test_a_topic_with_the_own_names_is_read_and_continued(topic: Subject, form: 
         order_lines: list[Line]
 
     Earlier.__name__ = "Order"
-    topic.producer.send(topic.topic, OWN_NAMES, schema=Earlier, value_format=form)
+    topic.producer.send(topic.topic, BY_FIELD_NAME, schema=Earlier, value_format=form)
     topic.producer.send(topic.topic, ORDER, schema=Earlier, value_format=form)
     topic.producer.send(topic.topic, ORDER, schema=Order, value_format=form).result()
-    assert topic.rows(reading(form), schema=Order) == [OWN_NAMES] * 3
+    assert topic.rows(reading(form), schema=Order) == [BY_FIELD_NAME] * 3
 
 
 class Visit(BaseModel):
@@ -116,25 +116,25 @@ def test_aliases_and_defaults_are_read_as_pydantic_validates_them(topic: Subject
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_dict_gets_each_default_and_a_decimal_keeps_its_digits(topic: Subject, form: Any) -> None:
+def test_dict_gets_model_defaults_and_decimal_keeps_its_digits(topic: Subject, form: Any) -> None:
     fee = Decimal("12345678901234567890.123456789")
     topic.producer.send_table(topic.topic, [{"id": 1}, {"id": 2, "fee": fee}], schema=Visit, value_format=form)
     expected = [Visit(_id=1).model_dump(), Visit(_id=2, fee=fee).model_dump()]
     assert topic.rows(reading(form), schema=Visit) == expected
 
 
-def test_a_required_field_that_no_record_has_warns_at_each_entry(topic: Subject) -> None:
+def test_required_field_missing_from_all_records_warns_in_every_api(topic: Subject) -> None:
     topic.send_json({"price": 2.5}, {"price": 3})
-    source, lacking = topic.cluster.topic(topic.topic), "requires the field unit_price, but no record"
+    source, warning = topic.cluster.topic(topic.topic), "requires the field unit_price, but no record"
     options: dict[str, Any] = {"value_format": "json", "schema": Line}
-    with pytest.warns(UserWarning, match=lacking):
+    with pytest.warns(UserWarning, match=warning):
         source.to_polars(**options)
-    with pytest.warns(UserWarning, match=lacking), source.stream("earliest", max_wait=0, **options) as stream:
+    with pytest.warns(UserWarning, match=warning), source.stream("earliest", max_wait=0, **options) as stream:
         next(stream)
-    with pytest.warns(UserWarning, match=lacking):
+    with pytest.warns(UserWarning, match=warning):
         topic.cluster.sql(f"SELECT sum(unit_price) FROM {topic.topic}", **options).fetchall()
     inputs = {"lines": sl.rows(source, schema=Line)}
-    with pytest.warns(UserWarning, match=lacking):
+    with pytest.warns(UserWarning, match=warning):
         topic.cluster.pipeline(topic.topic, "SELECT pack_size FROM lines", inputs=inputs, output="sizes").run(
             until="latest"
         )
@@ -142,7 +142,7 @@ def test_a_required_field_that_no_record_has_warns_at_each_entry(topic: Subject)
     assert source.to_polars(batch_rows=1, **options).height == 3
 
 
-def test_what_pydantic_would_refuse_or_find_elsewhere_warns(topic: Subject) -> None:
+def test_invalid_enum_value_and_alias_path_warn(topic: Subject) -> None:
     class Nested(BaseModel):
         city: str | None = Field(None, validation_alias=AliasPath("address", "city"))
 

@@ -35,7 +35,7 @@ AVRO: dict[str, tuple[Any, list[Any]]] = {
     "event": (EVENTS, [{"item": 1}, {"item": 2, "note": "a"}, {"reason": "late"}]),
     "labels": ({"type": "map", "values": ["null", "long", "string"]}, [{}, {"b": 1, "a": None}, {"a": "x", "b": 2}]),
     "ids": ({"type": "map", "values": "long"}, [{f"id{number}": number} for number in range(1_000)]),
-    "items": ({"type": "array", "items": ["long", *[it["name"] for it in EVENTS]]}, [[], [1, {"reason": ""}]]),
+    "items": ({"type": "array", "items": ["long", *[event["name"] for event in EVENTS]]}, [[], [1, {"reason": ""}]]),
     "id": (logical("string", "uuid"), [uuid.UUID(int=7)]),
     "size": (("long", 7), [1, ...]),
 }
@@ -66,13 +66,13 @@ def sent(topic: Subject, form: str, *holders: Any) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
-def test_dicts_are_written_as_by_fastavro(topic: Subject, seed: int) -> None:
+def test_avro_encoding_of_dicts_matches_fastavro(topic: Subject, seed: int) -> None:
     schema = record("Row", **{name: kind for name, (kind, _) in AVRO.items()})
     topic.register(schema)
-    rows = random_rows(seed, {name: own for name, (_, own) in AVRO.items()}, 200)
+    rows = random_rows(seed, {name: choices for name, (_, choices) in AVRO.items()}, 200)
     frame = pd.DataFrame([{"size": 7} | row for row in rows], dtype=object)
-    of_polars = pl.DataFrame([pl.Series(name, frame[name].tolist(), pl.Object) for name in frame])
-    written = sent(topic, "avro", rows, frame, of_polars, *([row] for row in rows[:10]))
+    polars_frame = pl.DataFrame([pl.Series(name, frame[name].tolist(), pl.Object) for name in frame])
+    written = sent(topic, "avro", rows, frame, polars_frame, *([row] for row in rows[:10]))
     assert written == [avro(schema, row) for row in rows * 3 + rows[:10]]
     assert topic.latest()["version"] == 1
 
@@ -80,7 +80,7 @@ def test_dicts_are_written_as_by_fastavro(topic: Subject, seed: int) -> None:
 @pytest.mark.parametrize("seed", seeds(2))
 @pytest.mark.soak
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_dicts_are_written_as_by_google(topic: Subject, seed: int) -> None:
+def test_protobuf_encoding_of_dicts_matches_the_protobuf_library(topic: Subject, seed: int) -> None:
     topic.register(PROTO, "PROTOBUF")
     rows, message = random_rows(seed, PROTOBUF, 50), topic.message("Row")
     written = sent(topic, "protobuf", rows, *([row] for row in rows[:10]))
@@ -91,26 +91,26 @@ def test_dicts_are_written_as_by_google(topic: Subject, seed: int) -> None:
     assert (read[60:], topic.latest()["version"]) == (read[:60] * 2, 1)
 
 
-FEATURES = {f"f{at}": [at, ...] for at in range(12)}
+FEATURES = {f"f{index}": [index, ...] for index in range(12)}
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_dicts_with_many_sets_of_names_share_their_arrays(topic: Subject, form: str) -> None:
+def test_dicts_with_many_key_combinations_share_one_struct_type(topic: Subject, form: str) -> None:
     cells = random_rows(0, FEATURES | {"note": ["a", None, ...]}, 300)
     assert Typed(form == "json-schema", False).column(cells).type.num_fields == 13
     rows = [{"x": cell} for cell in [{}, None, *cells]]
-    written = sent(topic, form, rows, *(rows[at : at + 50] for at in range(0, len(rows), 50)))
+    written = sent(topic, form, rows, *(rows[start : start + 50] for start in range(0, len(rows), 50)))
     assert (written[: len(rows)], topic.latest()["version"]) == (written[len(rows) :], 1)
     assert plain(topic.rows()) == plain(rows * 2)
 
 
-def test_a_field_that_no_record_of_a_union_has_makes_a_version(topic: Subject) -> None:
+def test_field_missing_from_every_union_branch_adds_a_version(topic: Subject) -> None:
     topic.register(EVENTS)
     sent(topic, "avro", [{"item": 1}, {"item": 2, "further": 3}])
     assert topic.latest()["version"] == 2
 
 
-def test_such_dicts_go_to_the_record_or_map_that_they_fit(topic: Subject) -> None:
+def test_sparse_dicts_are_written_to_the_matching_record_or_map(topic: Subject) -> None:
     shared = dict.fromkeys(FEATURES, ("long", -1))
     events = [record("Placed", **shared, item="long", why=("long", 0)), record("Left", **shared, why="string")]
     schema = record("Row", event=events, labels={"type": "map", "values": "long"})
@@ -121,7 +121,7 @@ def test_such_dicts_go_to_the_record_or_map_that_they_fit(topic: Subject) -> Non
 
 
 @pytest.mark.parametrize("values", ["long", ["null", "long"], "int64"], ids=str)
-def test_a_map_gets_no_keys_of_other_rows(topic: Subject, values: Any) -> None:
+def test_map_does_not_inherit_keys_from_other_rows(topic: Subject, values: Any) -> None:
     form, labels = "protobuf" if values == "int64" else "avro", {"type": "map", "values": values}
     messages = """syntax = "proto3"; message Row { map<string, int64> own = 1; repeated Item items = 2; }
         message Item { map<string, int64> inner = 1; }"""
@@ -134,7 +134,7 @@ def test_a_map_gets_no_keys_of_other_rows(topic: Subject, values: Any) -> None:
     assert sent(topic, form, *holders) == alone * 5
 
 
-def test_a_dict_keeps_its_nulls_in_a_map_beside_a_struct(topic: Subject) -> None:
+def test_dict_keeps_null_map_values_but_arrow_struct_drops_them(topic: Subject) -> None:
     inner = record("Inner", labels={"type": "map", "values": ["null", "long"]})
     topic.register(schema := record("Row", objects=inner, structs="Inner"))
     cell = {"labels": {"a": 1, "b": None}}
@@ -143,7 +143,7 @@ def test_a_dict_keeps_its_nulls_in_a_map_beside_a_struct(topic: Subject) -> None
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_a_new_schema_has_the_types_of_all_dicts(topic: Subject, form: str) -> None:
+def test_inferred_schema_covers_the_fields_of_all_dicts(topic: Subject, form: str) -> None:
     rows = [{"tags": ["new"], "user": {"id": 1}}, {"tags": [], "user": {"name": "a", "id": 0.5}}]
     later = [{"tags": [], "user": {"age": 3}}, {"tags": [], "user": {"age": 4, "name": "b"}}]
     sent(topic, form, rows, later)
@@ -152,7 +152,7 @@ def test_a_new_schema_has_the_types_of_all_dicts(topic: Subject, form: str) -> N
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: str) -> None:
+def test_string_field_accepts_objects_of_mixed_types(topic: Subject, form: str) -> None:
     columns = [[[1, "a"]], [{"a": 1}, {"a": "x"}], [{1: 2}], [1, 2.5], [np.ones((1, 1))], [2**70], [Decimal("1.5"), 0]]
     sent(topic, form, *(pd.DataFrame({"x": pd.Series(cells, dtype=object)}) for cells in columns))
     texts = ['[1,"a"]', '{"a":1}', '{"a":"x"}', '{"1":2}', "1", "2.5", "[[1.0]]", str(2**70), "1.5", "0"]
@@ -161,7 +161,7 @@ def test_a_field_of_text_takes_objects_without_one_type(topic: Subject, form: st
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
 @pytest.mark.parametrize("known", [uuid.UUID(int=5), uuid.UUID(int=255)])
-def test_a_field_of_text_gets_the_digits_of_a_uuid(topic: Subject, form: str, known: uuid.UUID) -> None:
+def test_uuid_is_written_to_a_string_field_in_canonical_form(topic: Subject, form: str, known: uuid.UUID) -> None:
     texts, uuids = ({"id": cell, "ids": [cell], "user": {"id": cell}} for cell in (str(known), known))
     sent(topic, form, [texts], [uuids], [uuids, texts], pd.DataFrame([uuids]))
     assert (topic.rows(), topic.latest()["version"]) == ([texts] * 5, 1)
@@ -176,14 +176,14 @@ def test_an_integer_among_decimals_or_times_keeps_its_digits(topic: Subject, for
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_a_table_without_rows_and_types_registers_no_schema(topic: Subject, form: str) -> None:
+def test_empty_untyped_table_registers_no_schema(topic: Subject, form: str) -> None:
     sent(topic, form, [], [{"id": 1}], [], (), pd.DataFrame(columns=["note"]))
     assert topic.producer.send_table(topic.topic, [], key="id", key_format="text", value_format=form).rows == 0
     assert (topic.rows(), topic.latest()["version"]) == ([{"id": 1}], 1)
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
-def test_a_decimal_fits_each_field_of_numbers_that_keeps_its_digits(topic: Subject, form: str) -> None:
+def test_decimal_is_accepted_by_numeric_field_only_if_lossless(topic: Subject, form: str) -> None:
     sums = duckdb.sql("select sum(i) as n, sum(i * 1.10) as x, [n] as ns, 'a' as further from range(5) t(i)")
     sent(topic, form, [{"n": 1, "x": 0.5, "ns": [1]}], sums, sums.pl(), sums.to_arrow_table().to_pylist())
     assert topic.rows()[1:] == [{"n": 10, "x": 11.0, "ns": [10], "further": "a"}] * 3
@@ -194,7 +194,7 @@ def test_a_decimal_fits_each_field_of_numbers_that_keeps_its_digits(topic: Subje
 
 
 @pytest.mark.parametrize("first", [1, 0.5, [0.5]], ids=str)
-def test_decimals_keep_their_type_if_the_subject_takes_it(topic: Subject, first: object) -> None:
+def test_decimals_keep_their_type_if_compatibility_allows_it(topic: Subject, first: object) -> None:
     topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
     number = Decimal(2**70 + 1)
     row = {"x": [number] if isinstance(first, list) else number}
@@ -207,7 +207,7 @@ UTC_NOON = NOON.replace(tzinfo=dt.timezone.utc)
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
-def test_enums_of_integers_and_times_with_some_zones_keep_their_type(topic: Subject, form: str) -> None:
+def test_int_enums_and_mixed_naive_and_aware_times_keep_their_type(topic: Subject, form: str) -> None:
     plain = {"n": 1, "at": UTC_NOON, "all": [UTC_NOON]}
     sent(topic, form, [{"n": enum.IntEnum("State", "NEW").NEW, "at": NOON, "all": [NOON]}, plain], [plain])
     assert topic.rows() == [plain] * 3
@@ -216,7 +216,7 @@ def test_enums_of_integers_and_times_with_some_zones_keep_their_type(topic: Subj
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
 @pytest.mark.parametrize("gap", [pd.NA, pd.NaT, math.nan], ids=str)
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject, form: str, gap: object) -> None:
+def test_missing_value_markers_among_objects_are_written_as_null(topic: Subject, form: str, gap: object) -> None:
     sent(topic, form, [{"old": "true"}], [{"old": True, "new": True}, {"old": gap, "new": gap}])
     assert topic.rows()[1:] == [{"old": "true", "new": True}, {"old": None, "new": None}]
 
@@ -237,7 +237,7 @@ def test_a_field_of_text_takes_objects_with_gaps_of_another_type(topic: Subject,
         ([NOON, pd.Timestamp(1)], False, "avro", '"2025-01-01T12:00:00.500"'),
     ],
 )
-def test_a_key_beside_another_kind_has_the_bytes_of_the_last_release(
+def test_mixed_type_keys_serialize_the_same_as_in_previous_release(
     topic: Subject, cells: list[object], of_pandas: bool, form: str, expected: str
 ) -> None:
     rows = [{"k": cell, "n": 0} for cell in cells]
@@ -252,12 +252,12 @@ def test_a_nested_key_that_loses_nanoseconds_warns(topic: Subject, key: object) 
         topic.producer.send_table(topic.topic, [{"k": key, "n": 0}], key=["k"], value_format="avro")
 
 
-def test_decimals_among_other_numbers_fit_their_field(topic: Subject) -> None:
+def test_decimals_mixed_with_other_numbers_match_a_double_field(topic: Subject) -> None:
     sent(topic, "avro", [{"x": 0.5}], *([{"x": other}, {"x": Decimal("2.5")}] for other in (1, 1.5)))
     assert [row["x"] for row in topic.rows()] == [0.5, 1, 2.5, 1.5, 2.5]
 
 
-def test_a_scan_fits_the_schema_of_the_columns_that_it_shows(topic: Subject) -> None:
+def test_sending_a_scan_uses_only_its_sampled_columns(topic: Subject) -> None:
     source = topic.cluster.create_topic(f"{topic.name}-source")
     for number in range(9_000):
         topic.producer.send(source, {"a": number} | ({"no name of Avro": 1} if number == 2_500 else {}))
@@ -267,14 +267,14 @@ def test_a_scan_fits_the_schema_of_the_columns_that_it_shows(topic: Subject) -> 
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_values_that_a_scan_has_read_as_text_warn(topic: Subject, form: str) -> None:
+def test_sending_mixed_type_values_scanned_as_strings_warns(topic: Subject, form: str) -> None:
     topic.send_json({"a": 5}, {"a": "n/a"})
     with pytest.warns(UserWarning, match='"a" has values of several types as text'):
         sent(topic, form, topic.cluster.topic(topic.topic).to_pyarrow(value_format="json", columns=["value"]))
 
 
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) -> None:
+def test_decimal_uses_the_union_branch_that_keeps_all_its_digits(topic: Subject) -> None:
     kinds = ["long", "double", logical("bytes", "decimal", precision=9, scale=2)]
     schema, rows = (
         record("Row", x=kinds, y=["double", "string"]),
@@ -285,7 +285,7 @@ def test_a_decimal_goes_to_the_branch_that_has_all_its_digits(topic: Subject) ->
 
 
 @pytest.mark.parametrize(("unit", "own"), [("date", 0), ("timestamp-millis", 10**3), ("local-timestamp-micros", 10**6)])
-def test_a_number_in_another_unit_than_its_field_is_written_with_a_warning(topic: Subject, unit: str, own: int) -> None:
+def test_timestamp_in_the_wrong_unit_is_written_with_a_warning(topic: Subject, unit: str, own: int) -> None:
     kind = logical("long" if own else "int", unit)
     schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
     topic.register(schema)
@@ -302,7 +302,7 @@ def test_a_number_in_another_unit_than_its_field_is_written_with_a_warning(topic
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf", "json-schema"])
-def test_arrays_of_pandas_are_lists_and_integers_of_numpy_are_integers(topic: Subject, form: str) -> None:
+def test_pandas_arrays_become_lists_and_numpy_ints_become_ints(topic: Subject, form: str) -> None:
     arrays = {"texts": pd.array(["a", "b"]), "kinds": pd.Categorical(["x"]), "ns": pd.array([1]), "at": pd.Index([2])}
     rows = [arrays | {"id": number} for number in (np.int64(1), np.uint64(1))]
     sent(topic, form, rows, pd.DataFrame(rows, dtype=object))
@@ -310,7 +310,7 @@ def test_arrays_of_pandas_are_lists_and_integers_of_numpy_are_integers(topic: Su
     assert topic.rows("json" if form == "json" else "schema") == [expected] * 4
 
 
-def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> None:
+def test_incompatible_version_error_names_the_column(topic: Subject) -> None:
     with pytest.raises(sl.errors.SchemaRegistryError, match=r'field "note" of \w+: the column is Int64'):
         sent(topic, "avro", [{"note": "a"}], [{"note": 5}])
     local, zoned = ([{"at": pd.Timestamp("2026-01-01", tz=zone)}] for zone in (None, "Asia/Tokyo"))
@@ -319,13 +319,13 @@ def test_a_refused_version_names_the_column_that_needed_it(topic: Subject) -> No
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
-def test_bytes_that_become_digits_beside_texts_warn(topic: Subject, form: str) -> None:
+def test_bytes_mixed_with_strings_are_hex_encoded_with_a_warning(topic: Subject, form: str) -> None:
     with pytest.warns(UserWarning, match="field x mixes bytes with other types") as warned:
         sent(topic, form, [{"x": "a"}], [{"x": b"a"}, {"x": "a"}])
     assert ([row["x"] for row in topic.rows()], len(warned)) == (["a", "61", "a"], 1)
 
 
-def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
+def test_untyped_property_accepts_any_value(topic: Subject) -> None:
     topic.register({"type": "object", "properties": {"x": {}}, "additionalProperties": False}, "JSON")
     assert sent(topic, "json-schema", [{"x": {"a": b"\1"}}], [{"x": [2**70, "a"]}]) == [
         b'{"x":{"a":"01"}}',
@@ -349,7 +349,7 @@ def test_a_property_without_a_type_takes_any_dicts(topic: Subject) -> None:
         ),
     ],
 )
-def test_a_column_without_values_fits_each_optional_field(topic: Subject, form: str, kind: str, schema: Any) -> None:
+def test_all_null_column_matches_any_optional_field(topic: Subject, form: str, kind: str, schema: Any) -> None:
     topic.register(schema, kind)
     text = "id,note,flag\n1,,\n"
     relation = duckdb.sql("select 1 as id, null as note, null as flag")
@@ -360,7 +360,7 @@ def test_a_column_without_values_fits_each_optional_field(topic: Subject, form: 
     assert [row for row, _ in topic.producer.send_table(topic.topic, batches, value_format=form).failed] == [1]
 
 
-def test_nan_of_pandas_is_null_only_where_a_field_allows_that(new: Callable[[], Subject]) -> None:
+def test_pandas_nan_is_null_only_in_nullable_fields(new: Callable[[], Subject]) -> None:
     frame, topics = pd.DataFrame({"x": [math.nan], "y": [math.nan]}), [new(), new()]
     schema = record("Row", x="double", y=["null", "double"])
     topics[0].register(schema)

@@ -86,7 +86,7 @@ def read(cluster: sl.Cluster, url: str, **settings: Any) -> list[Any]:
         ((404, b"<html>"), "address of a registry"),
     ],
 )
-def test_a_registry_that_fails_for_a_reference_ends_the_scan(
+def test_registry_error_while_fetching_a_reference_fails_the_scan(
     cluster: sl.Cluster, serve: Serve, response: Any, reason: str
 ) -> None:
     order = {
@@ -98,7 +98,7 @@ def test_a_registry_that_fails_for_a_reference_ends_the_scan(
         read(cluster, url)
 
 
-def test_interim_responses_and_redirects_are_passed(cluster: sl.Cluster, serve: Serve) -> None:
+def test_client_skips_1xx_and_follows_redirects_without_credentials(cluster: sl.Cluster, serve: Serve) -> None:
     def other(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
         request.wfile.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
         return (403, b"") if "authorization" in request.headers else registry(request)
@@ -108,7 +108,7 @@ def test_interim_responses_and_redirects_are_passed(cluster: sl.Cluster, serve: 
     assert read(cluster, url, basic_auth_user_info="only:for the first server") == [7]
 
 
-def test_a_request_is_repeated_as_often_as_the_settings_say(cluster: sl.Cluster, serve: Serve) -> None:
+def test_requests_are_retried_up_to_max_retries(cluster: sl.Cluster, serve: Serve) -> None:
     busy = [(429, b"", ("retry-after", 3600))] * 8
     url = serve(lambda request: busy.pop() if busy else registry(request))
     with pytest.raises(sl.KafkaError, match="429"):
@@ -148,7 +148,7 @@ def test_requests_go_through_the_proxy(cluster: sl.Cluster, serve: Serve) -> Non
     assert seen == {(True, "Basic dTpw")}
 
 
-def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
+def test_tls_is_tunneled_through_the_proxy(serve: Serve) -> None:
     tunnels = []
 
     def proxy(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
@@ -169,14 +169,12 @@ def test_tls_goes_through_a_tunnel_of_the_proxy(serve: Serve) -> None:
     assert set(tunnels) == {"CONNECT"}
 
 
-def test_a_key_that_is_not_known_is_named(cluster: sl.Cluster, serve: Serve) -> None:
+def test_unknown_setting_warns_with_a_suggestion(cluster: sl.Cluster, serve: Serve) -> None:
     with pytest.warns(UserWarning, match=r"unknown schema registry setting max\.retry.*max\.retries"):
         assert read(cluster, serve(registry), max_retry=1) == [7]
 
 
-def test_async_sends_keep_their_order_and_values_while_the_registry_is_silent(
-    cluster: sl.Cluster, serve: Serve
-) -> None:
+def test_async_sends_keep_order_and_values_while_the_registry_stalls(cluster: sl.Cluster, serve: Serve) -> None:
     released = threading.Event()
     url = serve(lambda _: (200, {"id": 1}) if released.wait(20) else (403, {}))
     schema = json.dumps(record("Row", n="long"))
@@ -198,7 +196,7 @@ def test_async_sends_keep_their_order_and_values_while_the_registry_is_silent(
     assert values == [b"\0\0\0\0\1\2", b"plain", b"\0\0\0\0\1\4"]
 
 
-def test_an_async_delivery_raises_the_error_of_the_registry(cluster: sl.Cluster, serve: Serve) -> None:
+def test_async_delivery_raises_the_registry_error(cluster: sl.Cluster, serve: Serve) -> None:
     async def main() -> None:
         async with client.async_producer() as producer:
             denied = producer.send("denied", {"n": 1}, value_format="avro")
@@ -229,7 +227,7 @@ def test_only_an_unhandled_registry_error_aborts_an_async_transaction(cluster: s
         assert next(consumer).value == b"True"
 
 
-def test_async_send_rejects_a_mismatch_before_it_knows_the_format(cluster: sl.Cluster, serve: Serve) -> None:
+def test_async_send_rejects_mismatch_before_the_format_is_resolved(cluster: sl.Cluster, serve: Serve) -> None:
     async def main() -> None:
         async with client.async_producer() as producer:
             with pytest.raises(ValueError, match="does not match its schema"):

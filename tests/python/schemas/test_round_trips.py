@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, Phase, given, settings, strategies as st
 from support.schemas import Subject, record
 
 UTC = st.just(dt.timezone.utc)
-NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda it: it // 10 * 10 + 1)
+NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda nanos: nanos // 10 * 10 + 1)
 # The type and the cells of each kind of column. A text that is a date would come back as one.
 KINDS: list[tuple[pa.DataType, st.SearchStrategy[Any]]] = [
     (pa.int64(), st.integers(-(2**63), 2**63 - 1)),
@@ -46,7 +46,7 @@ def frames(draw: st.DrawFn) -> pa.Table:
     max_examples=25, deadline=None, suppress_health_check=list(HealthCheck), derandomize=True, phases=[Phase.generate]
 )
 @given(frame=frames(), key_format=st.sampled_from(["binary", "text"]))
-def test_a_frame_comes_back_equal(new: Callable[[], Subject], form: Any, frame: pa.Table, key_format: Any) -> None:
+def test_table_round_trips_unchanged(new: Callable[[], Subject], form: Any, frame: pa.Table, key_format: Any) -> None:
     own = new()
     topic = own.cluster.create_topic(f"{own.topic}-kept", retention_ms=-1)
     own.producer.send_table(topic, frame, key="id", key_format=key_format, timestamp="at", keep=True, value_format=form)
@@ -55,7 +55,7 @@ def test_a_frame_comes_back_equal(new: Callable[[], Subject], form: Any, frame: 
 
 
 @pytest.mark.parametrize("options", [{}, {"value_format": "avro"}, {"schema": {"id": pa.int64(), "at": pa.int64()}}])
-def test_dicts_keep_their_key_and_their_time(topic: Subject, options: dict[str, Any]) -> None:
+def test_keep_leaves_key_and_timestamp_fields_in_dict_values(topic: Subject, options: dict[str, Any]) -> None:
     rows = [{"id": 1, "at": time.time_ns() // 10**6 - 5_000}]
 
     async def send_later() -> None:
@@ -68,7 +68,7 @@ def test_dicts_keep_their_key_and_their_time(topic: Subject, options: dict[str, 
     assert [message.timestamp for message in topic.messages()] == [rows[0]["at"]] * 2
 
 
-def test_both_producers_keep_a_rare_field_of_a_scan(new: Callable[[], Subject]) -> None:
+def test_sync_and_async_producers_keep_a_rare_field_of_a_scan(new: Callable[[], Subject]) -> None:
     source, copy = new(), new()
     source.producer.send_table(source.topic, pa.table({"id": range(700)}))
     source.send_json({"id": 700, "coupon": "SPRING"})
@@ -85,7 +85,7 @@ def test_both_producers_keep_a_rare_field_of_a_scan(new: Callable[[], Subject]) 
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf"])
-def test_a_table_of_deleted_keys_needs_no_column_for_the_value(topic: Subject, form: Any) -> None:
+def test_tombstone_rows_need_no_value_columns(topic: Subject, form: Any) -> None:
     rows = [{"id": "a", "gone": True}, {"id": "b", "gone": False}]
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
     for table in tables:
@@ -100,12 +100,12 @@ def test_a_declared_float32_keeps_its_digits_in_json(topic: Subject) -> None:
     schema = pa.schema({"price": pa.float32(), "sizes": pa.list_(pa.float32())})
     row = {"price": 9.99, "sizes": [0.1]}
     topic.producer.send_table(topic.topic, pa.Table.from_pylist([row], schema), schema=schema)
-    of_numpy = {"price": np.float32(9.99), "sizes": np.array([0.1], np.float32)}
-    topic.producer.send(topic.topic, of_numpy, schema=schema).result()
+    numpy_row = {"price": np.float32(9.99), "sizes": np.array([0.1], np.float32)}
+    topic.producer.send(topic.topic, numpy_row, schema=schema).result()
     assert [json.loads(message.value) for message in topic.messages()] == [row] * 2
 
 
-def test_a_large_decimal_fits_a_double_with_the_same_digits(topic: Subject) -> None:
+def test_large_decimal_is_accepted_as_double_only_if_digits_match(topic: Subject) -> None:
     topic.register(record("Row", total="double"))
     topic.ask("PUT", f"/config/{topic.topic}-value", compatibility="FULL")
     totals = pa.array([Decimal(10**37), Decimal(10**37 + 1)], pa.decimal128(38, 0))

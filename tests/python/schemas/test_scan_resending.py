@@ -24,7 +24,7 @@ def with_x(x: Any) -> dict[str, Any]:
 
 def send_json(topic: Subject, schema: Any, values: list[Any]) -> None:
     """Register a JSON Schema, and send values with it."""
-    topic.send(topic.register(schema, "JSON"), *(json.dumps(it, separators=(",", ":")).encode() for it in values))
+    topic.send(topic.register(schema, "JSON"), *(json.dumps(value, separators=(",", ":")).encode() for value in values))
 
 
 def send_back(topic: Subject, form: str, *, polars: bool = False) -> list[str]:
@@ -58,7 +58,9 @@ def check_sent_back(topic: Subject, form: str, *, polars: bool = False) -> None:
         ({"type": "object", "properties": {"value": {"type": "string"}}}, [{"value": "5"}]),
     ],
 )
-def test_json_goes_back_from_any_frame(topic: Subject, schema: Any, values: list[Any], polars: bool) -> None:
+def test_json_values_resend_unchanged_from_arrow_and_polars(
+    topic: Subject, schema: Any, values: list[Any], polars: bool
+) -> None:
     send_json(topic, schema, values)
     check_sent_back(topic, "json-schema", polars=polars)
 
@@ -73,13 +75,13 @@ def test_json_goes_back_from_any_frame(topic: Subject, schema: Any, values: list
         ({"type": ["object", "string"]}, [{"value": "x"}]),
     ],
 )
-def test_json_with_two_meanings_goes_back_from_arrow(topic: Subject, schema: Any, values: list[Any]) -> None:
+def test_ambiguous_json_values_resend_unchanged_from_arrow(topic: Subject, schema: Any, values: list[Any]) -> None:
     send_json(topic, schema, values)
     check_sent_back(topic, "json-schema")
 
 
 @pytest.mark.parametrize(("schema", "name"), [(with_x(SEVERAL), "x"), ({}, "value")])
-def test_another_frame_with_two_meanings_causes_a_warning(topic: Subject, schema: Any, name: str) -> None:
+def test_ambiguous_string_in_a_table_not_from_a_scan_warns(topic: Subject, schema: Any, name: str) -> None:
     topic.register(schema, "JSON")
     with pytest.warns(UserWarning, match="send the scan itself"):
         topic.producer.send_table(topic.topic, pa.table({name: ["5"]}), value_format="json-schema")
@@ -87,13 +89,13 @@ def test_another_frame_with_two_meanings_causes_a_warning(topic: Subject, schema
 
 
 @pytest.mark.parametrize("values", [[{"y": 1}, {"y": "a"}], [{"x": {"a": 1, "y": [1, "a"]}}]])
-def test_lost_types_of_a_field_outside_the_schema_cause_a_warning(topic: Subject, values: list[Any]) -> None:
+def test_resending_undeclared_mixed_type_field_warns(topic: Subject, values: list[Any]) -> None:
     send_json(topic, with_x({"type": "object", "properties": A}), values)
     with pytest.warns(UserWarning, match="has values of several types as text"):
         send_back(topic, "json-schema")
 
 
-def test_rows_that_cannot_be_told_apart_fail(topic: Subject) -> None:
+def test_resending_indistinguishable_rows_fails(topic: Subject) -> None:
     send_json(topic, {"type": ["object", "string"]}, ["x", {"value": "x"}])
     assert ["the scan had both" in error for error in send_back(topic, "json-schema")] == [True, True]
 
@@ -110,7 +112,7 @@ def test_rows_that_cannot_be_told_apart_fail(topic: Subject) -> None:
         (record("Row", value="string"), [{"value": "x"}]),
     ],
 )
-def test_avro_goes_back(topic: Subject, schema: Any, values: list[Any]) -> None:
+def test_avro_values_resend_unchanged(topic: Subject, schema: Any, values: list[Any]) -> None:
     topic.send_avro(schema, *values)
     check_sent_back(topic, "avro")
 
@@ -122,7 +124,7 @@ def test_avro_goes_back(topic: Subject, schema: Any, values: list[Any]) -> None:
         ('syntax = "proto2"; message M { optional group E = 1 {} }', b"\0\x0b\x0c"),
     ],
 )
-def test_a_message_without_fields_goes_back(topic: Subject, schema: str, value: bytes) -> None:
+def test_empty_protobuf_message_resends_unchanged(topic: Subject, schema: str, value: bytes) -> None:
     topic.send(topic.register(schema, "PROTOBUF"), value, b"\0")
     check_sent_back(topic, "protobuf")
     [(_, error)] = topic.producer.send_table(topic.topic, [{"e": False}], value_format="protobuf").failed
@@ -130,7 +132,7 @@ def test_a_message_without_fields_goes_back(topic: Subject, schema: str, value: 
 
 
 @pytest.mark.parametrize("field", ["int32 my_id = 1;", 'int32 other = 1 [json_name = "myId"];', ""])
-def test_two_fields_get_no_json_name_in_common(topic: Subject, field: str) -> None:
+def test_protobuf_json_name_collision_is_rejected(topic: Subject, field: str) -> None:
     topic.register(PROTO3 + f"message M {{ {field} }}", "PROTOBUF")
     with pytest.raises(ValueError, match='has the same JSON name, "myId"'):
         topic.producer.send_table(topic.topic, [{"myId": 1, "my_id": 2}], value_format="protobuf")
@@ -149,7 +151,7 @@ def test_two_fields_get_no_json_name_in_common(topic: Subject, field: str) -> No
         ({"y": None}, {"y": 1}),
     ],
 )
-def test_a_column_without_values_gets_its_type_later(topic: Subject, form: str, first: Any, later: Any) -> None:
+def test_all_null_column_gets_its_type_from_later_values(topic: Subject, form: str, first: Any, later: Any) -> None:
     rows = [{"a": 1, "x": x} for x in (first, later, first)]
     for row in rows:
         assert topic.producer.send_table(topic.topic, pa.Table.from_pylist([row]), value_format=form).failed == []
@@ -157,7 +159,7 @@ def test_a_column_without_values_gets_its_type_later(topic: Subject, form: str, 
 
 
 @pytest.mark.parametrize("schema", [None, {"type": "object"}, {"properties": {"b\0": {"type": "integer"}}}])
-def test_nul_in_a_name_becomes_its_symbol(topic: Subject, schema: Any) -> None:
+def test_nul_in_a_field_name_is_replaced_with_u2400(topic: Subject, schema: Any) -> None:
     values = [{"b\0": 1, "c": {"\0": 2}}] * 2
     if schema is None:
         topic.send_json(*values)
@@ -166,7 +168,7 @@ def test_nul_in_a_name_becomes_its_symbol(topic: Subject, schema: Any) -> None:
     assert topic.rows("schema" if schema else "json") == [{"b\u2400": 1, "c": {"\u2400": 2}}] * 2
 
 
-def test_an_anchor_takes_no_longer_than_a_pointer(topic: Subject) -> None:
+def test_anchor_refs_resolve_about_as_fast_as_json_pointers(topic: Subject) -> None:
     def seconds(reference: str, subject: str) -> float:
         definitions = {**{f"d{n}": {} for n in range(6000)}, "z": {"$anchor": "z"}}
         start = time.process_time()
@@ -185,14 +187,16 @@ def test_an_anchor_takes_no_longer_than_a_pointer(topic: Subject) -> None:
         ("json-schema", "JSON", with_x({"type": "object"}), b'{"x":{"a":1}}'),
     ],
 )
-def test_a_scan_goes_back_to_its_topic(topic: Subject, form: str, kind: str, schema: Any, value: bytes) -> None:
+def test_reserved_names_and_open_objects_resend_unchanged(
+    topic: Subject, form: str, kind: str, schema: Any, value: bytes
+) -> None:
     topic.send(topic.register(schema, kind), value)
     topic.producer.send_table(topic.topic, topic.scan().to_pyarrow().drop_columns(OWN_COLUMNS), value_format=form)
     assert [message.value[5:] for message in topic.messages()] == [value, value]
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
-def test_the_schema_id_in_a_header_of_the_source_is_dropped(topic: Subject, form: str) -> None:
+def test_schema_id_header_from_the_source_is_dropped(topic: Subject, form: str) -> None:
     headers = [{"key": "__value_schema_id", "value": b"\1" + bytes(16)}, {"key": "trace", "value": b"1"}]
     table = pa.table({"x": [7], "headers": [headers]})
     topic.producer.send_table(topic.topic, table, headers="headers", value_format=form)

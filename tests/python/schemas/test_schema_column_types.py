@@ -74,7 +74,7 @@ def test_a_stream_follows_a_promotion_in_keys_and_values(topic: Subject, first: 
         assert next(stream).to_pylist() == [{"key": {"x": cell}, "x": cell}]
 
 
-def test_a_stream_makes_no_text_of_its_numbers(topic: Subject) -> None:
+def test_stream_raises_instead_of_converting_numbers_to_strings(topic: Subject) -> None:
     number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
     topic.send(number, b'{"x": 1}')
     with follow(topic) as stream:
@@ -92,14 +92,14 @@ def test_a_stream_reads_later_dicts_as_a_scan_does(topic: Subject) -> None:
             assert next(stream).to_pylist() == topic.rows()[-1:]
 
 
-def test_a_field_has_the_values_of_each_language(topic: Subject) -> None:
+def test_field_is_read_across_avro_json_schema_and_protobuf(topic: Subject) -> None:
     topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
-    for at, form in enumerate(["avro", "json-schema", "protobuf"]):
-        send(topic, form, [{"x": at}])
-    assert topic.rows() == [{"x": at} for at in range(3)]
+    for index, form in enumerate(["avro", "json-schema", "protobuf"]):
+        send(topic, form, [{"x": index}])
+    assert topic.rows() == [{"x": index} for index in range(3)]
 
 
-def test_decimals_with_more_digits_than_their_mark_can_be_multiplied(topic: Subject) -> None:
+def test_decimals_exceeding_annotated_scale_multiply_exactly(topic: Subject) -> None:
     send(topic, "json-schema", [{"x": Decimal("199.9")}], [{"x": Decimal("0.25")}])
     assert topic.scan().to_duckdb().sum("x * x").fetchall() == [(Decimal("39960.0725"),)]
     assert topic.scan().to_duckdb().min("least(x, 0.12345)").fetchall() == [(Decimal("0.12345"),)]
@@ -107,14 +107,14 @@ def test_decimals_with_more_digits_than_their_mark_can_be_multiplied(topic: Subj
 
 @both_formats
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_nan_among_values_that_become_text_is_null(topic: Subject, form: str) -> None:
+def test_nan_among_values_converted_to_strings_is_null(topic: Subject, form: str) -> None:
     send(topic, form, [{"x": cell} for cell in ("a", 0.5, math.nan)])
     assert topic.rows() == [{"x": cell} for cell in ("a", "0.5", None)]
 
 
-def test_a_string_has_one_spelling_if_the_later_version_has_the_smaller_id(topic: Subject) -> None:
+def test_string_is_read_consistently_if_later_version_has_smaller_id(topic: Subject) -> None:
     first, later = (
-        {"title": topic.topic, "properties": {"x": {"type": it}}} for it in ("string", ["integer", "string"])
+        {"title": topic.topic, "properties": {"x": {"type": kind}}} for kind in ("string", ["integer", "string"])
     )
     topic.register(later, "JSON", subject=f"staging-{topic.topic}")
     for schema in (first, later):
@@ -122,7 +122,7 @@ def test_a_string_has_one_spelling_if_the_later_version_has_the_smaller_id(topic
     assert topic.rows() == [{"x": '"10115"'}] * 2
 
 
-def test_a_stream_warns_of_numbers_in_a_property_that_had_no_value(topic: Subject) -> None:
+def test_stream_warns_about_numbers_in_a_previously_null_property(topic: Subject) -> None:
     send(topic, "json-schema", [{"x": None}])
     with follow(topic) as stream:
         send(topic, "json-schema", [{"x": 2.5}])
@@ -133,7 +133,7 @@ def test_a_stream_warns_of_numbers_in_a_property_that_had_no_value(topic: Subjec
 @pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [0.5]), ({"a": None}, {"a": True})], ids=str)
 def test_a_rare_value_of_an_open_schema_keeps_its_type(topic: Subject, usual: object, rare: object) -> None:
     number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
-    rows = [{"id": at, "x": rare if at == 1000 else usual} for at in range(4000)]
+    rows = [{"id": index, "x": rare if index == 1000 else usual} for index in range(4000)]
     topic.send(number, *(json.dumps(row).encode() for row in rows))
     assert topic.rows()[1000] == rows[1000]
     assert topic.scan().to_duckdb().filter("id = 1000").select("x").fetchall() == [(rare,)]
@@ -150,7 +150,7 @@ def test_a_rare_value_of_an_open_schema_keeps_its_type(topic: Subject, usual: ob
     ],
     ids=str,
 )
-def test_a_time_with_more_digits_than_its_mark_stays_a_time(topic: Subject, first: Any, later: Any) -> None:
+def test_time_finer_than_its_annotated_unit_stays_a_time(topic: Subject, first: Any, later: Any) -> None:
     columns = [pa.array([1], kind) for kind in (first, later)]
     send(topic, "json-schema", *(pa.table({"x": column}) for column in columns))
     assert topic.scan().to_pyarrow()["x"] == pa.chunked_array([column.cast(later) for column in columns])
@@ -158,7 +158,7 @@ def test_a_time_with_more_digits_than_its_mark_stays_a_time(topic: Subject, firs
 
 @both_formats
 @pytest.mark.parametrize("cell", [2, "a", True, {"a": 1}], ids=str)
-def test_nan_is_null_in_an_optional_field_without_floats(topic: Subject, form: str, cell: object) -> None:
+def test_nan_is_null_in_an_optional_non_float_field(topic: Subject, form: str, cell: object) -> None:
     full, gap = {"x": cell}, {"x": math.nan}
     send(topic, form, [full], [full, gap], [gap], [gap, {}], pl.DataFrame([gap]))
     assert [row["x"] for row in topic.rows()] == [cell, cell, *[None] * 5]
@@ -167,13 +167,13 @@ def test_nan_is_null_in_an_optional_field_without_floats(topic: Subject, form: s
 
 @both_formats
 @pytest.mark.parametrize("cells", [[Decimal("1.5"), 0], [5, "a"], [{"a": 1}, {"a": "b"}], [2**63]], ids=str)
-def test_values_that_become_text_cause_a_warning(topic: Subject, form: str, cells: list[object]) -> None:
+def test_values_converted_to_strings_warn(topic: Subject, form: str, cells: list[object]) -> None:
     with pytest.warns(UserWarning, match="field x is text"):
         send(topic, form, [{"x": cell} for cell in cells])
 
 
 @both_formats
-def test_an_enum_makes_a_new_field_within_a_record(topic: Subject, form: str) -> None:
+def test_enum_value_adds_a_field_to_a_nested_record(topic: Subject, form: str) -> None:
     class State(enum.Enum):
         PAID = "paid"
 
@@ -182,7 +182,7 @@ def test_an_enum_makes_a_new_field_within_a_record(topic: Subject, form: str) ->
 
 
 @pytest.mark.parametrize("beside", [{}, {"type": "integer"}], ids=str)
-def test_a_declared_string_stays_one_under_a_wider_schema(new: Callable[[], Subject], beside: object) -> None:
+def test_declared_string_stays_a_string_under_a_wider_schema(new: Callable[[], Subject], beside: object) -> None:
     def schema(kind: object) -> object:
         inner = {"type": "object", "properties": {"zip": {"type": kind}, "other": beside}}
         return {"type": "object", "properties": {"to": inner}}
@@ -195,7 +195,7 @@ def test_a_declared_string_stays_one_under_a_wider_schema(new: Callable[[], Subj
     assert [json.loads(message.value[5:]) for message in topic.messages()] == [value] * 2
 
 
-def test_a_stream_keeps_its_columns_for_an_odd_value_that_may_be_null(topic: Subject) -> None:
+def test_stream_with_errors_null_keeps_column_type_on_a_mismatch(topic: Subject) -> None:
     number = topic.register({"type": "object", "properties": {"id": {"type": "integer"}}}, "JSON")
     topic.send(number, b'{"x": 1}')
     with follow(topic, errors="null") as stream:
@@ -204,7 +204,7 @@ def test_a_stream_keeps_its_columns_for_an_odd_value_that_may_be_null(topic: Sub
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
-def test_libraries_compute_exactly_with_the_decimals_of_dicts(topic: Subject, form: str) -> None:
+def test_decimals_from_dicts_compute_exactly_in_duckdb_and_pyarrow(topic: Subject, form: str) -> None:
     send(topic, form, [{"a": Decimal("0.2149"), "b": Decimal("0.30")}])
     assert topic.scan().to_duckdb().select("least(a, b)").fetchall() == [(Decimal("0.2149"),)]
     table = topic.scan().to_pyarrow()
@@ -213,28 +213,28 @@ def test_libraries_compute_exactly_with_the_decimals_of_dicts(topic: Subject, fo
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_a_null_key_and_a_scalar_of_arrow_are_sent(topic: Subject, form: str) -> None:
+def test_none_dict_key_and_arrow_scalar_can_be_sent(topic: Subject, form: str) -> None:
     send(topic, form, [{"counts": {"E1": 1, None: 2}, "sum": pa.scalar(3)}])
     (row,) = topic.rows()
     counts = dict(row["counts"]) if form == "json-schema" else json.loads(row["counts"])
     assert (counts, row["sum"]) == ({"E1": 1, "null": 2}, 3)
 
 
-def test_a_time_with_a_zone_among_local_ones_is_utc(topic: Subject) -> None:
+def test_aware_datetime_among_naive_datetimes_is_converted_to_utc(topic: Subject) -> None:
     zoned = NOON.replace(hour=13, tzinfo=dt.timezone(dt.timedelta(hours=1)))
     send(topic, "avro", [{"x": NOON}], [{"x": NOON}, {"x": zoned}])
     assert topic.rows() == [{"x": NOON}] * 3
 
 
 @pytest.mark.parametrize("compatibility", ["FORWARD", "FULL_TRANSITIVE"])
-def test_a_subject_that_cannot_be_widened_takes_later_dicts(topic: Subject, compatibility: str) -> None:
+def test_forward_compatible_subject_accepts_later_dicts(topic: Subject, compatibility: str) -> None:
     topic.ask("PUT", f"/config/{topic.name}", compatibility=compatibility)
     rows = [{"x": cell} for cell in ({"a": None}, {"a": 1}, {"a": 1.5, "b": []}, [1])]
     send(topic, "json-schema", *([row] for row in rows))
     assert [json.loads(message.value[5:]) for message in topic.messages()] == rows
 
 
-def test_a_subject_that_cannot_be_widened_checks_the_rows_of_a_frame(topic: Subject) -> None:
+def test_fully_compatible_subject_validates_each_dataframe_row(topic: Subject) -> None:
     topic.ask("PUT", f"/config/{topic.name}", compatibility="FULL")
     send(topic, "json-schema", pd.DataFrame({"x": [[1]]}))
     sent = topic.producer.send_table(topic.topic, pd.DataFrame({"x": [[2.0], [2.5]]}), value_format="json-schema")

@@ -21,12 +21,12 @@ def doubled(levels: int, first: dict[str, Any], *default: Any) -> dict[str, Any]
     return first
 
 
-def test_deep_groups_are_refused(topic: Subject) -> None:
+def test_deeply_nested_protobuf_groups_are_rejected(topic: Subject) -> None:
     text = 'syntax = "proto2";' + "extend A { optional group G = 1 {" * 5000 + "}}" * 5000
     assert "more than 32 deep" in topic.post(text, "PROTOBUF")["message"]
 
 
-def test_a_long_chain_of_imported_messages_is_compared(topic: Subject) -> None:
+def test_compatibility_check_handles_a_long_chain_of_messages(topic: Subject) -> None:
     chain = "".join(f"message M{level} {{ M{level + 1} next = 1; }}" for level in range(3000))
     responses = []
     for kind in ("int32", "string"):
@@ -40,14 +40,14 @@ def test_a_long_chain_of_imported_messages_is_compared(topic: Subject) -> None:
     assert topic.scan().to_polars().height == 1
 
 
-def test_a_long_chain_of_avro_records_is_refused(topic: Subject) -> None:
+def test_long_chain_of_avro_records_is_rejected(topic: Subject) -> None:
     chain = [record("T0"), *(record(f"T{level}", a=f"T{level - 1}") for level in range(1, 3000))]
     topic.register(chain, subject="chain")
     response = topic.post(record("Row", a="T2999"), references=[{"name": "T0", "subject": "chain", "version": 1}])
     assert "nested more than 100 deep" in response["message"]
 
 
-def test_schemas_that_multiply_are_answered(new: Callable[[], Subject]) -> None:
+def test_exponentially_expanding_schemas_do_not_hang_the_registry(new: Callable[[], Subject]) -> None:
     new().register(doubled(40, record("T0", x=("int", 0)), {}))
     topic = new()
     for kind in ("integer", "string"):
@@ -59,7 +59,7 @@ def test_schemas_that_multiply_are_answered(new: Callable[[], Subject]) -> None:
     assert "too complex to compare" in response["message"]
 
 
-def test_a_value_that_multiplies_is_an_error(topic: Subject) -> None:
+def test_exponentially_expanding_value_raises(topic: Subject) -> None:
     topic.send(topic.register(doubled(40, record("T0"))), b"")
     with pytest.raises(sl.KafkaError, match="more than 4 MiB"):
         topic.rows()
@@ -70,7 +70,7 @@ def test_nulls_of_a_large_fixed_type_take_no_memory(topic: Subject) -> None:
     assert topic.scan().to_pyarrow().nbytes < 1000
 
 
-def test_messages_that_all_contain_each_other_have_few_columns(topic: Subject) -> None:
+def test_mutually_recursive_messages_produce_few_columns(topic: Subject) -> None:
     fields = "".join(f"M{n} m{n} = {n + 1};" for n in range(7))
     topic.send(
         topic.register('syntax = "proto3";' + "".join(f"message M{n} {{ {fields} }}" for n in range(7)), "PROTOBUF"),
@@ -79,7 +79,7 @@ def test_messages_that_all_contain_each_other_have_few_columns(topic: Subject) -
     assert topic.scan().to_pyarrow().nbytes < 5000
 
 
-def test_comments_and_defaults_that_other_parsers_take_are_taken(new: Callable[[], Subject]) -> None:
+def test_comments_and_nan_defaults_are_accepted(new: Callable[[], Subject]) -> None:
     new().register('syntax = "proto3"; /*/ a note */ message A {}', "PROTOBUF")
     fields = (
         '{"name": "a", "doc": "//", "type": "float", "default": "NaN"}, {"name": "b", "type": "double", "default": NaN}'
@@ -95,7 +95,7 @@ def test_only_new_schemas_must_have_valid_defaults(topic: Subject) -> None:
     assert topic.rows() == [{"id": 5}]
 
 
-def test_a_subject_that_others_refer_to_is_not_deleted(new: Callable[[], Subject]) -> None:
+def test_referenced_subject_cannot_be_deleted(new: Callable[[], Subject]) -> None:
     address, customers = new(), new()
     address.register(record("Address", city="string"))
     customers.register(
@@ -111,7 +111,7 @@ def test_a_subject_that_others_refer_to_is_not_deleted(new: Callable[[], Subject
     ]
 
 
-def test_a_changed_option_is_a_new_version(topic: Subject) -> None:
+def test_changed_field_option_creates_a_new_version(topic: Subject) -> None:
     text = (
         'syntax = "proto3"; import "confluent/meta.proto"; message User { string mail = 1 [(confluent.field_meta)%s]; }'
     )
@@ -126,7 +126,7 @@ def test_a_changed_option_is_a_new_version(topic: Subject) -> None:
     assert (topic.latest()["version"], "SECRET" in topic.latest()["schema"]) == (3, True)
 
 
-def test_groups_keep_their_place_among_messages(topic: Subject) -> None:
+def test_groups_keep_their_declaration_order_among_messages(topic: Subject) -> None:
     text = """syntax = "proto2";
         message A { message First {} optional group Second = 1 {} message Third {} extensions 5; }
         extend A { optional group B = 5 {} } message C {}"""
@@ -136,7 +136,7 @@ def test_groups_keep_their_place_among_messages(topic: Subject) -> None:
     assert [message.name for message in file.message_type[0].nested_type] == ["First", "Second", "Third"]
 
 
-def test_long_names_are_refused(topic: Subject) -> None:
+def test_overlong_names_are_rejected(topic: Subject) -> None:
     fixed = {f"f{n}": {"type": "fixed", "name": f"F{n}", "size": 1} for n in range(2000)}
     long, fields = "a" * 300_000, "".join(f"M f{n} = {n + 1};" for n in range(100))
     for kind, schema, problem in [
@@ -151,13 +151,13 @@ def test_long_names_are_refused(topic: Subject) -> None:
         assert problem in topic.post(schema, kind)["message"]
 
 
-def test_a_stored_schema_may_have_long_names(topic: Subject) -> None:
+def test_imported_schema_may_have_long_names(topic: Subject) -> None:
     topic.ask("PUT", f"/mode/{topic.name}", mode="IMPORT")
     topic.send(topic.register(record("a" * 5000 + ".Row", id="long"), id=95_000), b"\n")
     assert topic.rows() == [{"id": 5}]
 
 
-def test_large_patterns_count_as_work(new: Callable[[], Subject]) -> None:
+def test_large_patterns_count_toward_the_complexity_limit(new: Callable[[], Subject]) -> None:
     topic, usual = new(), new()
     for subject, pattern, count in [(topic, "(a{999}){99}", 300), (usual, r"^\w{1,64}-", 20)]:
         schema = {"type": "object", "patternProperties": {f"{pattern}{n}": {} for n in range(count)}}
@@ -168,7 +168,7 @@ def test_large_patterns_count_as_work(new: Callable[[], Subject]) -> None:
     assert "too complex to check" in str(error)
 
 
-def test_a_schema_may_be_as_deep_as_its_limit(topic: Subject) -> None:
+def test_schema_at_the_maximum_nesting_depth_is_accepted(topic: Subject) -> None:
     schema = '"int"'
     for depth in range(100):
         schema = json.dumps(record(f"R{depth}", x=0)).replace(": 0", f": {schema}")

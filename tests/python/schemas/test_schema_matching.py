@@ -52,7 +52,7 @@ def by_fastavro(topic: Subject) -> list[Any]:
         (["int", "string"], [{"int": 1, "string": None}, {"int": 1, "string": "a"}], 1, "two branches"),
     ],
 )
-def test_a_value_that_fits_is_written_and_another_fails(
+def test_matching_value_is_written_and_mismatching_value_fails(
     topic: Subject, kind: Any, values: Any, read: Any, problem: str
 ) -> None:
     topic.register(record("Row", x=kind, tags=({"type": "array", "items": "bytes"}, ["\xff"]), note=["null", "string"]))
@@ -61,7 +61,7 @@ def test_a_value_that_fits_is_written_and_another_fails(
     assert (topic.latest()["version"], by_fastavro(topic)) == (1, [{"x": read, "tags": [b"\xff"], "note": None}])
 
 
-def test_a_frame_does_not_drop_or_reinterpret_a_field(topic: Subject) -> None:
+def test_send_table_never_drops_or_reinterprets_a_field(topic: Subject) -> None:
     topic.register(record("Row", name="string", at=("long", 0)))
     with pytest.raises(ValueError, match=r'field "name" of Row has no column'):
         send(topic, "avro", nmae=["a"])
@@ -70,7 +70,7 @@ def test_a_frame_does_not_drop_or_reinterpret_a_field(topic: Subject) -> None:
     assert topic.latest()["version"] == 1
 
 
-def test_a_new_avro_version_keeps_everything(topic: Subject) -> None:
+def test_new_avro_version_preserves_the_existing_schema(topic: Subject) -> None:
     topic.register({"type": "enum", "name": "State", "symbols": ["NEW"]}, subject="state")
     old = {**record("Row", state="State", to=["null", record("To", city="string")], note=("string", "")), "doc": "Rows"}
     references = [{"name": "State", "subject": "state", "version": 1}]
@@ -82,13 +82,13 @@ def test_a_new_avro_version_keeps_everything(topic: Subject) -> None:
     assert topic.rows() == [{"state": "NEW", "to": {"city": "Oslo", "floor": 2}, "note": "", "added": 1}]
 
 
-def test_a_frame_is_one_of_several_events(topic: Subject) -> None:
+def test_table_is_matched_to_a_branch_of_a_top_level_union(topic: Subject) -> None:
     topic.register([record("Placed", item="string"), record("Paid", method="string")])
     assert send(topic, "avro", method=["card"]) == send(topic, "avro", Placed=[{"item": "lamp"}]) == []
     assert (topic.latest()["version"], by_fastavro(topic)) == (1, [{"method": "card"}, {"item": "lamp"}])
 
 
-def test_null_alone_is_a_record_without_a_value(topic: Subject) -> None:
+def test_null_in_the_value_column_is_sent_as_a_tombstone(topic: Subject) -> None:
     assert send(topic, "avro", "raw", raw=[b"", None]) == []
     assert topic.rows() == [{"value": b""}, {"value": None}]
 
@@ -99,7 +99,7 @@ def test_times_without_a_zone_are_utc_in_protobuf(topic: Subject) -> None:
     assert topic.rows() == [{"at": MOMENT}]
 
 
-def test_a_new_protobuf_version_keeps_everything(topic: Subject) -> None:
+def test_new_protobuf_version_preserves_the_existing_schema(topic: Subject) -> None:
     topic.register('syntax = "proto3"; enum State { NEW = 0; }', "PROTOBUF", "state.proto")
     text = """syntax = "proto3"; import "state.proto"; message To { string city = 1; }
         message Row { State state = 1; int32 id = 2; To to = 3; oneof paid { float cash = 4; string card = 5; } }"""
@@ -114,7 +114,7 @@ def test_a_new_protobuf_version_keeps_everything(topic: Subject) -> None:
     ]
 
 
-def test_types_that_json_lacks_are_read_back(topic: Subject) -> None:
+def test_non_json_types_round_trip_through_json_schema(topic: Subject) -> None:
     times = {
         "at": MOMENT,
         "local": datetime(2024, 1, 1),
@@ -150,7 +150,7 @@ SHOP = """syntax = "proto3"; message Customer { int64 id = 1; string name = 2; }
 
 
 @pytest.mark.parametrize("indexes", [b"\0", b"\2\2", b"\4\2\0"])
-def test_a_frame_becomes_the_message_of_the_newest_records(topic: Subject, indexes: bytes) -> None:
+def test_table_uses_the_message_type_of_the_newest_records(topic: Subject, indexes: bytes) -> None:
     topic.send(topic.register(SHOP, "PROTOBUF"), indexes)
     assert (send(topic, "protobuf", id=[7]), topic.latest()["version"]) == ([], 1)
     assert send(topic, "protobuf", id=[8], added=[True]) == []
@@ -158,7 +158,7 @@ def test_a_frame_becomes_the_message_of_the_newest_records(topic: Subject, index
     assert topic.rows(columns=["id", "added"])[1:] == [{"id": 7, "added": None}, {"id": 8, "added": True}]
 
 
-def test_a_frame_that_may_be_several_messages_is_refused(topic: Subject) -> None:
+def test_table_matching_several_message_types_is_rejected(topic: Subject) -> None:
     topic.register(SHOP, "PROTOBUF")
     with pytest.raises(ValueError, match="any of the messages Customer, Order"):
         send(topic, "protobuf", id=[7])
@@ -170,14 +170,14 @@ def test_a_frame_that_may_be_several_messages_is_refused(topic: Subject) -> None
     ("first", "then"),
     [(b"\1", "cafe"), (MOMENT.date(), "n/a"), (MOMENT.date(), MOMENT), ([b"\1"], ["cafe"])],
 )
-def test_the_strings_of_a_json_schema_keep_their_meaning(topic: Subject, first: Any, then: Any) -> None:
+def test_annotated_json_schema_strings_reject_other_types(topic: Subject, first: Any, then: Any) -> None:
     assert send(topic, "json-schema", x=[first]) == []
     with pytest.raises(ValueError, match=r"x: the column has \w+, but the schema has"):
         send(topic, "json-schema", x=[then])
     assert (topic.rows(), topic.latest()["version"]) == ([{"x": first}], 1)
 
 
-def test_a_plain_string_takes_dates_and_bytes(topic: Subject) -> None:
+def test_plain_string_property_accepts_dates_and_bytes(topic: Subject) -> None:
     topic.register({"type": "object", "properties": {"day": {"type": "string"}, "any": {}}}, "JSON")
     assert send(topic, "json-schema", day=[MOMENT.date()]) == []
     for columns in ({"any": [[b"a"]]}, {"other": [b"a"]}):
@@ -187,14 +187,14 @@ def test_a_plain_string_takes_dates_and_bytes(topic: Subject) -> None:
     assert topic.rows() == [{"day": "2024-01-01", "any": None}, {"day": "61", "any": None}]
 
 
-def test_inner_records_get_different_names(topic: Subject) -> None:
+def test_nested_avro_records_get_unique_names(topic: Subject) -> None:
     row = {"user": {"address": {"zip": 1}}, "user_address": {"city": "Oslo"}}
     assert send(topic, "avro", **{name: [value] for name, value in row.items()}) == []
     assert by_fastavro(topic) == [row]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_new_protobuf_field_has_no_number_of_an_earlier_version(topic: Subject, is_deleted: bool) -> None:
+def test_new_protobuf_field_does_not_reuse_an_earlier_field_number(topic: Subject, is_deleted: bool) -> None:
     topic.send(
         topic.register('syntax = "proto3"; message M { int64 id = 1; int64 price = 2; }', "PROTOBUF"), b"\0\x10\x64"
     )

@@ -146,7 +146,7 @@ def without_branches(kind: Any, cell: Any) -> Any:
 
 @pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.soak
-def test_versions_of_avro_are_read_and_written_as_by_fastavro(new: Callable[[], Subject], seed: int) -> None:
+def test_evolving_avro_schemas_read_and_write_like_fastavro(new: Callable[[], Subject], seed: int) -> None:
     dice, names, topic = random.Random(seed), itertools.count(), new()
     schema, expected = record("Row", **{f"c{n}": avro_type(dice, 3, names) for n in range(4)}), []
     for _ in range(3):
@@ -232,7 +232,7 @@ def as_row(message: Any) -> Any:
 
 @pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.soak
-def test_protobuf_is_stored_read_and_written_as_by_google(new: Callable[[], Subject], seed: int) -> None:
+def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[[], Subject], seed: int) -> None:
     dice, keys, topic = random.Random(seed), itertools.count(), new()
     file = descriptor_pb2.FileDescriptorProto(name="default", syntax="proto3")
     describe(dice, file.message_type.add(name="Row"), ".Row", 2)
@@ -273,7 +273,7 @@ def holds(cell: Any, value: Any) -> bool:
 @pytest.mark.parametrize("form", ["json", "schema", "debezium"])
 @pytest.mark.soak
 @pytest.mark.filterwarnings("ignore:column .* has mixed types")
-def test_json_is_read_as_by_python(topic: Subject, form: str, seed: int) -> None:
+def test_json_scan_matches_python_json_module(topic: Subject, form: str, seed: int) -> None:
     dice = random.Random(seed)
     values = [{"x": dice.random() * 1000, "row": random_object(dice, 3)} for _ in range(dice.choice([2, 5, 30]))]
     if form == "schema":

@@ -60,7 +60,7 @@ def message_class(name: str, fields: list[tuple[str, int, int]], package: str = 
 
 
 @pytest.mark.parametrize("registers", [True, False])
-def test_avro_values_go_both_ways(registry: SchemaRegistryClient, registers: bool) -> None:
+def test_avro_values_round_trip(registry: SchemaRegistryClient, registers: bool) -> None:
     if not registers:
         registry.register_schema("orders-value", Schema(ORDER, "AVRO"))
     serializer = AvroSerializer(registry, ORDER, conf={"auto.register.schemas": registers})
@@ -71,13 +71,13 @@ def test_avro_values_go_both_ways(registry: SchemaRegistryClient, registers: boo
     assert AvroDeserializer(registry)(data, VALUE) == order
 
 
-def test_json_values_go_both_ways(registry: SchemaRegistryClient) -> None:
+def test_json_values_round_trip(registry: SchemaRegistryClient) -> None:
     schema = '{"title": "Order", "type": "object", "properties": {"id": {"type": "integer"}}, "required": ["id"]}'
     data = JSONSerializer(schema, registry)({"id": 7}, VALUE)
     assert JSONDeserializer(None, schema_registry_client=registry)(data, VALUE) == {"id": 7}
 
 
-def test_protobuf_values_go_both_ways(registry: SchemaRegistryClient) -> None:
+def test_protobuf_values_round_trip(registry: SchemaRegistryClient) -> None:
     order = message_class("Order", [("id", 1, 3), ("note", 2, 9)])
     serializer = ProtobufSerializer(order, registry, {"use.deprecated.format": False})
     data = serializer(order(id=7, note="late"), VALUE)
@@ -86,7 +86,7 @@ def test_protobuf_values_go_both_ways(registry: SchemaRegistryClient) -> None:
     assert 'syntax = "proto3";\npackage shop;' in registry.get_latest_version("orders-value").schema.schema_str
 
 
-def test_incompatible_schemas_are_refused_with_advice(registry: SchemaRegistryClient) -> None:
+def test_incompatible_schema_is_rejected_with_a_hint(registry: SchemaRegistryClient) -> None:
     registry.register_schema("orders-value", Schema(ORDER, "AVRO"))
     changed = json.loads(ORDER)
     changed["fields"].append({"name": "price", "type": "double"})
@@ -102,7 +102,7 @@ def test_incompatible_schemas_are_refused_with_advice(registry: SchemaRegistryCl
     assert registry.register_schema("orders-value", schema) == 2
 
 
-def test_subjects_versions_and_references(registry: SchemaRegistryClient) -> None:
+def test_referenced_version_is_deletable_only_after_its_referrer(registry: SchemaRegistryClient) -> None:
     line = '{"type": "record", "name": "Line", "namespace": "shop", "fields": []}'
     registry.register_schema("line", Schema(line, "AVRO"))
     basket = '{"type": "record", "name": "Basket", "namespace": "shop", "fields": [{"name": "l", "type": "Line"}]}'
@@ -115,7 +115,7 @@ def test_subjects_versions_and_references(registry: SchemaRegistryClient) -> Non
     assert registry.delete_version("line", 1) == 1
 
 
-def test_unknown_routes_and_other_types(url: str) -> None:
+def test_unknown_route_accept_header_and_foreign_origin_are_handled(url: str) -> None:
     with pytest.raises(HTTPError) as missing:
         urlopen(f"{url}/associations/resources/-/orders?resourceType=topic")
     assert (missing.value.code, json.load(missing.value)["error_code"]) == (404, 404)
@@ -149,7 +149,7 @@ def test_users_need_their_password_and_permissions() -> None:
         assert refused.value.http_status_code == 401
 
 
-def test_every_broker_answers_and_the_schemas_survive_a_leader() -> None:
+def test_every_broker_serves_the_registry_and_schemas_survive_failover() -> None:
     with sl.Cluster(brokers=3, schema_registry=True) as cluster:
         urls = cluster.schema_registry_url.split(",")
         clients = [SchemaRegistryClient({"url": url}) for url in urls]
@@ -170,7 +170,7 @@ def test_every_broker_answers_and_the_schemas_survive_a_leader() -> None:
             assert client.get_latest_version("s2").schema_id == 3
 
 
-def test_the_clients_of_a_cluster_find_its_registry_without_the_first_broker() -> None:
+def test_clients_reach_the_registry_when_the_first_broker_is_down() -> None:
     with sl.Cluster(brokers=3, schema_registry=True) as cluster, cluster.producer() as producer:
         topic = cluster.create_topic("orders", replication_factor=3)
         producer.send_table("orders", [{"id": 1}], value_format="avro")
@@ -179,7 +179,7 @@ def test_the_clients_of_a_cluster_find_its_registry_without_the_first_broker() -
         assert topic.to_polars(value_format="schema")["new"].to_list() == [None, True]
 
 
-def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Path) -> None:
+def test_cli_scan_uses_the_registry_of_a_standalone_broker(tmp_path: Path) -> None:
     url = f"http://127.0.0.1:{free_port()}"
     command = [BINARY, "serve", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
     with subprocess.Popen(
@@ -193,13 +193,13 @@ def test_a_served_broker_has_a_registry_that_the_command_line_uses(tmp_path: Pat
             assert producer.send_table("orders", table, value_format="avro").rows == 1
         scan = [BINARY, "scan", "orders", "-b", found[1], "--value-format", "schema", "--columns", "id,note"]
         scan += ["--schema-registry", url, "--format", "json"]
-        told = subprocess.run(scan, capture_output=True, text=True, timeout=60, check=True).stdout
+        output = subprocess.run(scan, capture_output=True, text=True, timeout=60, check=True).stdout
         broker.send_signal(signal.SIGTERM)
         assert broker.wait(30) == 0
-    assert json.loads(told) == {"id": 1, "note": "late"}
+    assert json.loads(output) == {"id": 1, "note": "late"}
 
 
-def test_one_connection_gets_many_answers_and_ends_with_its_cluster() -> None:
+def test_http_connection_is_kept_alive_until_the_cluster_stops() -> None:
     def ask(method: str, body: bytes | None = None, **headers: str) -> tuple[int, bytes]:
         connection.request(method, "/config", body, headers)
         with connection.getresponse() as response:

@@ -37,7 +37,7 @@ def registry(cluster: sl.Cluster) -> SchemaRegistryClient:
     return SchemaRegistryClient({"url": cluster.schema_registry_url})
 
 
-def test_a_frame_is_sent_with_a_schema(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
+def test_dataframe_is_sent_as_avro(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
     moment = datetime.datetime(2013, 1, 1, 5, 15, tzinfo=UTC)
     frame = pl.DataFrame(
         {
@@ -67,7 +67,7 @@ def test_a_frame_is_sent_with_a_schema(cluster: sl.Cluster, registry: SchemaRegi
             producer.send_table("sent", pl.DataFrame({"price": [True]}), value_format="avro")
 
 
-def test_a_frame_is_sent_as_json_with_a_schema(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
+def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
     frame = pl.DataFrame(
         {
             "id": [1, 2],
@@ -125,7 +125,7 @@ def registered_message(cluster: sl.Cluster, subject: str, name: str) -> Any:
     return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))
 
 
-def test_a_frame_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
+def test_dataframe_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
     moment = datetime.datetime(1969, 12, 31, 23, 59, 59, 500_000, tzinfo=UTC)
     frame = pl.DataFrame(
         {
@@ -178,7 +178,7 @@ def test_a_frame_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegist
             send(pl.DataFrame({"cost": [decimal.Decimal("1.5")]}))
 
 
-def test_a_null_is_refused_where_protobuf_has_none(cluster: sl.Cluster) -> None:
+def test_null_in_a_repeated_protobuf_field_is_rejected(cluster: sl.Cluster) -> None:
     frame = pl.DataFrame({"tags": [["a", None], ["b"]]})
     with cluster.producer() as producer:
         sent = producer.send_table("no-nulls", frame, value_format="protobuf")
@@ -189,7 +189,7 @@ def test_a_null_is_refused_where_protobuf_has_none(cluster: sl.Cluster) -> None:
 
 @pytest.mark.parametrize("kind", ["avro", "protobuf"])
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_text_among_other_objects_gets_no_quotes(kind: Any) -> None:
+def test_string_in_a_mixed_type_column_is_not_json_quoted(kind: Any) -> None:
     tables = [pd.DataFrame({"x": [1, "a"]}), pl.DataFrame({"x": pl.Series([1, "a"], dtype=pl.Object)})]
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer() as producer:
         for table in [*tables, [{"x": 1}, {"x": "a"}]]:

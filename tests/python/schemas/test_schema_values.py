@@ -115,7 +115,7 @@ def test_versions_of_a_schema_become_one_table(cluster: sl.Cluster, send: Send) 
     assert rows == [(1, None, "x"), (2**40, "y", None)]
 
 
-def test_fields_that_come_later_are_columns_too(cluster: sl.Cluster, send: Send) -> None:
+def test_fields_added_by_a_later_version_become_columns(cluster: sl.Cluster, send: Send) -> None:
     topic = cluster.topic(send(record(("id", "int")), *({"id": number} for number in range(3000))))
     scan = topic.scan(value_format="schema")
     send(record(("id", "int"), ("note", "string", "")), {"id": 0, "note": "late"})
@@ -123,14 +123,14 @@ def test_fields_that_come_later_are_columns_too(cluster: sl.Cluster, send: Send)
     assert topic.scan(value_format="schema").to_polars()["note"].null_count() == 3000
 
 
-def test_the_id_may_be_in_a_header_and_the_subject_a_record_name(cluster: sl.Cluster, send: Send) -> None:
+def test_header_schema_id_and_record_name_strategy_are_supported(cluster: sl.Cluster, send: Send) -> None:
     schema = record(("id", "int"))
     send(schema, {"id": 1}, schema_id_serializer=header_schema_id_serializer)
     topic = cluster.topic(send(schema, {"id": 2}, subject_name_strategy=record_subject_name_strategy))
     assert topic.scan(value_format="schema", columns=["id"]).to_polars()["id"].to_list() == [1, 2]
 
 
-def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) -> None:
+def test_corrupt_value_raises_or_is_reported_in_the_error_column(cluster: sl.Cluster, send: Send) -> None:
     name = send(record(("id", "string")), {"id": "a"})
     with cluster.producer() as producer:
         for value in (b"plain", b"\0\0\0\0\1\x08ab", b"\0\x7f\0\0\0", None):
@@ -144,12 +144,12 @@ def test_a_damaged_value_is_an_error_or_null(cluster: sl.Cluster, send: Send) ->
     assert rows[4]["error"] is None
 
 
-def test_values_that_are_no_records(cluster: sl.Cluster, send: Send) -> None:
+def test_non_record_schema_is_read_into_the_value_column(cluster: sl.Cluster, send: Send) -> None:
     topic = cluster.topic(send('"string"', "a", "b"))
     assert topic.scan(value_format="schema", columns=["value"]).to_polars()["value"].to_list() == ["a", "b"]
 
 
-def test_json_schema_gives_types(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
+def test_json_schema_determines_column_types(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
     schema = {
         "title": "Order",
         "type": "object",
@@ -229,7 +229,7 @@ def test_protobuf_messages_are_columns(cluster: sl.Cluster, registry: SchemaRegi
     assert table["parts"].to_pylist() == [['{"id":5}'], []]
 
 
-def test_changes_of_debezium(cluster: sl.Cluster, send: Send) -> None:
+def test_debezium_avro_events_are_read_as_rows(cluster: sl.Cluster, send: Send) -> None:
     row = record(("id", "int"), ("name", ["null", "string"], None), name="Value")
     envelope = record(
         ("before", ["null", row], None),
@@ -250,7 +250,7 @@ def test_changes_of_debezium(cluster: sl.Cluster, send: Send) -> None:
     assert frame.rows() == [(1, "Ann", "c", moment), (1, "Eve", "u", moment), (1, "Eve", "d", moment)]
 
 
-def test_changes_in_json_need_no_registry(cluster: sl.Cluster) -> None:
+def test_debezium_json_events_need_no_registry(cluster: sl.Cluster) -> None:
     source = {"ts_ms": 1_357_017_300_000, "db": "shop"}
     changes = [
         {"before": None, "after": {"id": 1, "name": "Ann"}, "source": source, "op": "c"},
@@ -269,7 +269,7 @@ def test_changes_in_json_need_no_registry(cluster: sl.Cluster) -> None:
             client.topic("json-changes").scan(value_format="schema")
 
 
-def test_keys_have_schemas_too(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
+def test_keys_are_decoded_with_their_schema(cluster: sl.Cluster, registry: SchemaRegistryClient) -> None:
     key = AvroSerializer(registry, json.dumps(record(("id", "long"), name="Key")))
     value = AvroSerializer(registry, json.dumps(record(("price", "double"))))
     with cluster.producer() as producer:
@@ -285,7 +285,7 @@ def test_keys_have_schemas_too(cluster: sl.Cluster, registry: SchemaRegistryClie
     assert [(message.decode("key"), message.decode()["price"]) for message in messages] == expected
 
 
-def test_a_data_dir_has_its_schemas(tmp_path: Path) -> None:
+def test_open_log_resolves_schemas_from_the_data_directory(tmp_path: Path) -> None:
     frame = pl.DataFrame({"id": [1, 2], "note": ["a", None]})
     with sl.Cluster(tmp_path, schema_registry=True) as cluster, cluster.producer() as producer:
         producer.send_table("orders", frame, value_format="avro")
@@ -293,7 +293,7 @@ def test_a_data_dir_has_its_schemas(tmp_path: Path) -> None:
     assert topic.scan(value_format="schema", columns=["id", "note"]).to_polars().equals(frame)
 
 
-def test_a_stream_reads_schemas_too(cluster: sl.Cluster, send: Send) -> None:
+def test_stream_decodes_values_with_schemas(cluster: sl.Cluster, send: Send) -> None:
     schema = record(("id", "int"))
     topic = cluster.topic(send(schema, {"id": 1}))
     with topic.stream(value_format="schema", columns=["id"], max_wait=0) as stream:
@@ -365,7 +365,7 @@ def random_record(
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_what_a_serializer_writes_a_scan_reads(cluster: sl.Cluster, send: Send, seed: int) -> None:
+def test_scan_reads_random_values_from_the_avro_serializer(cluster: sl.Cluster, send: Send, seed: int) -> None:
     source = random.Random(seed)
     schema, make, shown = random_record(source, 3, iter(range(1000)))
     values = [make() for _ in range(20)]
@@ -409,7 +409,9 @@ def random_message(source: random.Random, message: Any, depth: int) -> Callable[
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_what_protobuf_writes_a_scan_reads(cluster: sl.Cluster, registry: SchemaRegistryClient, seed: int) -> None:
+def test_scan_reads_random_values_from_the_protobuf_serializer(
+    cluster: sl.Cluster, registry: SchemaRegistryClient, seed: int
+) -> None:
     source, topic = random.Random(seed), f"random-protobuf-{seed}"
     file = descriptor_pb2.FileDescriptorProto(name=f"random{seed}.proto", package=f"random{seed}", syntax="proto3")
     make = random_message(source, file.message_type.add(name="Some"), 2)
@@ -450,7 +452,7 @@ def random_object(source: random.Random, depth: int) -> tuple[dict[str, Any], Ca
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_what_json_serializers_write_a_scan_reads(
+def test_scan_reads_random_values_from_the_json_serializer(
     cluster: sl.Cluster, registry: SchemaRegistryClient, seed: int
 ) -> None:
     schema, make = random_object(random.Random(seed), 2)

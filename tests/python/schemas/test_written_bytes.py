@@ -140,7 +140,7 @@ def inferred(topic: Subject, case: str) -> list[str | None] | None:
 
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.filterwarnings("ignore:field .* is text")
-def test_a_frame_has_the_stored_bytes(topic: Subject, case: str) -> None:
+def test_dataframe_encoding_matches_the_recorded_bytes(topic: Subject, case: str) -> None:
     expected = json.loads(STORED.read_text())[case]
     assert inferred(topic, case) == expected
     _, column, field = CASES[case]

@@ -15,7 +15,7 @@ BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
 
-def test_entries_are_created_listed_and_deleted() -> None:
+def test_acls_are_created_listed_and_deleted() -> None:
     with sl.Cluster(authorizer_class_name=AUTHORIZER, super_users="User:ANONYMOUS") as cluster:
         admin = cluster.admin()
         reads = Acl("User:alice", "READ", "TOPIC", "flights")
@@ -34,12 +34,12 @@ def test_entries_are_created_listed_and_deleted() -> None:
             admin.create_acls([Acl("User:alice", "FLY", "TOPIC", "flights")])
 
 
-def test_without_an_authorizer_there_are_no_entries(cluster: sl.Cluster) -> None:
+def test_describe_acls_raises_without_an_authorizer(cluster: sl.Cluster) -> None:
     with pytest.raises(sl.errors.SecurityDisabledError):
         cluster.admin().describe_acls()
 
 
-def test_a_client_without_rights_gets_an_error_until_it_has_them() -> None:
+def test_client_is_denied_until_an_acl_grants_permission() -> None:
     config = {"allow.everyone.if.no.acl.found": True}
     with sl.Cluster(authorizer_class_name=AUTHORIZER, config=config) as cluster:
         admin = cluster.admin()
@@ -54,7 +54,7 @@ def test_a_client_without_rights_gets_an_error_until_it_has_them() -> None:
             assert producer.send("closed", "1").result().offset == 0
 
 
-def test_the_command_line_manages_entries() -> None:
+def test_cli_manages_acls() -> None:
     with sl.Cluster(authorizer_class_name=AUTHORIZER, super_users="User:ANONYMOUS") as cluster:
 
         def run(*args: str) -> "subprocess.CompletedProcess[str]":

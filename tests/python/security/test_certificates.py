@@ -31,16 +31,18 @@ def _has_openssl(needs: Callable[[str], None]) -> None:
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a CA, one below it, and certificates of the latter for localhost and for an app."""
-    folder = tmp_path_factory.mktemp("certificates")
-    (folder / "sub.cnf").write_text("basicConstraints=critical,CA:TRUE\n")
-    openssl(folder, f"req -x509 {EC} -subj /CN=root -keyout root.key -out root.pem")
-    openssl(folder, f"req {EC} -subj /CN=sub -keyout sub.key -out sub.csr")
-    openssl(folder, "x509 -req -in sub.csr -CA root.pem -CAkey root.key -CAcreateserial -extfile sub.cnf -out sub.pem")
+    directory = tmp_path_factory.mktemp("certificates")
+    (directory / "sub.cnf").write_text("basicConstraints=critical,CA:TRUE\n")
+    openssl(directory, f"req -x509 {EC} -subj /CN=root -keyout root.key -out root.pem")
+    openssl(directory, f"req {EC} -subj /CN=sub -keyout sub.key -out sub.csr")
+    openssl(
+        directory, "x509 -req -in sub.csr -CA root.pem -CAkey root.key -CAcreateserial -extfile sub.cnf -out sub.pem"
+    )
     # Without -extfile the certificate has version 1.
     for name in ("localhost", "app"):
-        openssl(folder, f"req {RSA} -subj /CN={name} -keyout {name}.key -out {name}.csr")
-        openssl(folder, f"x509 -req -in {name}.csr -CA sub.pem -CAkey sub.key -CAcreateserial -out {name}.pem")
-    return folder
+        openssl(directory, f"req {RSA} -subj /CN={name} -keyout {name}.key -out {name}.csr")
+        openssl(directory, f"x509 -req -in {name}.csr -CA sub.pem -CAkey sub.key -CAcreateserial -out {name}.pem")
+    return directory
 
 
 @pytest.fixture(scope="module")
@@ -91,7 +93,7 @@ FORMS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_client_has_its_certificate_in_any_form(made: Path, mutual: sl.Cluster, form: str) -> None:
+def test_client_keystore_is_accepted_in_every_format(made: Path, mutual: sl.Cluster, form: str) -> None:
     script, settings = FORMS[form]
     subprocess.run(["sh", "-ec", f"({script}) > app.store"], check=True, capture_output=True, cwd=made)
     config: dict[str, Any] = {"security_protocol": "SSL", "ssl_ca_location": made / "root.pem", **settings}
@@ -110,7 +112,7 @@ def test_certificates_and_keys_may_be_in_der(made: Path, mutual: sl.Cluster) -> 
         assert client.admin().list_topics() == []
 
 
-def test_a_store_of_java_is_read(made: Path, mutual: sl.Cluster, needs: Callable[[str], None]) -> None:
+def test_jks_keystore_and_truststore_are_read(made: Path, mutual: sl.Cluster, needs: Callable[[str], None]) -> None:
     needs("keytool")
     openssl(made, "pkcs12 -export -in app.pem -inkey app.key -certfile sub.pem -passout pass:hush12 -out j.p12")
     store = "-importkeystore -srckeystore j.p12 -srcstorepass hush12 -destkeystore j.jks -deststoretype JKS"
@@ -140,7 +142,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_cannot_be_used_is_named(made: Path, case: str) -> None:
+def test_unusable_certificate_or_key_raises_a_specific_error(made: Path, case: str) -> None:
     command, sentence = REFUSED[case]
     shutil.copy(made / "root.key", made / "r.key")
     openssl(made, command)
@@ -149,7 +151,7 @@ def test_what_cannot_be_used_is_named(made: Path, case: str) -> None:
         sl.connect("localhost:1", security_protocol="SSL", ssl_ca_location=made / "root.pem", **config)
 
 
-def test_an_unusual_certificate_is_checked_like_any_other(made: Path, mutual: sl.Cluster) -> None:
+def test_x509_v1_certificate_is_still_verified(made: Path, mutual: sl.Cluster) -> None:
     """The certificates have version 1. The CA, the name and the password still count."""
     own: dict[str, Any] = {"ssl_certificate_location": made / "app.pem", "ssl_key_location": made / "app.key"}
     openssl(made, f"req -x509 {EC} -subj /CN=root -keyout false.key -out false.pem")
@@ -187,7 +189,7 @@ def test_a_changed_certificate_is_used_without_a_restart(tmp_path: Path) -> None
         )
 
 
-def test_a_new_certificate_without_the_advertised_host_is_a_warning(tmp_path: Path) -> None:
+def test_reloaded_certificate_without_the_advertised_host_warns(tmp_path: Path) -> None:
     store = certificate(tmp_path, "store")
     with sl.Cluster(
         listeners="SSL://127.0.0.1:0", ssl_keystore_location=store, ssl_truststore_location=store
@@ -204,7 +206,7 @@ def test_a_new_certificate_without_the_advertised_host_is_a_warning(tmp_path: Pa
         until("the warning ends", lambda: not warns())
 
 
-def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> None:
+def test_listener_keystore_can_be_changed_with_alter_configs(tmp_path: Path) -> None:
     first, second, both = certificate(tmp_path, "first"), certificate(tmp_path, "second"), tmp_path / "both.pem"
     both.write_text(first.read_text() + second.read_text())
     keys = {"ssl_keystore_location": first, "ssl_truststore_location": both}
@@ -233,7 +235,7 @@ def test_a_listener_gets_another_certificate_while_it_runs(tmp_path: Path) -> No
         until_it_has(second)
 
 
-def test_a_client_certificate_is_a_user(tmp_path: Path) -> None:
+def test_required_client_certificate_authenticates_the_client(tmp_path: Path) -> None:
     server, client = certificate(tmp_path, "server"), certificate(tmp_path, "client")
     keys = {"ssl_keystore_location": server, "ssl_truststore_location": client, "ssl_client_auth": "required"}
     with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:

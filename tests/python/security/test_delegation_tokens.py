@@ -66,7 +66,7 @@ def test_a_token_has_the_permissions_of_its_owner(secure: sl.Cluster, mechanism:
         sl.connect(**with_token(secure, token, "PLAIN"))
 
 
-def test_a_client_with_a_token_manages_no_tokens(secure: sl.Cluster) -> None:
+def test_token_authenticated_client_cannot_manage_tokens(secure: sl.Cluster) -> None:
     token = admin(secure, "alice").create_delegation_token()
     client = sl.Admin(**with_token(secure, token))
     # The brokers take turns, and two of three forward the request.
@@ -100,7 +100,7 @@ def test_owners_and_renewers_manage_a_token(secure: sl.Cluster) -> None:
         scheduler.create_delegation_token(owner="User:alice")
 
 
-def test_an_expired_token_logs_in_no_more() -> None:
+def test_expired_token_cannot_authenticate() -> None:
     config = {"delegation.token.secret.key": SECRET, "delegation.token.expiry.check.interval.ms": 86_400_000}
     with sl.Cluster(clock="manual", users=USERS, config=config) as cluster:
         alice = admin(cluster, "alice")
@@ -137,7 +137,7 @@ def test_tokens_need_a_login_and_a_secret_key() -> None:
             alice.describe_delegation_tokens()
 
 
-def test_wrong_arguments_are_named(secure: sl.Cluster) -> None:
+def test_invalid_token_arguments_raise_specific_errors(secure: sl.Cluster) -> None:
     alice = admin(secure, "alice")
     with pytest.raises(ValueError, match="such as User:alice"):
         alice.create_delegation_token(["alice"])
@@ -150,7 +150,7 @@ def test_wrong_arguments_are_named(secure: sl.Cluster) -> None:
     assert "no base64!" not in str(refused.value)
 
 
-def test_the_same_calls_can_be_awaited(secure: sl.Cluster) -> None:
+def test_async_admin_manages_tokens(secure: sl.Cluster) -> None:
     async def manage() -> None:
         alice = sl.AsyncAdmin(**secure.client_config("alice"))
         token = await alice.create_delegation_token()

@@ -39,7 +39,7 @@ def login(company: sl.Cluster) -> list[str]:
     return [f"-X{key}={value}" for key, value in company.client_config("ann", style="java").items()]
 
 
-def test_displays_omit_only_the_size(ann: sl.Client) -> None:
+def test_reprs_omit_only_the_size_without_cluster_permission(ann: sl.Client) -> None:
     assert "37 records, size unknown" in repr(ann.topic("sales"))
     assert ann.topic("sales")._repr_html_().count("<table") == 2
     assert "sales" in ann._repr_html_()

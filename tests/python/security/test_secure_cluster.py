@@ -33,18 +33,18 @@ def free_ports(count: int) -> int:
     for first in range(20_000, 30_000, count):
         sockets = [socket.socket() for _ in range(count)]
         try:
-            for offset, one in enumerate(sockets):
-                one.bind(("127.0.0.1", first + offset))
+            for offset, probe in enumerate(sockets):
+                probe.bind(("127.0.0.1", first + offset))
         except OSError:
             continue
         finally:
-            for one in sockets:
-                one.close()
+            for probe in sockets:
+                probe.close()
         return first
     pytest.fail("there are no free ports")
 
 
-def test_the_page_leads_to_a_secured_cluster(tmp_path: Path) -> None:
+def test_documented_commands_build_a_secured_cluster(tmp_path: Path) -> None:
     environment = {**os.environ, "PATH": f"{BINARY.parent}:{os.environ['PATH']}"}
     nodes: list[subprocess.Popen[str]] = []
     logs = [tmp_path / f"{number}.log" for number in (1, 2, 3)]

@@ -33,7 +33,7 @@ def refused(error: type[Exception], **config: object) -> str:
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 @pytest.mark.parametrize("user", USERS)
-def test_each_user_logs_in_by_each_mechanism(secure: sl.Cluster, user: str, mechanism: str) -> None:
+def test_every_user_can_authenticate_with_every_mechanism(secure: sl.Cluster, user: str, mechanism: str) -> None:
     config = {**secure.client_config(user), "sasl_mechanism": mechanism}
     with sl.connect(**config) as client:
         with client.producer() as producer:
@@ -42,7 +42,7 @@ def test_each_user_logs_in_by_each_mechanism(secure: sl.Cluster, user: str, mech
             assert [message.value for message in consumer][offset] == user.encode()
 
 
-def test_errors_say_what_is_wrong(secure: sl.Cluster) -> None:
+def test_authentication_and_tls_errors_explain_the_cause(secure: sl.Cluster) -> None:
     config = secure.client_config("app")
     wrong = refused(sl.errors.SaslAuthenticationFailedError, **{**config, "sasl_password": "guess"})
     assert "login at 127.0.0.1:" in wrong
@@ -64,13 +64,13 @@ def test_errors_say_what_is_wrong(secure: sl.Cluster) -> None:
         assert "may not use TLS" in refused(sl.errors.TlsError, **config)
 
 
-def test_a_client_without_tls_learns_that_the_port_has_it(secure: sl.Cluster) -> None:
+def test_plaintext_client_on_tls_port_gets_a_configuration_hint(secure: sl.Cluster) -> None:
     assert "security.protocol to SSL or SASL_SSL" in refused(
         sl.errors.TlsError, bootstrap_servers=secure.bootstrap_servers
     )
 
 
-def test_a_producer_and_a_consumer_report_a_refused_login(secure: sl.Cluster) -> None:
+def test_producer_and_consumer_report_authentication_failure(secure: sl.Cluster) -> None:
     config = {**secure.client_config("app"), "sasl_password": "guess"}
     with sl.connect(**config) as client:
         with client.producer() as producer, pytest.raises(sl.errors.SaslAuthenticationFailedError):
@@ -82,7 +82,7 @@ def test_a_producer_and_a_consumer_report_a_refused_login(secure: sl.Cluster) ->
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_a_user_may_do_what_its_entries_allow(brokers: int) -> None:
+def test_user_can_do_only_what_its_acls_allow(brokers: int) -> None:
     refusal = sl.errors.TopicAuthorizationFailedError
     acls = [Acl("User:other", "READ", "TOPIC", "flights"), Acl("User:other", "READ", "GROUP", "*")]
     with sl.Cluster(brokers=brokers, users=USERS, acls=acls) as cluster:
@@ -98,7 +98,7 @@ def test_a_user_may_do_what_its_entries_allow(brokers: int) -> None:
             assert client.admin().list_topics() == []
 
 
-def test_entries_need_users() -> None:
+def test_acls_option_requires_users() -> None:
     with pytest.raises(sl.errors.InvalidRequestError, match="acls requires users"):
         sl.Cluster(acls=[])
 
@@ -112,7 +112,7 @@ def test_brokers_log_in_to_each_other(isolation: str) -> None:
         cluster.wait_in_sync("flights")
 
 
-def test_the_command_line_reads_a_file_of_client_configs(secure: sl.Cluster, tmp_path: Path) -> None:
+def test_cli_reads_client_settings_from_command_config(secure: sl.Cluster, tmp_path: Path) -> None:
     file = tmp_path / "client.properties"
     lines = [f"{key}={value}" for key, value in secure.client_config("other", style="java").items()]
     escaped = [line.replace("\\", "\\\\").replace("\n", "\\n") for line in lines]
@@ -122,7 +122,7 @@ def test_the_command_line_reads_a_file_of_client_configs(secure: sl.Cluster, tmp
     assert "flights" in ran.stdout, ran.stderr
 
 
-def test_keys_are_checked_where_they_are_given(tmp_path: Path) -> None:
+def test_security_settings_are_validated_at_connect(tmp_path: Path) -> None:
     def sentence(**config: object) -> str:
         with pytest.raises(sl.KafkaError) as error:
             sl.connect("localhost:9", **config)
@@ -149,7 +149,7 @@ def test_a_token_provider_may_return_an_expiry_in_any_form() -> None:
         sl.connect("localhost:9", **config, sasl_oauth_token_provider=5)
 
 
-def test_a_silent_client_does_not_delay_others(secure: sl.Cluster) -> None:
+def test_stalled_tls_handshake_does_not_delay_other_clients(secure: sl.Cluster) -> None:
     host, _, port = secure.bootstrap_servers.rpartition(":")
     with socket.create_connection((host, int(port))), sl.connect(**secure.client_config()) as client:
         assert "flights" in client.admin().list_topics()

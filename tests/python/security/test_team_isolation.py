@@ -34,13 +34,16 @@ def test_adopting_tiered_records_needs_read_and_never_deletes_them(shared: sl.Cl
     origin = {"folder": directory.relative_to(tmp_path).as_posix(), "epoch": 1}
     own = {**origin, "folder": origin["folder"].replace("a-wages", "b-copy")}
 
-    def config(*lives: object) -> dict[str, str]:
-        return {"remote.storage.enable": "true", "remote.log.restore.from": json.dumps({"version": 1, "lives": lives})}
+    def config(*incarnations: object) -> dict[str, str]:
+        return {
+            "remote.storage.enable": "true",
+            "remote.log.restore.from": json.dumps({"version": 1, "lives": incarnations}),
+        }
 
     with sl.connect(**shared.client_config("bo")) as bo:
-        for lives in ([origin], [own, origin]):
+        for incarnations in ([origin], [own, origin]):
             with pytest.raises(TopicAuthorizationFailedError, match='refers to topic "a-wages"'):
-                bo.create_topic("b-copy", config=config(*lives))
+                bo.create_topic("b-copy", config=config(*incarnations))
 
         shared.admin().create_acls([Acl("User:bo", "READ", "TOPIC", "a-wages")])
         copy = bo.create_topic("b-copy", config=config(origin))
@@ -55,7 +58,7 @@ def test_adopting_tiered_records_needs_read_and_never_deletes_them(shared: sl.Cl
     assert segment.exists()
 
 
-def test_a_dead_letter_topic_needs_write(shared: sl.Cluster) -> None:
+def test_setting_a_dead_letter_topic_requires_write_permission(shared: sl.Cluster) -> None:
     key = "errors.deadletterqueue.topic.name"
     shared.admin().create_acls([Acl("User:bo", "WRITE", "TOPIC", "dlq.b")])
     with sl.connect(**shared.client_config("bo")) as bo:
@@ -65,7 +68,7 @@ def test_a_dead_letter_topic_needs_write(shared: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize(("scheme", "status"), [("http", 401), ("PLAINTEXT", 200)])
-def test_only_an_explicit_plaintext_registry_is_open(scheme: str, status: int) -> None:
+def test_registry_requires_login_unless_explicitly_plaintext(scheme: str, status: int) -> None:
     config = {"schema.registry.listener": f"{scheme}://127.0.0.1:0"}
     with sl.Cluster(users={"bo": "secret"}, isolation="process", config=config) as cluster:
         [broker] = cluster.brokers

@@ -29,7 +29,7 @@ def login(cluster: sl.Cluster, user: str, password: str, mechanism: str = "SCRAM
     return sl.Admin(**{**cluster.client_config(), **config}).list_topics()
 
 
-def test_a_user_gets_a_password_and_another_one(secure: sl.Cluster) -> None:
+def test_password_can_be_set_changed_and_deleted(secure: sl.Cluster) -> None:
     admin = secure.admin()
     admin.set_password("alice", "first")
     assert admin.describe_users(["alice"]) == [User("alice", BOTH)]
@@ -54,7 +54,7 @@ def test_a_user_gets_a_password_and_another_one(secure: sl.Cluster) -> None:
         ({"iterations": 100}, sl.errors.UnacceptableCredentialError, "Too few iterations"),
     ],
 )
-def test_what_is_no_password_is_refused(
+def test_set_password_rejects_invalid_arguments(
     secure: sl.Cluster, arguments: dict[str, Any], error: type[Exception], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):
@@ -78,7 +78,7 @@ def test_quotas_are_set_and_removed(secure: sl.Cluster) -> None:
         admin.alter_quotas(set={"producer_byte_rate": 1})
 
 
-def test_the_command_line_does_the_same(secure: sl.Cluster, tmp_path: Path) -> None:
+def test_cli_manages_users_and_quotas(secure: sl.Cluster, tmp_path: Path) -> None:
     file = tmp_path / "admin.properties"
     file.write_text("\n".join(f"{key}={value}" for key, value in secure.client_config(style="java").items()))
 

@@ -50,7 +50,7 @@ def size(folder: Path) -> int:
         return size(folder)
 
 
-def test_the_next_start_has_all_that_was_acknowledged(url: str, isolation: Literal["thread", "process"]) -> None:
+def test_acknowledged_writes_survive_a_kill(url: str, isolation: Literal["thread", "process"]) -> None:
     with sl.Cluster(url, isolation=isolation, schema_registry=True) as first:
         assert first.data_dir == url
         first.create_topic("orders", retention_ms=-1)
@@ -69,7 +69,7 @@ def test_the_next_start_has_all_that_was_acknowledged(url: str, isolation: Liter
         assert second.topic("typed").scan(value_format="avro").to_polars()["n"].to_list() == [1]
 
 
-def test_a_reader_needs_no_broker_and_does_not_disturb_one(url: str, store: Path) -> None:
+def test_open_log_needs_no_broker_and_does_not_disturb_a_running_one(url: str, store: Path) -> None:
     with sl.Cluster(url, schema_registry=True) as cluster:
         with cluster.producer(transactional_id="job") as producer, producer.transaction():
             producer.send_table("orders", [{"item": "tea"}], value_format="avro")
@@ -89,7 +89,7 @@ def test_a_reader_needs_no_broker_and_does_not_disturb_one(url: str, store: Path
     assert sorted(store.rglob("*")) == objects
 
 
-def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "process"]) -> None:
+def test_second_broker_fences_the_first(url: str, isolation: Literal["thread", "process"]) -> None:
     first = sl.Cluster(url, isolation=isolation)
     send(first, "orders", b"kept")
     late = first.producer()
@@ -108,7 +108,7 @@ def test_a_second_start_ends_the_first(url: str, isolation: Literal["thread", "p
         assert values(second, "orders") == [b"kept", b"also kept"]
 
 
-def test_an_idle_broker_learns_of_its_successor_when_it_stops(url: str, tmp_path: Path) -> None:
+def test_idle_broker_detects_takeover_at_shutdown(url: str, tmp_path: Path) -> None:
     first = sl.Cluster(url)
     second = Serving(tmp_path, 0, {"log.dirs": url})
     try:
@@ -121,13 +121,13 @@ def test_an_idle_broker_learns_of_its_successor_when_it_stops(url: str, tmp_path
     assert "was taken over by host" in second.logged()
 
 
-def test_a_reader_of_a_missing_folder_says_so_and_creates_nothing(url: str, store: Path) -> None:
+def test_open_log_on_missing_directory_raises_and_creates_nothing(url: str, store: Path) -> None:
     with pytest.raises(ValueError, match="its directory does not exist"):
         sl.open_log(url)
     assert not store.exists()
 
 
-def test_several_brokers_and_a_folder_with_other_files_are_refused(url: str, store: Path) -> None:
+def test_multiple_brokers_and_unrelated_files_are_rejected(url: str, store: Path) -> None:
     with pytest.raises(ValueError, match="so its cluster has only one broker"):
         sl.Cluster(url, brokers=3)
     with pytest.raises(ValueError, match="so its cluster has only one broker"):
@@ -140,7 +140,7 @@ def test_several_brokers_and_a_folder_with_other_files_are_refused(url: str, sto
 
 
 @pytest.mark.parametrize("name", ["backup", "backup.tar.zst"])
-def test_snapshots_and_forks_go_in_and_out(
+def test_bucket_supports_restore_fork_and_snapshot(
     url: str, tmp_path: Path, name: str, isolation: Literal["thread", "process"]
 ) -> None:
     records = [os.urandom(300_000) for _ in range(8)]
@@ -158,7 +158,7 @@ def test_snapshots_and_forks_go_in_and_out(
     assert values(sl.open_log(tmp_path / "again"), "orders") == [*records, b"later"]
 
 
-def test_a_start_after_a_kill_loads_no_closed_segment_and_a_scan_fits_a_small_cache(url: str, tmp_path: Path) -> None:
+def test_restart_loads_no_closed_segments_and_cache_stays_bounded(url: str, tmp_path: Path) -> None:
     cache = tmp_path / "cache"
     records = [os.urandom(MIB // 4) for _ in range(160)]
     with sl.Cluster(url, log_segment_bytes=MIB) as first:
@@ -174,7 +174,7 @@ def test_a_start_after_a_kill_loads_no_closed_segment_and_a_scan_fits_a_small_ca
     assert list(cache.iterdir()) == []
 
 
-def test_a_missing_chunk_fails_only_the_reads_of_its_file(url: str, store: Path) -> None:
+def test_missing_chunk_fails_only_reads_of_the_affected_file(url: str, store: Path) -> None:
     with sl.Cluster(url, log_segment_bytes=3 * MIB // 2, bucket_journal_interval_ms=0) as first:
         first.create_topic("damaged", max_message_bytes=2 * MIB)
         send(first, "damaged", os.urandom(MIB), max_request_size=2 * MIB)
@@ -208,7 +208,7 @@ def test_compaction_retention_and_deletion_free_the_store(url: str, store: Path)
     assert values(sl.open_log(url), "expired") == []
 
 
-def test_tables_and_remote_segments_have_the_records_of_the_log_after_each_kill(url: str) -> None:
+def test_iceberg_tables_and_tiered_segments_match_log_after_kills(url: str) -> None:
     options: dict[str, Any] = {"clock": "manual", "iceberg": True, "remote_log_storage_system_enable": True}
     config = {
         "iceberg.mode": "key_value",
@@ -217,9 +217,9 @@ def test_tables_and_remote_segments_have_the_records_of_the_log_after_each_kill(
         "retention.ms": -1,
     }
     written: list[bytes] = []
-    for life in range(3):
+    for run in range(3):
         with sl.Cluster(url, log_segment_bytes=MIB, **options) as cluster:
-            if life == 0:
+            if run == 0:
                 cluster.create_topic("orders", config=config)
             written += [os.urandom(300_000) for _ in range(8)]
             send(cluster, "orders", *written[-8:])

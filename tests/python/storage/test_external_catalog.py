@@ -97,7 +97,7 @@ def other() -> Iterator[StrictCatalog]:
     assert not catalog.refused
 
 
-def test_the_reference_client_can_use_the_catalog(other: StrictCatalog, tmp_path: Path) -> None:
+def test_pyiceberg_can_use_the_strict_catalog(other: StrictCatalog, tmp_path: Path) -> None:
     rows = pa.table({"n": [1, 2]})
     with other.client().create_table_transaction("topics.own", rows.schema, tmp_path.as_uri()) as transaction:
         transaction.append(rows)
@@ -115,7 +115,7 @@ def test_requests_share_a_connection(other: StrictCatalog, tmp_path: Path, monke
     assert len(set(other.ports)) <= len(other.ports) / 2
 
 
-def test_a_restored_cluster_replaces_the_tables_of_its_origin_on_request(other: StrictCatalog, tmp_path: Path) -> None:
+def test_restored_cluster_takes_over_tables_with_replaces_option(other: StrictCatalog, tmp_path: Path) -> None:
     def send(cluster: sl.Cluster, value: str) -> list[str]:
         with cluster.producer() as producer:
             producer.send("orders", {"by": value})

@@ -44,7 +44,7 @@ def test_engines_read_the_same_rows_as_a_scan(cluster):
     assert pl.scan_iceberg(table).select(pl.len()).collect().item() == 1000
 
 
-def test_fields_of_json_are_columns_that_change_with_the_records(cluster):
+def test_json_fields_become_columns_that_evolve_with_the_records(cluster):
     topic = cluster.create_topic("flights", config={"iceberg.mode": "json"})
     with cluster.producer() as producer:
         producer.send("flights", value='{"carrier": "UA", "delay": 2, "offset": 1}')
@@ -89,7 +89,7 @@ def test_each_value_is_read_by_its_own_schema(cluster):
     }
 
 
-def test_a_copy_of_a_cluster_has_tables_of_its_own(cluster):
+def test_forked_cluster_has_its_own_tables(cluster):
     cluster.create_topic("copied", config={"iceberg.mode": "key_value"})
     with cluster.producer() as producer:
         producer.send("copied", value="first")
@@ -99,12 +99,13 @@ def test_a_copy_of_a_cluster_has_tables_of_its_own(cluster):
             producer.send("copied", value="second")
         committed(copy)
         values = [
-            catalog(one).load_table("topics.copied").scan().to_arrow()["value"].to_pylist() for one in (cluster, copy)
+            catalog(source).load_table("topics.copied").scan().to_arrow()["value"].to_pylist()
+            for source in (cluster, copy)
         ]
         assert values == [[b"first"], [b"first", b"second"]]
 
 
-def test_a_table_is_found_only_by_those_who_may_read_it(monkeypatch, tmp_path):
+def test_table_is_visible_only_with_read_permission_on_its_topic(monkeypatch, tmp_path):
     acls = [Acl("User:reader", "READ", "TOPIC", "orders"), Acl("User:other", "READ", "TOPIC", "x")]
     users = {"reader": "r", "other": "o"}
     with sl.Cluster(iceberg=True, tls=True, users=users, acls=acls, clock="manual") as cluster:
@@ -126,7 +127,7 @@ def test_a_table_is_found_only_by_those_who_may_read_it(monkeypatch, tmp_path):
             catalog(cluster)
 
 
-def test_each_record_is_in_the_table_once_although_brokers_are_killed():
+def test_records_reach_the_table_exactly_once_despite_broker_kills():
     config = {"iceberg.mode": "json", "iceberg.target.lag.ms": "100", "min.insync.replicas": "2"}
     with sl.Cluster(brokers=3, iceberg=True, broker_session_timeout_ms=2000) as cluster:
         cluster.create_topic("sent", num_partitions=3, replication_factor=3, config=config)

@@ -55,7 +55,7 @@ def rows(topic: Subject, *commits: list[Any]) -> list[dict[str, Any]]:
     return list(table.sort_by("offset").drop_columns(OWN_COLUMNS).to_pylist())
 
 
-def test_one_value_of_another_type_moves_no_others(new: New) -> None:
+def test_value_of_a_different_type_does_not_move_other_values(new: New) -> None:
     usual = {"amount": 1, "to": {"floor": 1, "city": "Oslo"}}
     odd = [{"amount": "n/a", "to": {"floor": "top", "city": "Rome"}}, {"amount": 0.5}, {"amount": [1, "a"]}]
     found = [plain(row) for row in rows(new(), [usual], [usual, *odd, usual])]
@@ -69,13 +69,13 @@ def test_one_value_of_another_type_moves_no_others(new: New) -> None:
     ]
 
 
-def test_a_fraction_that_no_double_holds_keeps_its_digits(new: New) -> None:
+def test_number_too_precise_for_a_double_is_stored_as_json(new: New) -> None:
     long = ["1.000000000000000001", "1234.123456789012345678", "1.000000000000000001e5"]
     found = rows(new(), [f'{{"x":{number}}}'.encode() for number in [*long, "0.10000000000000001"]])
     assert [plain(row) for row in found] == [*({"x_json": number} for number in long), {"x": 0.1}]
 
 
-def test_the_first_integers_and_fractions_share_a_column(new: New) -> None:
+def test_integers_and_floats_in_the_first_commit_share_a_column(new: New) -> None:
     assert rows(new(), [{"price": 2}, {"price": 2.5}], [{"price": 3}]) == [
         {"price": 2.0},
         {"price": 2.5},
@@ -83,7 +83,7 @@ def test_the_first_integers_and_fractions_share_a_column(new: New) -> None:
     ]
 
 
-def test_null_and_empty_stay_apart(new: New) -> None:
+def test_null_and_empty_values_stay_distinct(new: New) -> None:
     first = {"buyer": {"address": {"city": "Oslo"}, "cards": [1]}, "tags": [], "sizes": [], "meta": {}}
     later = [{"buyer": {"address": None, "cards": []}, "tags": ["a"], "sizes": [1]}, {"buyer": {}, "sizes": []}]
     assert [plain(row) for row in rows(new(), [first], later)] == [
@@ -93,13 +93,13 @@ def test_null_and_empty_stay_apart(new: New) -> None:
     ]
 
 
-def test_names_are_kept_apart_at_every_depth(new: New) -> None:
+def test_colliding_names_are_disambiguated_at_every_depth(new: New) -> None:
     topic, value = new(), {"labels": {"app": {"name": "a"}, "app.name": "b", "id": 1, "ID": 2}, "_pos": 3}
     expected = {"labels": {"app": {"name": "a"}, "app_name": "b", "id": 1, "value_ID": 2}, "value__pos": 3}
     assert rows(topic, [value], [value]) == [expected] * 2
 
 
-def test_more_than_twelve_lists_within_each_other_are_json(new: New) -> None:
+def test_lists_nested_more_than_twelve_deep_are_stored_as_json(new: New) -> None:
     def nested(lists: int, inner: Any) -> Any:
         return nested(lists - 1, [inner]) if lists else inner
 
@@ -109,7 +109,7 @@ def test_more_than_twelve_lists_within_each_other_are_json(new: New) -> None:
     assert found["c"] == nested(11, {"d": [1], "e_json": "[[1]]"})
 
 
-def test_more_than_twelve_lists_and_maps_of_a_schema_are_json(new: New) -> None:
+def test_avro_lists_and_maps_nested_more_than_twelve_deep_become_json(new: New) -> None:
     topic, kind, value = new("value_schema_id_prefix"), {"type": "map", "values": "long"}, {"k": 1}
     for _ in range(12):
         kind, value = {"type": "array", "items": kind}, [value]
@@ -120,7 +120,7 @@ def test_more_than_twelve_lists_and_maps_of_a_schema_are_json(new: New) -> None:
     assert json.loads(found) == {"k": 1}
 
 
-def test_what_is_too_deep_is_json(new: New) -> None:
+def test_objects_nested_too_deeply_are_stored_as_json(new: New) -> None:
     deep: Any = 1
     for _ in range(200):
         deep = {"reply": deep}
@@ -130,22 +130,22 @@ def test_what_is_too_deep_is_json(new: New) -> None:
     assert (json.loads(found["reply_json"]), last["amount"]) == (deep["reply"], 2)
 
 
-def test_objects_that_are_maps_get_few_columns(new: New) -> None:
+def test_map_like_objects_overflow_into_other_fields(new: New) -> None:
     values = [{"seen": {f"user{n}": n}} for n in range(400)]
     found = [row["seen"] for row in rows(new(), values[:200], values[200:])]
     assert len(found[0]) == 129
     assert [json.loads(row.pop("other_fields") or "null") or plain(row) for row in found] == [
-        it["seen"] for it in values
+        value["seen"] for value in values
     ]
 
 
-def test_invalid_records_are_set_aside_as_they_were_sent(new: New) -> None:
+def test_invalid_records_go_to_the_dlq_table_unchanged(new: New) -> None:
     topic, bad = new(), [b'{"a": 1.2.3}', b'{"a": "\xff"}', b'{"a": [1, "b", }', b"[1]", b""]
     assert [plain(row) for row in rows(topic, [b'{"a": "x", "a": 1}', *bad, b"null"])] == [{"a": 1}, {}]
     assert load(topic.cluster, f"{topic.topic}~dlq").scan().to_arrow().sort_by("offset")["value"].to_pylist() == bad
 
 
-def test_values_of_one_commit_have_the_types_of_their_own_schemas(new: New) -> None:
+def test_values_in_one_commit_are_typed_by_their_own_schemas(new: New) -> None:
     topic = new("value_schema_id_prefix")
     topic.ask("PUT", f"/config/{topic.name}", compatibility="NONE")
     millis, nanos = logical("long", "timestamp-millis"), logical("long", "timestamp-nanos")
@@ -165,7 +165,7 @@ def test_values_of_one_commit_have_the_types_of_their_own_schemas(new: New) -> N
     ]
 
 
-def test_numbers_and_strings_stay_apart_under_a_json_schema(new: New) -> None:
+def test_numbers_and_strings_stay_distinct_under_a_json_schema(new: New) -> None:
     topic = new("value_schema_id_prefix")
     number = topic.register({"type": "object", "properties": {"name": {"type": "string"}, "any": {}}}, "JSON")
     topic.send(number, b'{"name": "5", "any": "5"}', b'{"name": 5, "any": 5}', b'{"any": {"a": "b c"}}')
@@ -180,18 +180,18 @@ def test_numbers_and_strings_stay_apart_under_a_json_schema(new: New) -> None:
     [([], ["a"]), ([], [7]), ([], [{"a": 1}]), ({"a": None}, {"a": 1}), ([{"a": None}], [{"a": 1}])],
     ids=str,
 )
-def test_the_first_values_after_empty_ones_have_their_name(
+def test_first_typed_value_after_empty_values_keeps_the_column_name(
     new: New, form: str, is_nested: bool, empty: Any, full: Any
 ) -> None:
     topic = new("value_schema_id_prefix")
-    sent = [{"in": {"n": 1, "x": it}} if is_nested else {"n": 1, "x": it} for it in (empty, full)]
+    sent = [{"in": {"n": 1, "x": cell}} if is_nested else {"n": 1, "x": cell} for cell in (empty, full)]
     for row in sent:
         topic.producer.send_table(topic.topic, [row], value_format=form)
         topic.cluster.clock.advance("62s")
     # A record of the first version may also come later, as from another partition.
     topic.producer.send(topic.topic, topic.scan("binary").to_pyarrow()["value"][0].as_py()).result()
     first, *later = [row.get("in", row) for row in rows(topic)]
-    assert [(it["n"], it["x"]) for it in later] == [(1, full), (1, empty)]
+    assert [(later_row["n"], later_row["x"]) for later_row in later] == [(1, full), (1, empty)]
     assert len(plain(first)) == 2
     assert first["x"] == ([] if full == ["a"] else None)
 
@@ -200,14 +200,14 @@ def test_the_first_values_after_empty_ones_have_their_name(
     ("kind", "value", "text"),
     [({"type": "array", "items": "null"}, b"\4\0", "[null,null]"), (record("In", a="null"), b"", '{"a":null}')],
 )
-def test_a_column_of_text_takes_values_without_a_type(new: New, kind: Any, value: bytes, text: str) -> None:
+def test_string_column_accepts_null_typed_values_as_json(new: New, kind: Any, value: bytes, text: str) -> None:
     topic = new("value_schema_id_prefix")
     topic.send(topic.register(record("Row", x="string")), b"\0")
     topic.send(topic.register(record("Row", x=kind), subject=topic.topic), value)
     assert rows(topic) == [{"x": ""}, {"x": text}]
 
 
-def test_a_record_of_a_new_schema_is_not_set_aside() -> None:
+def test_record_with_a_just_registered_schema_does_not_go_to_the_dlq() -> None:
     with sl.Cluster(iceberg=True, schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         topic = Subject(cluster, producer, iceberg_mode="value_schema_id_prefix", iceberg_target_lag_ms=100)
         tables, sent, commits = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url), 0, 0
@@ -230,7 +230,7 @@ def test_compaction_waits_for_the_table(new: New) -> None:
     assert (len(rows(topic)), topic.scan("binary").count() < 60) == (60, True)
 
 
-def test_the_catalog_has_no_namespaces_within_its_own(new: New) -> None:
+def test_catalog_has_no_nested_namespaces(new: New) -> None:
     topic = new()
     with pytest.raises(NoSuchTableError, match=r"^NoSuchTableException"):
         load(topic.cluster, f"{topic.topic}.snapshots")
@@ -272,10 +272,10 @@ def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
             fields = json.loads(table.properties["strandline.fields"])
             notes["sources"] |= {str(number): name for name, numbers in fields.items() for number in numbers}
             query = f'SELECT to_json(t) FROM kafka.topics.{topic.topic} t ORDER BY "offset"'
-            of_duckdb = [json.loads(text) for [text] in duckdb(cluster.iceberg_catalog_url, query)]
-            of_pyiceberg = table.scan().to_arrow().sort_by("offset").to_pylist()
+            duckdb_rows = [json.loads(text) for [text] in duckdb(cluster.iceberg_catalog_url, query)]
+            pyiceberg_rows = table.scan().to_arrow().sort_by("offset").to_pylist()
             # pyiceberg reads a null list of structs as an empty one.
-            for found, shown in ((of_duckdb, plain), (of_pyiceberg, without_empty)):
+            for found, shown in ((duckdb_rows, plain), (pyiceberg_rows, without_empty)):
                 values = [{name: cell for name, cell in row.items() if name not in OWN_COLUMNS} for row in found]
                 read = [as_sent(shown(row), table.schema().as_struct(), notes) for row in values]
                 assert shown(read) == shown(sent), seed
@@ -288,7 +288,7 @@ def without_empty(value: Any) -> Any:
     return ([without_empty(item) for item in value] or None) if isinstance(value, list) else value
 
 
-def test_tables_of_a_released_version_are_read_and_written_on(tmp_path: Path) -> None:
+def test_tables_from_a_released_version_can_be_read_and_appended_to(tmp_path: Path) -> None:
     # A table has its location in all its lists of files, so the new one must be as long.
     old, root = b"/tmp/" + b"t" * 195, tmp_path / ("t" * (199 - len(bytes(tmp_path))))
     with tarfile.open(RELEASED / "tables.tar.gz") as archive:

@@ -28,7 +28,7 @@ def values(cluster: sl.Cluster, topic: str = "orders") -> list[bytes]:
         return [message.value for message in consumer]
 
 
-def test_a_store_that_is_lost_for_good_is_given_up_in_two_steps(tmp_path: Path) -> None:
+def test_permanently_lost_store_needs_two_manual_steps_to_abandon(tmp_path: Path) -> None:
     data, store = tmp_path / "data", tmp_path / "store"
     with sl.Cluster(data, **settings(store)) as cluster:
         cluster.create_topic("orders", config=TIERED | TABLE)
@@ -59,7 +59,7 @@ def test_a_store_that_is_lost_for_good_is_given_up_in_two_steps(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("config", [TIERED, TABLE], ids=["tiered", "table"])
-def test_nothing_is_written_to_a_volume_that_is_unmounted_meanwhile(tmp_path: Path, config: dict[str, object]) -> None:
+def test_nothing_is_written_to_a_temporarily_unmounted_volume(tmp_path: Path, config: dict[str, object]) -> None:
     store, away = tmp_path / "store", tmp_path / "away"
     with sl.Cluster(**settings(store)) as cluster:
         cluster.create_topic("orders", config=config)
@@ -74,7 +74,7 @@ def test_nothing_is_written_to_a_volume_that_is_unmounted_meanwhile(tmp_path: Pa
         assert sorted(found) == [b"before", b"meanwhile"]
 
 
-def test_a_topic_that_is_restored_from_another_store_waits_for_its_records(tmp_path: Path) -> None:
+def test_topic_restored_against_the_wrong_store_waits_for_its_records(tmp_path: Path) -> None:
     store, wrong = tmp_path / "store", tmp_path / "wrong"
     with sl.Cluster(**settings(store)) as cluster:
         cluster.create_topic("orders", config=TIERED)
@@ -89,7 +89,7 @@ def test_a_topic_that_is_restored_from_another_store_waits_for_its_records(tmp_p
         assert values(cluster) == [b"saved", b"new"]
 
 
-def test_the_folders_of_a_volume_are_no_clusters(tmp_path: Path) -> None:
+def test_lost_and_found_directory_is_not_mistaken_for_a_cluster(tmp_path: Path) -> None:
     with sl.Cluster(**settings(tmp_path)) as cluster:
         cluster.create_topic("orders", config=TIERED)
         send(cluster, "saved")
@@ -105,7 +105,7 @@ def test_the_folders_of_a_volume_are_no_clusters(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("config", [{}, {"remote.storage.enable": True}], ids=["local", "tiered"])
-def test_retention_waits_a_day_for_a_table(tmp_path: Path, config: dict[str, object]) -> None:
+def test_retention_waits_up_to_a_day_for_the_iceberg_commit(tmp_path: Path, config: dict[str, object]) -> None:
     with sl.Cluster(**settings(tmp_path)) as cluster:
         topic = cluster.create_topic("orders", config=TABLE | config | {"retention.ms": 60_000})
         send(cluster, "in the table")
@@ -122,7 +122,7 @@ def test_retention_waits_a_day_for_a_table(tmp_path: Path, config: dict[str, obj
 
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
-def test_a_start_without_a_store_removes_nothing_that_a_table_lacks(tmp_path: Path, policy: str) -> None:
+def test_broker_without_a_store_keeps_records_not_yet_in_the_table(tmp_path: Path, policy: str) -> None:
     data, store = tmp_path / "data", tmp_path / "store"
     config = {"retention.ms": 60_000, "segment.ms": 60_000, "cleanup.policy": policy, "min.cleanable.dirty.ratio": 0}
     with sl.Cluster(data, **settings(store)) as cluster:
@@ -152,7 +152,7 @@ def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
         assert table(cluster, "orders").num_rows == 2
 
 
-def test_the_log_does_not_report_a_local_copy_as_lost(tmp_path: Path) -> None:
+def test_deleting_a_local_copy_is_not_logged_as_retention_loss(tmp_path: Path) -> None:
     tiering = {"remote.log.storage.system.enable": "true", "object.store.url": str(tmp_path / "store")}
     intervals = {"remote.log.manager.task.interval.ms": "100", "log.retention.check.interval.ms": "100"}
     broker = start_strandline(tmp_path, tiering | intervals)

@@ -28,7 +28,7 @@ def corrupt(data_dir: Path, offset: int) -> Path:
     return segment
 
 
-def test_a_small_log_is_synced_by_age(tmp_path: Path) -> None:
+def test_small_log_is_fsynced_after_a_time_limit(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, clock="manual") as cluster:
         fill(cluster)
         for _ in range(3):
@@ -76,7 +76,7 @@ def test_a_lost_partition_resumes_at_its_saved_end(tmp_path: Path, keeps_directo
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_every_replica_saves_a_deletion_before_it_is_acknowledged(tmp_path: Path, brokers: int) -> None:
+def test_every_replica_persists_delete_records_before_acknowledging(tmp_path: Path, brokers: int) -> None:
     with sl.Cluster(tmp_path, brokers=brokers, clock="manual") as cluster:
         fill(cluster)
         cluster.admin().delete_records({PARTITION: 7})
@@ -122,7 +122,7 @@ def test_verify_accepts_every_kind_of_data_directory(tmp_path: Path) -> None:
     assert "metadata log" in verify(tmp_path / "unlocked").stderr
 
 
-def test_a_copy_forgets_finished_offsets_beyond_its_end() -> None:
+def test_fork_drops_done_offsets_beyond_the_log_end() -> None:
     with sl.Cluster() as cluster:
         fill(cluster)
         with cluster.consumer(group_id="billing") as consumer:

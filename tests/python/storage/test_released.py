@@ -63,7 +63,7 @@ def test_data_dirs_of_released_versions_are_read_completely(
 
 
 @pytest.mark.parametrize("version", versions_with("bucket"))
-def test_a_data_dir_in_a_bucket_of_a_released_version_is_read_completely(version: str, tmp_path: Path) -> None:
+def test_bucket_data_from_a_released_version_is_read_completely(version: str, tmp_path: Path) -> None:
     # It has the records of `one`. Its last broker was killed, so its journal has a checkpoint and changes.
     unpack(version, "bucket", tmp_path)
     url = (tmp_path / "bucket").as_uri()
@@ -97,7 +97,7 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
 
 @pytest.mark.parametrize("version", versions_with("jobs"))
 @pytest.mark.parametrize("moves", [False, True])
-def test_the_jobs_of_a_released_version_continue(version: str, moves: bool, tmp_path: Path) -> None:
+def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path: Path) -> None:
     # The release has read the first 50 orders: for a running total, for sessions, and into a mirror.
     unpack(version, "jobs", tmp_path)
     orders = []

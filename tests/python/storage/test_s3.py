@@ -123,7 +123,7 @@ def test_deltalake_gets_no_options_without_credentials(
         DeltaOptions(URL, {})
 
 
-def test_the_options_for_deltalake_leave_nothing_to_instance_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deltalake_options_never_fall_back_to_instance_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
     # This only computes options, and sends no request.
     write_profile("first")
     monkeypatch.delenv("AWS_ENDPOINT_URL")
@@ -163,7 +163,7 @@ def test_container_credentials_use_the_token_in_the_environment(
     assert set(s3.signers) == {("key-for-token", "us-east-1")}
 
 
-def test_deltalake_gets_container_credentials_from_their_source(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deltalake_fetches_container_credentials_itself(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:
     token = Path.home() / "token"
     token.write_text("first")
     monkeypatch.setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", f"{s3.url}/credentials")
@@ -196,7 +196,7 @@ def test_an_export_runs_with_the_recommended_credentials(s3: MemoryS3) -> None:
     assert pyarrow.parquet.read_table(pyarrow.BufferReader(content)).to_pylist() == [{"n": 1}]
 
 
-def test_dynamic_credentials_replace_only_rejected_ones(s3: MemoryS3) -> None:
+def test_dynamic_credentials_apply_only_after_old_ones_are_rejected(s3: MemoryS3) -> None:
     with sl.Cluster(URL, object_store_options=s3.options("first")) as cluster:
         producer = cluster.producer()
         cluster.admin().alter_configs(all_brokers=True, set={"object.store.options": s3.options("second")})
@@ -238,7 +238,7 @@ def test_startup_retries_status_503_until_the_timeout(s3: MemoryS3) -> None:
         sl.Cluster(URL, object_store_options=s3.options(), bucket_timeout_ms=100)
 
 
-def test_pending_sends_fail_with_the_error_of_the_store(s3: MemoryS3) -> None:
+def test_pending_sends_fail_with_the_object_store_error(s3: MemoryS3) -> None:
     cluster = sl.Cluster(URL, object_store_options=s3.options(), bucket_timeout_ms=500)
     producer = cluster.producer(max_block_ms="1h")
     producer.send("orders", "tea").result()

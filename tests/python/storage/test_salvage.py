@@ -77,7 +77,7 @@ def test_a_scan_can_skip_crc_checks(data_dir: Path) -> None:
     assert scanned(sl.open_log(data_dir), check_crcs=False)[1].startswith(b"00000009")
 
 
-def test_a_snapshot_rejects_damage_that_nobody_has_read(data_dir: Path, tmp_path: Path) -> None:
+def test_snapshot_detects_damage_that_no_reader_has_hit(data_dir: Path, tmp_path: Path) -> None:
     FAULTS["epoch-bit"].inject(data_dir / "ledger-0")
 
     with sl.Cluster(data_dir) as cluster, pytest.raises(sl.KafkaError, match="offsets 9 to 9 are damaged"):

@@ -49,7 +49,7 @@ def run_background_jobs(cluster: sl.Cluster) -> None:
         cluster.clock.advance("6m")
 
 
-def test_cache_eviction(tmp_path: Path) -> None:
+def test_stalled_response_survives_cache_eviction(tmp_path: Path) -> None:
     config = {
         "object.store.url": "memory://store",
         "remote.log.storage.system.enable": True,
@@ -70,7 +70,7 @@ def test_cache_eviction(tmp_path: Path) -> None:
         until("the chunk is evicted", lambda: not cached.exists())
 
 
-def test_compaction(tmp_path: Path) -> None:
+def test_stalled_response_survives_compaction(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, clock="manual") as cluster:
         topic = cluster.create_topic("users", cleanup_policy="compact", segment_bytes="1MiB")
         send(cluster, "users", b"a")
@@ -80,7 +80,7 @@ def test_compaction(tmp_path: Path) -> None:
             assert 0 not in topic.to_pyarrow()["offset"].to_pylist()
 
 
-def test_truncation(tmp_path: Path) -> None:
+def test_stalled_response_survives_truncation(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, brokers=3) as cluster:
         config = {"min.insync.replicas": 1, "unclean.leader.election.enable": True}
         cluster.create_topic("orders", 1, replication_factor=2, config=config)
@@ -104,7 +104,7 @@ def test_truncation(tmp_path: Path) -> None:
             until("the record is replaced", lambda: b"b" * SIZE in segment.read_bytes())
 
 
-def test_repair(tmp_path: Path) -> None:
+def test_stalled_response_survives_replica_repair(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path, brokers=3, log_scrub_interval_ms=1000) as cluster:
         cluster.create_topic("orders", 1, replication_factor=3)
         send(cluster, "orders", b"a")

@@ -186,7 +186,7 @@ def test_a_scan_of_a_cluster_reads_old_records_from_the_store(tmp_path: Path, cl
         sl.connect(cluster.bootstrap_servers, store={"aws_region": "x"})
 
 
-def test_a_cluster_that_lost_its_disks_gets_its_topics_back(tmp_path: Path, store: Path) -> None:
+def test_topics_are_restored_from_the_store_after_losing_all_disks(tmp_path: Path, store: Path) -> None:
     with sl.Cluster(tmp_path / "data", clock="manual", **settings(store)) as cluster:
         cluster.create_topic("flights", num_partitions=2, **TIERED)
         fill(cluster, "flights")
@@ -206,7 +206,7 @@ def test_a_cluster_that_lost_its_disks_gets_its_topics_back(tmp_path: Path, stor
         assert "2 partitions" in described
 
 
-def test_a_follower_with_an_empty_disk_begins_behind_the_store(tmp_path: Path, store: Path) -> None:
+def test_follower_with_an_empty_disk_skips_tiered_segments(tmp_path: Path, store: Path) -> None:
     interval = {"remote_log_manager_task_interval_ms": 200, "log_retention_check_interval_ms": 200}
     with sl.Cluster(tmp_path / "data", brokers=3, **settings(store), **interval) as cluster:
         cluster.create_topic("flights", replication_factor=3, **TIERED)
@@ -215,15 +215,15 @@ def test_a_follower_with_an_empty_disk_begins_behind_the_store(tmp_path: Path, s
         until("the first local segments are deleted", lambda: offsets(cluster, "flights", -4) >= 60)
         empty = next(broker for broker in cluster.brokers if broker.id != leader)
         empty.stop()
-        folder = next(Path(cluster.data_dir).glob(f"**/{empty.id}/flights-0"), None) or next(
+        directory = next(Path(cluster.data_dir).glob(f"**/{empty.id}/flights-0"), None) or next(
             path
             for path in Path(cluster.data_dir).glob("**/flights-0")
             if f"{empty.id}" in str(path.relative_to(cluster.data_dir))
         )
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
         empty.start()
         cluster.wait_in_sync("flights")
-        assert min(int(path.stem) for path in folder.glob("*.log")) >= 60
+        assert min(int(path.stem) for path in directory.glob("*.log")) >= 60
         # It can lead, although it never had the first records.
         for broker in cluster.brokers:
             if broker.id != empty.id:
@@ -235,19 +235,19 @@ def test_a_follower_with_an_empty_disk_begins_behind_the_store(tmp_path: Path, s
         assert keys(cluster, "flights") == list(range(105))
 
 
-def test_a_fork_reads_the_old_segments_of_its_original(cluster: sl.Cluster) -> None:
+def test_fork_reads_the_source_clusters_tiered_segments(cluster: sl.Cluster) -> None:
     cluster.create_topic("flights", **TIERED)
     fill(cluster, "flights")
     settle(cluster)
     with cluster.fork() as fork:
-        for number, one in enumerate((cluster, fork)):
-            fill(one, "flights", 30 + number, first=100)
-            settle(one)
+        for number, target in enumerate((cluster, fork)):
+            fill(target, "flights", 30 + number, first=100)
+            settle(target)
         assert keys(fork, "flights") == list(range(131))
     assert keys(cluster, "flights") == list(range(130))
 
 
-def test_copying_ends_first_and_then_the_store_is_emptied(cluster: sl.Cluster, store: Path) -> None:
+def test_disabling_copy_keeps_segments_and_disabling_tiering_deletes(cluster: sl.Cluster, store: Path) -> None:
     def objects() -> int:
         return sum(path.is_file() for path in store.glob("*/flights-*/0/*"))
 
@@ -266,7 +266,7 @@ def test_copying_ends_first_and_then_the_store_is_emptied(cluster: sl.Cluster, s
     assert (objects(), keys(cluster, "flights")) == (0, list(range(first_local, 140)))
 
 
-def test_a_scan_of_a_data_dir_has_the_records_on_that_disk(tmp_path: Path, store: Path) -> None:
+def test_open_log_on_a_data_directory_reads_only_local_segments(tmp_path: Path, store: Path) -> None:
     with sl.Cluster(tmp_path / "data", clock="manual", **settings(store)) as cluster:
         cluster.create_topic("flights", **TIERED)
         fill(cluster, "flights")
@@ -277,7 +277,7 @@ def test_a_scan_of_a_data_dir_has_the_records_on_that_disk(tmp_path: Path, store
     assert topic.scan().to_pyarrow()["offset"].to_pylist() == list(range(first, 100))
 
 
-def test_a_dead_letter_has_the_value_of_an_old_record(cluster: sl.Cluster) -> None:
+def test_dead_letter_copies_the_value_of_a_tiered_record(cluster: sl.Cluster) -> None:
     cluster.create_topic("flights", **TIERED)
     cluster.create_topic("dlq.flights", config={"errors.deadletterqueue.group.enable": True})
     fill(cluster, "flights")

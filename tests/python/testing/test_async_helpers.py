@@ -65,7 +65,7 @@ def test_the_helpers_work_with_each_async_plugin(
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 @pytest.mark.parametrize(("method", "argument"), [("messages", 3), ("wait_for_group", "absent")])
-def test_only_a_blocking_wait_blames_the_event_loop(
+def test_only_sync_wait_error_mentions_blocking_the_event_loop(
     orders: KafkaTopic, backend: str, method: str, argument: object
 ) -> None:
     async def main() -> None:

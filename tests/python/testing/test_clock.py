@@ -68,7 +68,7 @@ def test_closed_segments_are_synced_and_not_scanned_after_a_crash(cluster: sl.Cl
     assert "flights 0 1" in (cluster.data_dir / "recovery-point-offset-checkpoint").read_text().splitlines()
 
 
-def test_partitions_of_a_silent_member_go_to_the_others(cluster: sl.Cluster) -> None:
+def test_partitions_are_reassigned_after_a_session_timeout(cluster: sl.Cluster) -> None:
     cluster.create_topic("flights", num_partitions=2)
     settings = {"group_id": "g", "heartbeat_interval_ms": 50, "session_timeout_ms": 45_000}
     script = f"""
@@ -117,7 +117,7 @@ def test_offsets_of_an_empty_group_expire(cluster: sl.Cluster) -> None:
     assert admin.list_groups() == []
 
 
-def test_a_transaction_that_is_open_for_too_long_is_aborted(cluster: sl.Cluster) -> None:
+def test_transaction_is_aborted_after_its_timeout(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("flights")
     with cluster.producer(transactional_id="slow") as producer:
 
@@ -137,7 +137,7 @@ def test_a_transaction_that_is_open_for_too_long_is_aborted(cluster: sl.Cluster)
     assert values(topic) == ["next"]
 
 
-def test_the_log_cleaner_keeps_the_last_of_each_key(cluster: sl.Cluster) -> None:
+def test_log_cleaner_keeps_the_latest_record_per_key(cluster: sl.Cluster) -> None:
     compact = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01}
     topic = cluster.create_topic("prices", config=compact)
     send(cluster, "prices", ("UA", "1"), ("AA", "1"), ("UA", "2"))
@@ -212,7 +212,7 @@ def test_a_manual_clock_advances_only_when_the_test_advances_it(cluster: sl.Clus
 
 
 @pytest.mark.parametrize("wrong", ["soon", "-1s", -1, float("nan"), dt.timedelta(days=-1), "9999999d", 1e300])
-def test_an_impossible_duration_is_reported(cluster: sl.Cluster, wrong: object) -> None:
+def test_advance_rejects_invalid_durations(cluster: sl.Cluster, wrong: object) -> None:
     before = cluster.clock.now
     with pytest.raises(ValueError, match="duration"):
         cluster.clock.advance(wrong)
@@ -221,7 +221,7 @@ def test_an_impossible_duration_is_reported(cluster: sl.Cluster, wrong: object) 
     assert cluster.clock.now == before
 
 
-def test_only_a_manual_clock_can_be_moved() -> None:
+def test_only_a_manual_clock_can_be_advanced() -> None:
     with sl.Cluster() as cluster:
         before = cluster.clock.now
         assert before <= cluster.clock.now <= dt.datetime.now(dt.timezone.utc)
@@ -232,7 +232,7 @@ def test_only_a_manual_clock_can_be_moved() -> None:
         sl.Cluster(clock="sundial")
 
 
-def test_the_clock_of_a_closed_cluster_does_not_move(cluster: sl.Cluster) -> None:
+def test_advance_raises_after_the_cluster_is_closed(cluster: sl.Cluster) -> None:
     clock = cluster.clock
     cluster.close()
     with pytest.raises(sl.errors.ClosedError):
@@ -247,7 +247,7 @@ def test_two_hundred_years_pass_quickly(cluster: sl.Cluster) -> None:
     assert cluster.topic("still-there").record_count == 1
 
 
-def test_closing_the_cluster_ends_an_advance(cluster: sl.Cluster) -> None:
+def test_closing_the_cluster_interrupts_advance(cluster: sl.Cluster) -> None:
     moved, ended = threading.Event(), []
 
     def move() -> None:
@@ -270,7 +270,7 @@ def test_closing_the_cluster_ends_an_advance(cluster: sl.Cluster) -> None:
     assert ended
 
 
-def test_bytes_of_deleted_segments_are_counted(cluster: sl.Cluster) -> None:
+def test_held_bytes_counts_deleted_segments_still_used_by_scans(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("flights")
     kept_by = ["scan", "other"]
     for name in kept_by:
@@ -297,7 +297,7 @@ def test_bytes_of_deleted_segments_are_counted(cluster: sl.Cluster) -> None:
     assert (cluster.held_bytes, small.height) == (0, 0)
 
 
-def test_a_topic_that_is_deleted_is_held_by_its_tables(cluster: sl.Cluster) -> None:
+def test_held_bytes_counts_deleted_topic_still_used_by_a_dataframe(cluster: sl.Cluster) -> None:
     cluster.create_topic("flights")
     send(cluster, "flights", (None, "a value that is longer than a view holds by itself"))
     size = cluster.topic("flights").size
@@ -312,7 +312,7 @@ def test_a_topic_that_is_deleted_is_held_by_its_tables(cluster: sl.Cluster) -> N
         _ = cluster.held_bytes
 
 
-def test_a_topics_policy_survives_a_changed_limit_of_its_broker(tmp_path: Path) -> None:
+def test_cleanup_policy_survives_a_conflicting_broker_default(tmp_path: Path) -> None:
     old = 1_600_000_000_000  # older than what the broker keeps by default
     with sl.Cluster(tmp_path) as cluster:
         cluster.create_topic("accounts", cleanup_policy="compact", min_compaction_lag_ms=172_800_000)

@@ -43,7 +43,7 @@ def serve(folder: Path, *arguments: object) -> subprocess.Popen[str]:
     return subprocess.Popen(command, cwd=folder, env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
-def test_a_command_gets_a_broker_that_answers_as_kafka_and_keeps_no_data(tmp_path: Path) -> None:
+def test_serve_runs_command_against_a_temporary_kafka_like_broker(tmp_path: Path) -> None:
     port = free_port()
     registry = f"--override=schema.registry.listener=http://127.0.0.1:{port}"
     out, err = serve(tmp_path, registry, "--", sys.executable, "-c", CLIENT).communicate()
@@ -64,7 +64,7 @@ def test_librdkafka_reports_a_topic_that_is_being_created_as_unknown() -> None:
         until("librdkafka reports an unknown topic", is_unknown)
 
 
-def test_a_command_keeps_the_data_dir_and_the_configs_that_are_given(tmp_path: Path) -> None:
+def test_serve_with_command_honors_data_dir_and_overrides(tmp_path: Path) -> None:
     options = ["--data-dir", "data", "--override", "auto.create.topics.wait=true", "--", sys.executable, "-c", CLIENT]
     assert [serve(tmp_path, *options).communicate()[0] for _ in range(2)] == ["None 0 None\n", "None 1 None\n"]
 
@@ -72,7 +72,7 @@ def test_a_command_keeps_the_data_dir_and_the_configs_that_are_given(tmp_path: P
 @pytest.mark.parametrize(
     ("command", "code"), [(["sh", "-c", "exit 7"], 7), (["sh", "-c", "kill -9 $$"], 137), (["no-such-program"], 127)]
 )
-def test_the_exit_code_is_the_commands(tmp_path: Path, command: list[str], code: int) -> None:
+def test_serve_returns_the_commands_exit_code(tmp_path: Path, command: list[str], code: int) -> None:
     served = serve(tmp_path, "--", *command)
     served.communicate()
     assert (served.returncode, list(tmp_path.iterdir())) == (code, [])
@@ -89,7 +89,7 @@ def test_a_signal_reaches_the_command_while_the_broker_still_runs(tmp_path: Path
 
 
 @pytest.mark.parametrize("workers", [0, 2])
-def test_one_broker_listens_from_the_first_conftest_on(pytester: pytest.Pytester, workers: int) -> None:
+def test_strandline_listen_starts_a_shared_broker_before_conftest(pytester: pytest.Pytester, workers: int) -> None:
     address = f"127.0.0.1:{free_port()}"
     pytester.makeini(f"[pytest]\nstrandline_listen = {address}\nstrandline_config = num.partitions=3")
     pytester.makeconftest(
@@ -130,7 +130,7 @@ def test_one_broker_listens_from_the_first_conftest_on(pytester: pytest.Pytester
     assert "value='shown'" in ran.stdout.str()
 
 
-def test_the_fixtures_use_the_broker_of_serve_if_it_has_their_port(tmp_path: Path) -> None:
+def test_fixtures_reuse_a_served_broker_on_the_configured_port(tmp_path: Path) -> None:
     port = free_port()
     options = f"[tool:pytest]\nstrandline_listen = localhost:{port}\nstrandline_config = num.partitions=3\n"
     (tmp_path / "setup.cfg").write_text(options)
@@ -152,7 +152,7 @@ def test_an_address_in_use_is_a_usage_error(pytester: pytest.Pytester, cluster: 
     assert (ran.ret, "cannot start a broker at" in ran.stderr.str()) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
-def test_a_projects_own_fixtures_leave_the_second_names_alone(pytester: pytest.Pytester) -> None:
+def test_strandline_fixture_aliases_ignore_overridden_kafka_fixtures(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         test_own="""
         import pytest
@@ -188,7 +188,7 @@ def test_the_plugin_works_with_pytest_6(tmp_path: Path) -> None:
     assert ("pytest-6.2" in ran.stdout, "2 passed" in ran.stdout) == (True, True), ran.stdout + ran.stderr
 
 
-def test_a_wait_ends_under_a_frozen_clock(pytester: pytest.Pytester) -> None:
+def test_messages_times_out_under_freezegun(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import freezegun, pytest
@@ -202,7 +202,7 @@ def test_a_wait_ends_under_a_frozen_clock(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess(timeout=120).assert_outcomes(passed=1)
 
 
-def test_a_container_takes_the_variables_of_the_image() -> None:
+def test_container_accepts_docker_image_environment_variables() -> None:
     container = KafkaContainer("confluentinc/cp-kafka:7.6.0").with_kraft().with_env("KAFKA_NUM_PARTITIONS", 4)
     container.with_env("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://kafka:9092").with_env("KAFKA_CREATE_TOPICS", "a:2:1")
     container.with_bind_ports(9093, port := free_port())
@@ -217,7 +217,7 @@ def test_a_container_takes_the_variables_of_the_image() -> None:
 
 
 @pytest.mark.parametrize("kind", [KafkaContainer, RedpandaContainer])
-def test_a_container_has_the_calls_that_need_no_docker(kind: type[KafkaContainer]) -> None:
+def test_container_supports_testcontainers_methods_without_docker(kind: type[KafkaContainer]) -> None:
     cluster_id = "c3RyYW5kbGluZS10ZXN0cw"
     container = kind(env={"KAFKA_NUM_PARTITIONS": 3}).with_envs(KAFKA_CREATE_TOPICS="a:2:1").with_cluster_id(cluster_id)
     container.with_exposed_ports(9093).with_kwargs(mem_limit="1g").with_tmpfs_mount("/data").maybe_emulate_amd64()
@@ -258,14 +258,14 @@ def test_each_protocol_has_a_listener_and_each_user_a_certificate(brokers: int) 
             cluster.client_config(protocol="PLAINTEXT")
 
 
-def test_a_cluster_with_certificates_on_its_main_listener_serves_its_own_clients() -> None:
+def test_builtin_clients_work_when_client_certificates_are_required() -> None:
     with sl.Cluster(tls=True, client_certificates=True, schema_registry=True) as cluster:
         with cluster.producer() as producer:
             producer.send_table("orders", [{"item": "tea"}], value_format="avro")
         assert cluster.topic("orders").to_pyarrow(value_format="schema")["item"].to_pylist() == ["tea"]
 
 
-def test_a_library_that_is_too_old_is_named(
+def test_outdated_library_is_reported_with_the_required_version(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("pyarrow.__version__", "17.0.0")

@@ -33,7 +33,7 @@ def copies(run: Run, change=lambda order: order) -> None:
             consumer.commit(message)
 
 
-def test_a_schedule_repeats_one_story() -> None:
+def test_explicit_schedule_reproduces_the_same_failure() -> None:
     report = explore(copies, expect="exactly_once", schedule="hold:OffsetCommit:orders[0]@1", repeats=2, **PATIENT)
     assert str(report).splitlines()[:5] == [
         "the record b'order 0' with key b'0' in invoices is done more than once "
@@ -47,7 +47,7 @@ def test_a_schedule_repeats_one_story() -> None:
         report.check()
 
 
-def test_a_correct_program_passes_and_the_report_says_what_was_not_tried() -> None:
+def test_correct_program_passes_and_report_lists_untried_faults() -> None:
     report = explore(copies, max_runs=8, **PATIENT)
     report.check()
     assert len({result.schedule.partition(":")[0] for result in report.results}) == 8
@@ -67,7 +67,7 @@ def gives_up(run: Run) -> None:
         consumer.commit()
 
 
-def test_a_pair_of_faults_finds_what_no_single_one_does() -> None:
+def test_fault_pair_finds_a_loss_that_no_single_fault_finds() -> None:
     report = explore(gives_up, faults=2, kinds=["hold"], repeats=1, **PATIENT)
     [finding] = report.findings
     assert (finding.result.verdict, finding.result.schedule.count("hold:")) == ("lost", 2)
@@ -108,7 +108,7 @@ def loses_once_and_then_breaks(run: Run, mark: Path) -> None:
             consumer.commit(message)
 
 
-def test_a_loss_counts_if_its_repeat_fails_in_another_way(tmp_path: Path) -> None:
+def test_loss_is_reported_even_if_the_repeat_fails_differently(tmp_path: Path) -> None:
     program = partial(loses_once_and_then_breaks, mark=tmp_path / "mark")
     [finding] = explore(program, kinds=["refuse"], max_runs=1, repeats=1, **PATIENT).findings
     assert (finding.result.verdict, finding.failed) == ("lost", 1)
@@ -127,7 +127,7 @@ def has_an_outbox(run: Run) -> None:
             threading.Event().wait(0.01)
 
 
-def test_a_program_that_fails_while_it_is_stopped_is_started_again() -> None:
+def test_program_that_fails_while_being_stopped_is_restarted() -> None:
     schedule = f"raise:test_explore.py:{has_an_outbox.__code__.co_firstlineno + 6}#1"
     [result] = explore(has_an_outbox, outcome=shop.saved, schedule=schedule, repeats=1, **PATIENT).results
     assert result.verdict == "clean"
@@ -141,7 +141,7 @@ def commits_nothing(run: Run) -> None:
 
 
 @pytest.mark.long
-def test_a_program_that_commits_nothing_needs_done() -> None:
+def test_program_that_never_commits_requires_done_callback() -> None:
     options = {"seed": shop.three_orders, "outcome": shop.saved, "kinds": ["kill"], "max_runs": 2}
     with pytest.raises(ExplorationError, match="pass done="):
         explore(commits_nothing, timeout=3, **options)
@@ -162,7 +162,7 @@ def test_a_program_that_commits_nothing_needs_done() -> None:
         (["true"], {"outcome": lambda run: [1], "schedule": "hold:Produce#1"}, "does not reach the crash points"),
     ],
 )
-def test_a_program_that_cannot_be_judged_is_refused(program: object, options: dict, problem: str) -> None:
+def test_program_that_cannot_be_evaluated_is_rejected(program: object, options: dict, problem: str) -> None:
     with pytest.raises(ExplorationError, match=problem):
         explore(program, **{"timeout": 60, **options})
 
@@ -170,12 +170,12 @@ def test_a_program_that_cannot_be_judged_is_refused(program: object, options: di
 @pytest.mark.parametrize(
     "options", [{"expect": "once"}, {"faults": 3}, {"kinds": "kill"}, {"workers": 0}, {"trace": ["no such folder"]}]
 )
-def test_a_wrong_argument_is_named(options: dict) -> None:
+def test_explore_names_the_invalid_argument(options: dict) -> None:
     with pytest.raises(ValueError, match=f"{next(iter(options))} is"):
         explore(copies, **options)
 
 
-def test_children_end_with_a_test_that_is_killed(tmp_path: Path) -> None:
+def test_child_processes_exit_when_the_test_is_killed(tmp_path: Path) -> None:
     # The shell and its child keep the pipe open for as long as they live.
     os.mkfifo(tmp_path / "pipe")
     reader = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
@@ -212,7 +212,9 @@ def test_a_replay_rewinds_the_groups_and_shows_what_differs(tmp_path: Path) -> N
 
 @pytest.mark.long
 @pytest.mark.parametrize("arguments", [["--import-mode=importlib"], ["-n", "2"]], ids=["importlib", "xdist"])
-def test_the_examples_of_the_page_do_what_it_says(pytester: pytest.Pytester, arguments: list[str]) -> None:
+def test_crash_testing_guide_examples_match_their_documented_output(
+    pytester: pytest.Pytester, arguments: list[str]
+) -> None:
     pytester.makepyfile(test_billing="\n\n".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)))
     result = pytester.runpytest_subprocess(*arguments)
     result.assert_outcomes(passed=1, failed=1)

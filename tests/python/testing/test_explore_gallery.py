@@ -104,7 +104,7 @@ def check_cleared(report: Report) -> None:
         ("running_total", "hold"),
     ],
 )
-def test_a_fault_shows_a_mistake_and_clears_its_twin(name: str, kind: str) -> None:
+def test_fault_exposes_the_bug_and_passes_the_fixed_version(name: str, kind: str) -> None:
     check_found(name, explored(name, False, kinds=[kind], repeats=1, timeout=60))
     check_cleared(explored(name, True, kinds=[kind], max_runs=4, timeout=60))
 
@@ -136,7 +136,7 @@ OWN = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", OWN)
-def test_our_own_loops_keep_their_guarantees(name: str) -> None:
+def test_builtin_processing_loops_keep_their_guarantees(name: str) -> None:
     program, options = OWN[name]
     report = explore(program, **{"seed": shop.three_orders, **options})
     print(report)

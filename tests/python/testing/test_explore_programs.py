@@ -67,7 +67,7 @@ def on_uvloop(run: Run, save) -> None:
         (auto_commits, at_once, "saves", "clean"),
     ],
 )
-def test_a_task_stalls_before_its_work_if_it_can_be_suspended(program, save, line: str, verdict: str) -> None:
+def test_async_stall_loses_work_only_if_the_task_can_be_suspended(program, save, line: str, verdict: str) -> None:
     [result] = explore(partial(program, save=save), schedule=at("stall", line), **OPTIONS).results
     assert (result.verdict, result.lost) == (verdict, ["order 0"] if verdict == "lost" else [])
 
@@ -88,7 +88,7 @@ def locks(run: Run, for_life: bool) -> None:
 
 
 @pytest.mark.parametrize("for_life", [False, True])
-def test_a_lock_of_the_zombie_does_not_make_a_program_stuck(for_life: bool) -> None:
+def test_lock_held_by_zombie_is_not_reported_as_stuck(for_life: bool) -> None:
     options = {**OPTIONS, "outcome": shop.bills, "expect": "exactly_once", "schedule": at("zombie", "holds the lock")}
     [result] = explore(partial(locks, for_life=for_life), **options).results
     assert result.verdict == "clean", result
@@ -103,7 +103,7 @@ def commits_first(run: Run) -> None:
             shop.save(run, message.value)
 
 
-def test_an_outcome_that_raises_after_a_fault_has_the_story() -> None:
+def test_error_from_outcome_callback_includes_the_fault_story() -> None:
     options = {**OPTIONS, "outcome": lambda run: [(run.folder / "order 0").read_text()]}
     with pytest.raises(ExplorationError, match=r'(?s)"kill-after:Offset.*FileNotFoundError.*starts again at offset 1'):
         explore(commits_first, schedule="kill-after:OffsetCommit:orders[0]@1", **options)
@@ -115,7 +115,7 @@ def starts_a_daemon(run: Run, pids: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
-def test_a_process_in_its_own_session_ends_with_the_program(tmp_path: Path) -> None:
+def test_daemonized_child_process_is_killed_with_the_program(tmp_path: Path) -> None:
     program = partial(starts_a_daemon, pids=tmp_path / "pids")
     explore(program, schedule="hold:OffsetCommit:orders[0]@1", **OPTIONS)
     pids = (tmp_path / "pids").read_text().split()
@@ -166,7 +166,7 @@ def short_job_of_our_client(run: Run, interval: int) -> None:
 
 
 @pytest.mark.parametrize(("job", "line"), [(short_job, "is short"), (short_job_of_our_client, "is short too")])
-def test_a_long_interval_of_auto_commit_hides_no_loss(job, line: str) -> None:
+def test_long_auto_commit_interval_does_not_hide_a_loss(job, line: str) -> None:
     report = explore(partial(job, interval=600_000), schedule=at("stall", line), **OPTIONS)
     assert "order 0" in report.results[0].lost, report
 
@@ -179,7 +179,7 @@ def batches(run: Run) -> None:
     consumer.close()
 
 
-def test_a_batch_has_a_point_although_its_line_runs_after_idle_polls() -> None:
+def test_batch_line_is_a_crash_point_despite_running_on_idle_polls() -> None:
     [finding] = explore(batches, kinds=["stall"], **OPTIONS).findings
     assert (finding.result.verdict, finding.result.schedule[-2:]) == ("lost", "@1")
 
@@ -204,13 +204,13 @@ def reads_refunds_late(run: Run, pause: float) -> None:
 
 
 @pytest.mark.long
-def test_a_late_input_is_awaited_with_done() -> None:
+def test_done_callback_makes_explorer_wait_for_late_input() -> None:
     options = {**OPTIONS, "seed": with_refunds, "schedule": "kill-after:OffsetCommit:refunds[0]@1"}
     report = explore(partial(reads_refunds_late, pause=1.5), done=lambda run: len(shop.saved(run)) == 4, **options)
     assert (report.results[0].verdict, report.warnings) == ("clean", [])
 
 
-def test_a_doubtful_pass_warns(kafka_explore) -> None:
+def test_inconclusive_pass_warns(kafka_explore) -> None:
     options = {"seed": with_refunds, "outcome": lambda run: set(shop.saved(run)), "expect": "at_most_once"}
     with pytest.warns(UserWarning, match="may have missed a bug") as caught:
         kafka_explore(partial(reads_refunds_late, pause=1000), kinds=["lose"], max_runs=1, **options)
@@ -246,7 +246,7 @@ def skips_duplicates(run: Run, has_new_group: bool) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_new_group", [True, False])
-def test_offsets_that_stay_behind_do_not_make_a_program_stuck(has_new_group: bool) -> None:
+def test_lagging_committed_offsets_are_not_reported_as_stuck(has_new_group: bool) -> None:
     options = {**OPTIONS, "timeout": 4, "schedule": "hold:OffsetCommit:orders[0]@3"}
     [result] = explore(partial(skips_duplicates, has_new_group=has_new_group), **options).results
     assert result.verdict == "clean", result
@@ -258,7 +258,7 @@ def breaks_the_tracer(run: Run) -> None:
     skips_duplicates(run, True)
 
 
-def test_an_error_of_the_explorer_is_no_finding() -> None:
+def test_internal_explorer_error_is_not_reported_as_a_finding() -> None:
     with pytest.raises(ExplorationError, match=r"(?s)internal error in the explorer.*TypeError"):
         explore(breaks_the_tracer, schedule="hold:OffsetCommit:orders[0]@1", **OPTIONS)
 
@@ -274,7 +274,7 @@ def ignores_the_flush(run: Run) -> None:
     consumer.close()
 
 
-def test_a_commit_after_a_flush_that_has_timed_out_is_found() -> None:
+def test_commit_after_timed_out_flush_is_reported_as_a_loss() -> None:
     report = explore(ignores_the_flush, **{**OPTIONS, "outcome": None, "schedule": "hold:Produce#1"})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
 
@@ -286,7 +286,7 @@ def writes_states(run: Run, states: list[str]) -> None:
             producer.send("states", state, key="k", partition=0).result()
 
 
-def test_an_old_record_in_another_partition_hides_no_changed_order() -> None:
+def test_replay_detects_reordering_despite_old_record_elsewhere() -> None:
     versions = (partial(writes_states, states=states) for states in (["open", "paid"], ["paid", "open"]))
     with sl.Cluster() as cluster, cluster.producer() as producer:
         shop.three_orders(cluster)
@@ -310,7 +310,7 @@ def hangs_or_loses(run: Run) -> None:
 
 
 @pytest.mark.long
-def test_a_loss_does_not_wait_for_a_run_that_is_stuck() -> None:
+def test_loss_is_reported_without_waiting_for_stuck_runs() -> None:
     # An exploration that waited for this timeout would outlast the timeout of the test.
     report = explore(hangs_or_loses, **{**OPTIONS, "kinds": ["kill"], "workers": 4, "timeout": 3600})
     assert [finding.result.verdict for finding in report.findings] == ["lost"], report
@@ -321,9 +321,7 @@ def saves_outside(run: Run, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("resets", [False, True])
-def test_work_of_an_earlier_run_gets_a_warning_and_the_test_s_functions_get_its_thread(
-    tmp_path: Path, resets: bool
-) -> None:
+def test_leftover_work_warns_and_callbacks_run_on_the_test_thread(tmp_path: Path, resets: bool) -> None:
     # A connection of SQLite refuses another thread.
     with closing(sqlite3.connect(":memory:")) as db:
 
@@ -353,7 +351,7 @@ def flushes_late(run: Run) -> None:
 
 
 @pytest.mark.long
-def test_short_timers_do_not_cut_off_work_that_waits_in_a_buffer() -> None:
+def test_shortened_timers_do_not_cut_off_buffered_work() -> None:
     report = explore(flushes_late, schedule=at("kill", "is late"), **OPTIONS)
     assert len(report.results[0].lost) == 3, report
 
@@ -370,7 +368,7 @@ def by_customer(run: Run, order: list[int]) -> None:
 @pytest.mark.parametrize(
     ("key", "partitions", "differences"), [(None, (0, 1), 0), (None, (0, 0), 2), ("ada", (0, 0, 1), 2)]
 )
-def test_a_replay_compares_only_an_order_that_the_input_gives(
+def test_replay_compares_order_only_where_the_input_defines_it(
     key: str | None, partitions: tuple[int, ...], differences: int
 ) -> None:
     with sl.Cluster() as cluster, cluster.producer() as producer:
@@ -390,7 +388,7 @@ def saves_under_a_lock(run: Run) -> None:
     consumer.close()
 
 
-def test_an_exception_never_skips_the_end_of_a_with_block() -> None:
+def test_injected_exception_never_skips_a_with_block_exit() -> None:
     entered = at("raise", "is entered and left")
     assert explore(saves_under_a_lock, schedule=entered, **OPTIONS).results[0].verdict == "clean"
     with pytest.raises(ExplorationError, match="does not reach"):

@@ -24,7 +24,7 @@ def row(number: int, api: str, **values: object) -> Request:
     return whole._replace(**values)
 
 
-def test_a_schedule_is_read_from_its_name() -> None:
+def test_schedule_round_trips_through_its_string_form() -> None:
     text = "lose:Produce#2 + stall:app/billing.py:23#1 + kill-after:OffsetCommit:eu.orders[3]@7"
     schedule = parse(text)
     points = [Nth("Produce", 2), Line("app/billing.py", 23, 1), Commit("OffsetCommit", "eu.orders", 3, 7)]
@@ -36,12 +36,12 @@ def test_a_schedule_is_read_from_its_name() -> None:
 @pytest.mark.parametrize(
     "text", ["", "crash:a.py:1#1", "kill:Produce#1", "hold:a.py:1#1", "hold:Fetch#1", "kill:a:1#0", "refuse:EndTxn#1"]
 )
-def test_a_wrong_schedule_is_refused(text: str) -> None:
+def test_invalid_schedule_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="the schedule contains"):
         parse(text)
 
 
-def test_idle_lines_and_requests_of_only_some_runs_are_no_points() -> None:
+def test_idle_lines_and_nondeterministic_requests_are_not_crash_points() -> None:
     def run(polls: int, *requests: Nth) -> list[Line | Nth]:
         idle = [Line("/a/app.py", 1, number + 1) for number in range(polls)]
         busy = [Line("/b/app.py", 9, number + 1) for number in range(search.MOST_HITS)]
@@ -64,7 +64,7 @@ def test_all_faults_of_the_first_record_come_before_the_second() -> None:
     assert [str(fault) for fault in search.singles(points, ["raise"], {("a", 2)})] == ["raise:a:2#1"]
 
 
-def test_first_faults_take_turns_in_pairs() -> None:
+def test_fault_pairs_round_robin_over_first_faults() -> None:
     one, other = (Fault("kill", Line("a", 1, 1)),), (Fault("kill", Line("a", 2, 1)),)
     pairs = search.pairs([(one, [Line("a", 3, 1), Line("a", 4, 1)]), (other, [Line("a", 5, 1)])], ["kill"])
     assert [(first.point.line, second.point.line) for first, second in pairs] == [(1, 3), (2, 5), (1, 4)]
@@ -89,7 +89,7 @@ def test_outcomes_are_multisets_of_any_plain_values() -> None:
         ("exactly_once", "a is lost; b and c are done more than once"),
     ],
 )
-def test_only_what_breaks_the_guarantee_is_reported(expect: judge.Expectation, summary: str) -> None:
+def test_only_violations_of_the_expected_guarantee_are_reported(expect: judge.Expectation, summary: str) -> None:
     assert judge.sentence(expect, ["a", "b", "c"], ["a"], ["b", "c", "c"]) == summary
     assert judge.breaks(expect, ["a"], []) == (expect != "at_most_once")
     assert judge.breaks(expect, [], ["b"]) == (expect != "at_least_once")
@@ -104,15 +104,15 @@ def test_stuck_is_not_lost_and_an_unreached_point_is_not_clean() -> None:
 @pytest.mark.parametrize(
     ("work", "verdict"), [([1], "lost"), ([1, 1], "lost"), ([1, 3], "changed"), ([1, 2, 3], "doubled")]
 )
-def test_an_item_in_place_of_another_is_a_change(work: list[object], verdict: str) -> None:
+def test_verdict_distinguishes_changed_from_lost_and_duplicated(work: list[object], verdict: str) -> None:
     assert judge.verdict_of([1, 2], work, is_stuck=False, is_reached=True) == verdict
 
 
-def test_lines_that_never_ran_are_named_in_ranges() -> None:
+def test_unreached_lines_are_reported_as_ranges() -> None:
     assert search.unreached({("/a/b.py", line) for line in (3, 4, 5, 9)}) == ["b.py:3-5", "b.py:9"]
 
 
-def test_idle_fetches_and_repeated_commits_are_no_progress() -> None:
+def test_idle_fetches_and_repeated_commits_do_not_count_as_progress() -> None:
     traffic = Traffic()
     assert traffic.add([row(0, "Fetch", records=3, partition=1), row(1, "OffsetCommit", group_id="g", offset=1)])
     waiting = row(4, "Fetch", done=False)
@@ -126,7 +126,7 @@ def test_idle_fetches_and_repeated_commits_are_no_progress() -> None:
     assert traffic.points(-1, 9) == [Commit("OffsetCommit", "orders", 0, 1), Nth("Produce", 1)]
 
 
-def test_a_story_goes_from_the_last_poll_to_the_restart() -> None:
+def test_story_covers_the_last_poll_through_the_kill() -> None:
     commits = [row(number, "OffsetCommit", offset=offset) for number, offset in [(1, 1), (4, 2), (5, 2), (8, 3)]]
     steps = [Step(0, "poll", "first"), Step(2, "poll", "second"), Step(3, "fault", "slow"), Step(6, "end", "killed")]
     assert story([*steps, *of_requests(commits, [(3, 6)], True)]) == [
@@ -145,7 +145,7 @@ def test_nan_equals_nan_in_an_outcome() -> None:
     assert len(judge.without(work(), [0.0, {"tip": None}, "nan"])) == 5
 
 
-def test_an_optional_parameter_gets_the_run_only_if_it_names_it() -> None:
+def test_optional_parameter_receives_run_only_if_named_or_annotated() -> None:
     def annotated(context: Run | None = None) -> None: ...
 
     class Command:
@@ -165,14 +165,14 @@ def test_a_write_or_a_join_is_in_flight_unless_it_is_held() -> None:
 
 
 @pytest.mark.parametrize("topics", [["invoice"], ["invoices", "refund"], ["orders"], []])
-def test_topics_that_cannot_differ_are_refused(topics: list[str]) -> None:
+def test_replay_rejects_topics_that_cannot_differ(topics: list[str]) -> None:
     written, existing = {"invoices"}, {"orders", "invoices", "refunds"}
     with pytest.raises(ValueError, match="the versions write to invoices"):
         comparison.chosen(topics, written, existing)
     assert comparison.chosen(["invoices", "refunds"], written, existing) == ["invoices", "refunds"]
 
 
-def test_only_records_without_an_order_are_paired() -> None:
+def test_only_unordered_records_are_paired_by_content() -> None:
     def records(*partitions: bytes) -> list[sl.Message]:
         return [
             sl.Message("t", partition, offset, value=b'{"id": %d, "at": {"ms": %d}}' % (number, partition))
@@ -187,12 +187,12 @@ def test_only_records_without_an_order_are_paired() -> None:
     assert comparison.pairs(records(b"b", b"a"), records(b"ab"), []) == {0: 1}
 
 
-def test_the_name_of_a_file_may_have_a_plus() -> None:
+def test_schedule_file_name_can_contain_a_plus() -> None:
     schedule = (Fault("kill", Line("a6 + b.py", 3, 1)), Fault("stall", Line("c + kill:d.py", 4, 2, True)))
     assert parse(name_of(schedule)) == schedule
 
 
-def test_the_items_of_a_table_are_its_rows() -> None:
+def test_items_of_a_table_outcome_are_its_rows() -> None:
     for table in (pd.DataFrame, pl.DataFrame, pa.table):
         assert len(judge.without(*(judge.items_of(table({"id": ids})) for ids in ([1, 2, 3], [3])))) == 2
     for column in (pd.Series, pl.Series, pa.array, np.array, iter):
@@ -202,19 +202,19 @@ def test_the_items_of_a_table_are_its_rows() -> None:
 
 
 @pytest.mark.parametrize("work", [None, 3, "ab", b"ab", bytearray(b"ab"), {"a": 1}, np.array("ab"), np.int64(3)])
-def test_an_outcome_without_items_is_refused(work: object) -> None:
+def test_non_collection_outcome_is_rejected(work: object) -> None:
     with pytest.raises(TypeError, match="it must return a list"):
         judge.items_of(work)
 
 
-def test_a_callback_that_would_never_be_awaited_is_refused() -> None:
+def test_async_done_callback_is_rejected() -> None:
     async def done(run: Run) -> None: ...
 
     with pytest.raises(TypeError, match="done is a coroutine function"):
         explore(["true"], done=done)
 
 
-def test_a_line_of_idle_polls_is_a_point_while_it_has_a_record() -> None:
+def test_polling_line_is_a_crash_point_only_while_handling_a_record() -> None:
     runs = [[Line("/a.py", 1, idle), Line("/a.py", 1, 1, True), Line("/a.py", 2, 1)] for idle in (4, 5)]
     points = search.common(runs)
     assert (list(map(str, points.points)), points.varying) == (["a.py:1@1", "a.py:2#1"], [])
@@ -223,7 +223,7 @@ def test_a_line_of_idle_polls_is_a_point_while_it_has_a_record() -> None:
     assert search.common(runs[:1], idle={("/a.py", 1)}).points == points.points
 
 
-def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
+def test_new_group_replaces_only_a_group_that_is_no_longer_used() -> None:
     traffic, usual = Traffic(), frozenset({Input("fixed", "orders", 0, False)})
     traffic.add([row(1, "OffsetFetch", group_id="first"), row(3, "OffsetFetch", group_id="second")])
     assert {known.group_id for known in traffic.current_inputs(usual, 2, True)} == {"fixed", "second"}
@@ -232,7 +232,7 @@ def test_a_new_group_replaces_only_one_that_is_no_longer_used() -> None:
     assert {known.group_id for known in traffic.current_inputs(usual, 2, False)} == {"fixed", "second"}
 
 
-def test_the_requests_in_the_millisecond_of_the_first_fetch_keep_their_order() -> None:
+def test_requests_in_same_millisecond_as_first_fetch_keep_order() -> None:
     traffic = Traffic()
     traffic.add([row(number, api, time=1000) for number, api in enumerate(["Produce", "Fetch", "Produce"])])
     assert traffic.points(-1, 9) == [Nth("Produce", 2)]

@@ -25,7 +25,7 @@ def values(cluster: sl.Cluster) -> list[bytes | None]:
         return [message.value for message in consumer]
 
 
-def test_a_held_request_is_executed_at_the_end_of_its_fault_and_is_not_overtaken(isolation: str) -> None:
+def test_held_request_runs_when_fault_ends_and_is_not_overtaken(isolation: str) -> None:
     with sl.Cluster(isolation=isolation) as cluster:
         topic, [broker] = cluster.create_topic("t"), cluster.brokers
         producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers, "batch.num.messages": 1})
@@ -45,7 +45,7 @@ def test_a_held_request_is_executed_at_the_end_of_its_fault_and_is_not_overtaken
         assert values(cluster) == [b"a", b"b", b"c"]
 
 
-def test_a_delayed_request_takes_that_long(cluster: sl.Cluster) -> None:
+def test_delayed_request_waits_for_the_given_duration(cluster: sl.Cluster) -> None:
     with cluster.producer(client_id="slow") as slow, cluster.producer() as other:
         fault = cluster.brokers[0].delay_requests("Produce", 0.2, times=1, client_id="slow")
         other.send("t", "a").result()
@@ -55,7 +55,7 @@ def test_a_delayed_request_takes_that_long(cluster: sl.Cluster) -> None:
         assert time.monotonic() - began >= 0.2
 
 
-def test_a_held_response_follows_its_work(cluster: sl.Cluster) -> None:
+def test_held_response_does_not_delay_the_write(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         fault = cluster.brokers[0].hold_responses("Produce", times=1, topic="t", partition=1)
         producer.send("t", "a", partition=0).result()
@@ -67,7 +67,7 @@ def test_a_held_response_follows_its_work(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize(("idempotence", "written"), [(False, 2), (True, 1)])
-def test_a_lost_response_doubles_a_record_without_idempotence(
+def test_lost_response_duplicates_a_record_without_idempotence(
     cluster: sl.Cluster, idempotence: bool, written: int
 ) -> None:
     cluster.brokers[0].lose_responses("Produce", times=1)
@@ -134,7 +134,7 @@ def test_requests_are_listed_with_their_partitions_offsets_and_errors(cluster: s
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_the_session_of_one_member_ends(cluster: sl.Cluster, protocol: str) -> None:
+def test_end_session_removes_the_member(cluster: sl.Cluster, protocol: str) -> None:
     with cluster.producer() as producer:
         producer.send("t", "a")
     with cluster.consumer("t", group_id="g", group_protocol=protocol, auto_offset_reset="earliest") as consumer:
@@ -150,7 +150,7 @@ def test_the_session_of_one_member_ends(cluster: sl.Cluster, protocol: str) -> N
         cluster.heal()
 
 
-def test_the_job_of_an_ended_session_goes_to_another_member() -> None:
+def test_end_session_redelivers_queue_job_to_another_member() -> None:
     with sl.Cluster(brokers=3) as cluster:
         with cluster.producer() as producer:
             producer.send("t", "a")
@@ -170,7 +170,7 @@ def test_the_job_of_an_ended_session_goes_to_another_member() -> None:
 
 
 @pytest.mark.parametrize("release", ["2.1", "2.8", "3.9", "4.1"])
-def test_clients_work_with_the_versions_of_an_older_release(cluster: sl.Cluster, release: str) -> None:
+def test_clients_work_with_api_versions_of_an_older_kafka_release(cluster: sl.Cluster, release: str) -> None:
     [broker] = cluster.brokers
     broker.advertise_versions(release)
     known = BROKER_API_VERSIONS[tuple(map(int, release.split(".")))]
@@ -188,7 +188,7 @@ def test_clients_work_with_the_versions_of_an_older_release(cluster: sl.Cluster,
     assert [row.version for row in broker.requests() if row.api == "Produce"] == [known[0][1], 13]
 
 
-def test_wrong_arguments_are_refused(cluster: sl.Cluster) -> None:
+def test_interception_methods_reject_invalid_arguments(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     with pytest.raises(ValueError, match=r"it must be one of 2\.1, 2\.2"):
         broker.advertise_versions("0.8")

@@ -87,7 +87,7 @@ def test_a_seed_that_fails_does_not_fail_the_next_test(pytester: pytest.Pytester
     pytester.runpytest().assert_outcomes(passed=1, errors=1)
 
 
-def test_members_and_transactions_end_with_their_test_but_not_those_of_a_fixture(pytester: pytest.Pytester) -> None:
+def test_members_and_transactions_are_cleaned_up_unless_fixture_owned(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("""
         import pytest
 

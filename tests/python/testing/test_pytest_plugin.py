@@ -16,7 +16,9 @@ from strandline.types import Acl
 from support import ROOT
 
 
-def test_our_own_clients(kafka_topic: KafkaTopic, kafka_producer: sl.Producer, kafka_consumer: sl.Consumer) -> None:
+def test_fixtures_work_with_strandline_clients(
+    kafka_topic: KafkaTopic, kafka_producer: sl.Producer, kafka_consumer: sl.Consumer
+) -> None:
     kafka_producer.send(kafka_topic, key="UA", value="119.00").result()
     assert [(message.key, message.value) for message in kafka_consumer] == [(b"UA", b"119.00")]
     assert kafka_topic.topic.scan(value_format="utf8").to_pyarrow()["value"].to_pylist() == ["119.00"]
@@ -90,7 +92,7 @@ def test_a_topic_is_named_after_its_test(kafka_topic: KafkaTopic, kafka_topic_fa
 
 
 @pytest.mark.parametrize("carrier", ["UA/1", "ä" * 300])
-def test_a_parameter_makes_no_name_that_kafka_refuses(kafka_topic: KafkaTopic, carrier: str) -> None:
+def test_parameters_never_produce_an_invalid_topic_name(kafka_topic: KafkaTopic, carrier: str) -> None:
     assert re.fullmatch(r"[\w-]{1,249}", kafka_topic, re.ASCII), carrier
 
 
@@ -111,7 +113,7 @@ def test_topics_are_deleted_after_their_test(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess().assert_outcomes(passed=3)
 
 
-def test_faults_of_a_test_do_not_reach_the_next(pytester: pytest.Pytester) -> None:
+def test_faults_do_not_leak_into_the_next_test(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -145,7 +147,7 @@ def test_faults_of_a_test_do_not_reach_the_next(pytester: pytest.Pytester) -> No
     result.stdout.fnmatch_lines(["*no broker is running*"])
 
 
-def test_options_are_those_of_pyproject(pytester: pytest.Pytester) -> None:
+def test_options_are_read_from_pyproject(pytester: pytest.Pytester) -> None:
     pytester.makepyprojecttoml(
         """
         [tool.pytest.ini_options]
@@ -188,7 +190,7 @@ def test_a_wrong_option_is_reported(pytester: pytest.Pytester, option: str, sent
     result.stdout.fnmatch_lines(f"*{sentence}*")
 
 
-def test_the_marker_asks_for_another_cluster_and_topic(pytester: pytest.Pytester) -> None:
+def test_marker_configures_the_cluster_and_topic(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -230,7 +232,7 @@ def test_the_marker_asks_for_another_cluster_and_topic(pytester: pytest.Pytester
     result.stdout.fnmatch_lines("*::test_class PASSED*")
 
 
-def test_the_marker_gives_a_test_a_clock_of_its_own(pytester: pytest.Pytester) -> None:
+def test_marker_gives_each_test_its_own_manual_clock(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import datetime as dt
@@ -258,7 +260,7 @@ def test_the_marker_gives_a_test_a_clock_of_its_own(pytester: pytest.Pytester) -
 
 
 @pytest.mark.kafka(tls=True, users={"app": "secret", "guest": "secret"}, acls=[Acl("User:app", "WRITE", "TOPIC", "*")])
-def test_the_marker_protects_a_cluster(kafka_cluster: sl.Cluster, kafka_topic: KafkaTopic) -> None:
+def test_marker_enables_tls_users_and_acls(kafka_cluster: sl.Cluster, kafka_topic: KafkaTopic) -> None:
     for user, may_write in (("app", True), ("guest", False)):
         producer = Producer({**kafka_cluster.client_config(user, style="librdkafka"), "message.timeout.ms": 20_000})
         written: list[bool] = []
@@ -311,7 +313,7 @@ def test_a_wrong_marker_is_reported(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines("*pytest.mark.kafka does not accept nodes=: valid arguments are fresh=True, *")
 
 
-def test_the_marker_also_holds_for_a_fixture_that_is_looked_up(pytester: pytest.Pytester) -> None:
+def test_marker_applies_to_fixtures_from_getfixturevalue(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import pytest
@@ -377,7 +379,7 @@ def test_the_report_of_a_failed_test_shows_its_topics(pytester: pytest.Pytester)
     assert "offset 9 " not in text
 
 
-def test_a_report_also_describes_a_closed_cluster(pytester: pytest.Pytester) -> None:
+def test_failure_report_handles_a_closed_cluster(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         def test_it(kafka_cluster, kafka_topic):
@@ -389,7 +391,7 @@ def test_a_report_also_describes_a_closed_cluster(pytester: pytest.Pytester) -> 
     result.stdout.fnmatch_lines("*could not be listed: *closed*")
 
 
-def test_workers_have_clusters_of_their_own(pytester: pytest.Pytester) -> None:
+def test_each_xdist_worker_has_its_own_cluster(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import os
@@ -412,7 +414,7 @@ def test_workers_have_clusters_of_their_own(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*Kafka topics of this test*", "test_it-5: 1 record in 1 partition"])
 
 
-def test_a_run_without_fixtures_loads_nothing(pytester: pytest.Pytester) -> None:
+def test_strandline_is_not_imported_unless_a_fixture_is_used(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         """
         import sys
@@ -466,15 +468,15 @@ class TestOutage:
 
     @pytest.mark.usefixtures("_down")
     @pytest.mark.parametrize("_turn", [1, 2])
-    def test_a_fixture_of_a_class_keeps_a_broker_down(self, kafka_cluster: sl.Cluster, _turn: int) -> None:
+    def test_class_scoped_fixture_keeps_the_broker_down(self, kafka_cluster: sl.Cluster, _turn: int) -> None:
         assert not kafka_cluster.brokers[0].is_running
 
 
-def test_the_broker_runs_after_that_class(kafka_cluster: sl.Cluster) -> None:
+def test_broker_is_restarted_after_a_class_scoped_outage(kafka_cluster: sl.Cluster) -> None:
     assert kafka_cluster.brokers[0].is_running
 
 
-def test_messages_are_waited_for(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_messages_waits_for_records_or_times_out(cluster: sl.Cluster, topic: sl.Topic) -> None:
     waited = KafkaTopic(topic.name, cluster)
     with cluster.producer(linger_ms=100) as producer:
         producer.send(waited, "first")
@@ -484,7 +486,7 @@ def test_messages_are_waited_for(cluster: sl.Cluster, topic: sl.Topic) -> None:
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-def test_waiting_for_messages_ends_if_no_broker_runs(fault: str) -> None:
+def test_messages_times_out_if_no_broker_is_running(fault: str) -> None:
     with sl.Cluster() as cluster:
         cluster.create_topic("t")
         getattr(cluster.brokers[0], fault)()

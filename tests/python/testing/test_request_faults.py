@@ -48,7 +48,7 @@ def test_an_error_that_is_not_retriable_is_raised(cluster: sl.Cluster) -> None:
             fault.wait()
 
 
-def test_a_consumer_continues_after_refused_fetches(cluster: sl.Cluster) -> None:
+def test_consumer_continues_after_failed_fetches(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     with cluster.producer() as producer:
         producer.send("t", "0").result()
@@ -61,7 +61,7 @@ def test_a_consumer_continues_after_refused_fetches(cluster: sl.Cluster) -> None
         fault.wait()
 
 
-def test_a_group_joins_and_commits_after_refused_requests(cluster: sl.Cluster) -> None:
+def test_group_joins_and_commits_after_failed_requests(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     with cluster.producer() as producer:
         producer.send("t", "0").result()
@@ -75,7 +75,7 @@ def test_a_group_joins_and_commits_after_refused_requests(cluster: sl.Cluster) -
     assert cluster.admin().committed_offsets("g")[sl.TopicPartition("t", 0)].offset == 1
 
 
-def test_one_topic_is_refused_and_the_others_are_served(cluster: sl.Cluster) -> None:
+def test_fault_can_target_a_single_topic(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     cluster.create_topic("flights")
     fault = broker.fail_requests("Produce", error="MESSAGE_TOO_LARGE", times=1, topic="flights")
@@ -105,7 +105,7 @@ def test_one_topic_is_refused_and_the_others_are_served(cluster: sl.Cluster) -> 
         fault.wait()
 
 
-def test_commits_and_admin_requests_may_be_refused_for_one_topic(cluster: sl.Cluster) -> None:
+def test_commit_and_admin_faults_can_target_a_single_topic(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     cluster.create_topic("flights")
     with cluster.producer() as producer:
@@ -128,7 +128,7 @@ def test_commits_and_admin_requests_may_be_refused_for_one_topic(cluster: sl.Clu
     cluster.admin().delete_topics(["t", "flights"])
 
 
-def test_one_client_is_refused(cluster: sl.Cluster) -> None:
+def test_fault_can_target_a_single_client(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     fault = broker.fail_requests("Produce", error="MESSAGE_TOO_LARGE", client_id="loader")
     assert repr(fault).endswith("refuses Produce by client 'loader' with MESSAGE_TOO_LARGE>")
@@ -140,7 +140,7 @@ def test_one_client_is_refused(cluster: sl.Cluster) -> None:
         assert loader.send("t", "1").result().offset == 1
 
 
-def test_a_forwarded_request_can_be_refused() -> None:
+def test_fault_applies_to_requests_forwarded_to_the_controller() -> None:
     # Any of the brokers may receive the request.
     with sl.Cluster(brokers=3) as cluster:
         faults = [broker.fail_requests("CreateTopics", error="POLICY_VIOLATION") for broker in cluster.brokers]
@@ -152,7 +152,7 @@ def test_a_forwarded_request_can_be_refused() -> None:
         cluster.create_topic("t")
 
 
-def test_a_fault_ends_with_its_broker(cluster: sl.Cluster) -> None:
+def test_fault_is_cleared_when_its_broker_stops(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     fault = broker.fail_requests("Produce", error=7, times=1)
     broker.kill()
@@ -167,7 +167,7 @@ def test_a_fault_ends_with_its_broker(cluster: sl.Cluster) -> None:
         producer.send("t", "0").result()
 
 
-def test_invalid_arguments_are_refused(cluster: sl.Cluster) -> None:
+def test_fail_requests_rejects_invalid_arguments(cluster: sl.Cluster) -> None:
     [broker] = cluster.brokers
     with pytest.raises(ValueError, match=r"api is .Prduce.: it must be one of Produce, Fetch"):
         broker.fail_requests("Prduce", error="REQUEST_TIMED_OUT")

@@ -51,7 +51,7 @@ def orders(cluster: sl.Cluster) -> None:
     put(cluster, "orders", ORDERS)
 
 
-def test_each_type_comes_back_as_the_query_gave_it(cluster: sl.Cluster) -> None:
+def test_every_duckdb_type_round_trips_through_a_view(cluster: sl.Cluster) -> None:
     columns = [f'{constant} AS "column {number}"' for number, constant in enumerate(CONSTANTS)]
     query = f"SELECT {', '.join(columns)}, 1 AS key, 2 AS value, 3 AS timestamp"
     assert cluster.view("v", query).run(until="latest").written == 1
@@ -67,7 +67,7 @@ def test_each_type_comes_back_as_the_query_gave_it(cluster: sl.Cluster) -> None:
 
 @pytest.mark.usefixtures("orders")
 @pytest.mark.parametrize("value_format", ["json", "json-schema", "avro", "protobuf"])
-def test_a_start_writes_only_what_differs_from_the_topic(cluster: sl.Cluster, value_format: Any) -> None:
+def test_restart_writes_only_rows_that_differ_from_the_topic(cluster: sl.Cluster, value_format: Any) -> None:
     def run(query: str, key: str = "customer") -> int:
         written = cluster.view("v", query, key=key, value_format=value_format).run(until="latest").written
         assert rows(cluster, "FROM views.v") == rows(cluster, query)
@@ -104,13 +104,13 @@ def test_a_start_writes_only_what_differs_from_the_topic(cluster: sl.Cluster, va
         ),
     ],
 )
-def test_a_wrong_view_says_why_and_writes_nothing(cluster: sl.Cluster, query: str, options: Any, sentence: str) -> None:
+def test_invalid_view_raises_and_writes_nothing(cluster: sl.Cluster, query: str, options: Any, sentence: str) -> None:
     with pytest.raises(sl.JobError, match=sentence):
         cluster.view("v", query, **options).run(until="latest")
     assert "v" not in cluster.topics() or cluster.topic("v").record_count == 0
 
 
-def test_wrong_arguments_are_refused_at_once(cluster: sl.Cluster) -> None:
+def test_invalid_arguments_are_rejected_at_construction(cluster: sl.Cluster) -> None:
     with pytest.raises(ValueError, match="each column of by must be in key"):
         cluster.view("v", TOTALS, key="total", by="customer")
     with pytest.raises(TypeError, match="keys is 'customer': a keyword must be a table, or one of key"):
@@ -119,7 +119,7 @@ def test_wrong_arguments_are_refused_at_once(cluster: sl.Cluster) -> None:
         cluster.view("a b", TOTALS)
 
 
-def test_a_wrong_by_that_shows_only_later_stops_the_view_with_the_right_rows(cluster: sl.Cluster) -> None:
+def test_incorrect_by_detected_later_corrects_rows_and_stops_view(cluster: sl.Cluster) -> None:
     put(cluster, "orders", {1: ORDERS[1]})
     query = "SELECT customer, amount, sum(amount) OVER () AS of_all FROM orders"
     live = cluster.view("v", query, key="customer", by="customer").start()
@@ -129,9 +129,13 @@ def test_a_wrong_by_that_shows_only_later_stops_the_view_with_the_right_rows(clu
     assert rows(cluster, "FROM views.v") == rows(cluster, query)
 
 
-def test_a_by_that_names_unrelated_columns_of_a_join_suggests_an_alias(cluster: sl.Cluster) -> None:
-    put(cluster, "customers", {it: {"id": it} for it in range(4)})
-    put(cluster, "orders", {it: {"id": it, "customer_id": it % 4, "amount": 1} for it in range(100, 140)})
+def test_by_matching_unrelated_join_columns_suggests_an_alias(cluster: sl.Cluster) -> None:
+    put(cluster, "customers", {number: {"id": number} for number in range(4)})
+    put(
+        cluster,
+        "orders",
+        {number: {"id": number, "customer_id": number % 4, "amount": 1} for number in range(100, 140)},
+    )
     join = "sum(amount) AS total FROM latest.customers c JOIN latest.orders o ON o.customer_id = c.id GROUP BY 1"
     with pytest.raises(sl.JobError, match="give the result's column an alias") as refusal:
         cluster.view("v", f"SELECT c.id, {join}", key="id", by="id").run(until="latest")
@@ -142,14 +146,14 @@ def test_a_by_that_names_unrelated_columns_of_a_join_suggests_an_alias(cluster: 
     assert rows(cluster, "FROM views.v") == rows(cluster, query)
 
 
-def test_a_compacted_topic_must_be_read_by_key(cluster: sl.Cluster) -> None:
+def test_compacted_topic_must_be_read_through_latest(cluster: sl.Cluster) -> None:
     cluster.create_topic("orders", cleanup_policy="compact")
     with pytest.raises(sl.JobError, match=r"topic orders is compacted, .* read it as latest\.orders"):
         cluster.view("v", "SELECT count(*) AS n FROM orders").run(until="latest")
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_view_deletes_no_records_of_others(cluster: sl.Cluster) -> None:
+def test_view_never_overwrites_topics_it_does_not_own(cluster: sl.Cluster) -> None:
     cluster.create_topic("customers", cleanup_policy="compact")
     put(cluster, "customers", {"a": {"name": "Ada"}})
     with pytest.raises(sl.JobError, match="topic customers has records that no view has written"):
@@ -165,25 +169,25 @@ def test_a_view_deletes_no_records_of_others(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_record_that_sql_refuses_stops_the_view_with_the_same_message(cluster: sl.Cluster) -> None:
+def test_invalid_record_stops_view_with_the_same_error_as_sql(cluster: sl.Cluster) -> None:
     live = cluster.view("v", TOTALS, key="customer").start()
     put(cluster, "orders", {4: "hello"})
-    with pytest.raises(Exception, match="is read as text") as of_sql:
+    with pytest.raises(Exception, match="is read as text") as sql_error:
         cluster.sql(TOTALS)
-    with pytest.raises(sl.JobError) as of_view:
+    with pytest.raises(sl.JobError) as view_error:
         live.wait(60)
-    assert str(of_sql.value).splitlines()[0] in str(of_view.value)
-    assert "is read as text" in str(of_view.value)
+    assert str(sql_error.value).splitlines()[0] in str(view_error.value)
+    assert "is read as text" in str(view_error.value)
 
 
-def test_a_view_warns_of_times_that_it_compares_as_text(cluster: sl.Cluster) -> None:
+def test_view_warns_when_comparing_timestamps_as_strings(cluster: sl.Cluster) -> None:
     put(cluster, "clicks", {1: {"day": "2026-03-02T00:00:00"}})
     with pytest.warns(UserWarning, match="parse_dates=True"):
         cluster.view("v", "SELECT count(*) AS n FROM clicks WHERE day = '2026-03-02'").run(until="latest")
 
 
 @pytest.mark.usefixtures("orders")
-def test_every_runs_the_query_without_new_records(cluster: sl.Cluster) -> None:
+def test_every_option_refreshes_the_view_without_new_records(cluster: sl.Cluster) -> None:
     query = "SELECT customer, epoch_us(now()) AS at FROM orders"
     with stepped(cluster.view("quiet", query, key="customer")) as view:
         view.step()
@@ -193,7 +197,7 @@ def test_every_runs_the_query_without_new_records(cluster: sl.Cluster) -> None:
         until("it has run several times", lambda: live.status().written > 20)
 
 
-def test_a_step_rests_as_long_as_its_query_and_a_check_takes_a_tenth() -> None:
+def test_pace_pauses_for_the_query_time_and_limits_checks_to_a_tenth() -> None:
     pace = Pace(None)
     pace.note_micro_batch(10.0, 10.01, 0.005)
     assert math.isclose(pace.rest(10.01), 0.005)
@@ -222,7 +226,7 @@ def test_a_notebook_shows_the_current_rows(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.usefixtures("orders")
-def test_a_data_dir_has_the_views_of_its_cluster(tmp_path: Path) -> None:
+def test_open_log_can_query_views_in_a_data_directory(tmp_path: Path) -> None:
     with sl.Cluster(tmp_path) as cluster:
         put(cluster, "orders", ORDERS)
         cluster.view("v", TOTALS, key="customer").run(until="latest")
@@ -234,7 +238,7 @@ def test_a_data_dir_has_the_views_of_its_cluster(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("orders")
-def test_the_command_runs_a_view_after_the_view_that_it_reads(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_run_command_orders_upstream_views_first(cluster: sl.Cluster, tmp_path: Path) -> None:
     lines = [
         f"import strandline as sl; client = sl.connect({cluster.bootstrap_servers!r})",
         "top = client.view('top', 'SELECT max(total) AS total FROM views.totals')",

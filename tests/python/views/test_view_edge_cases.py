@@ -22,7 +22,7 @@ def order(customer: str | None, amount: Any) -> dict[str, Any]:
 
 
 @with_and_without_by
-def test_moves_and_deletions_write_only_their_groups(cluster: sl.Cluster, by: str | None) -> None:
+def test_updates_and_deletes_write_only_the_affected_groups(cluster: sl.Cluster, by: str | None) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("a", 9), 3: order("b", 1), 4: order("c", 2)})
     with stepped(cluster.view("v", TOTALS, key="customer", by=by)) as view:
         assert len(view.checked_step()) == 3
@@ -37,7 +37,7 @@ def test_moves_and_deletions_write_only_their_groups(cluster: sl.Cluster, by: st
 
 
 @with_and_without_by
-def test_a_row_that_having_never_let_through_gets_no_tombstone(cluster: sl.Cluster, by: str | None) -> None:
+def test_row_always_filtered_by_having_gets_no_tombstone(cluster: sl.Cluster, by: str | None) -> None:
     put(cluster, "orders", {1: order("a", 50), 2: order("b", 1)})
     with stepped(cluster.view("v", f"{TOTALS} HAVING total > 10", key="customer", by=by)) as view:
         view.checked_step()
@@ -46,7 +46,7 @@ def test_a_row_that_having_never_let_through_gets_no_tombstone(cluster: sl.Clust
 
 
 @with_and_without_by
-def test_null_is_a_key_and_nan_is_a_value(cluster: sl.Cluster, by: str | None) -> None:
+def test_null_key_works_and_unchanged_nan_is_not_rewritten(cluster: sl.Cluster, by: str | None) -> None:
     put(cluster, "orders", {1: order(None, 5), 2: order("a", 1)})
     query = "SELECT customer, sum(amount) * 'nan'::DOUBLE AS ratio, count(*) AS n FROM latest.orders GROUP BY ALL"
     with stepped(cluster.view("v", query, key="customer", by=by)) as view:
@@ -61,7 +61,7 @@ def test_null_is_a_key_and_nan_is_a_value(cluster: sl.Cluster, by: str | None) -
 
 
 @with_and_without_by
-def test_both_sides_of_an_outer_join_give_only_the_final_rows(cluster: sl.Cluster, by: str | None) -> None:
+def test_outer_join_emits_no_intermediate_rows(cluster: sl.Cluster, by: str | None) -> None:
     put(cluster, "orders", {1: order("a", 5)})
     put(cluster, "customers", {"b": {"customer": "b", "region": "north"}})
     query = "SELECT customer, region, amount FROM latest.orders FULL JOIN latest.customers USING (customer)"
@@ -72,7 +72,7 @@ def test_both_sides_of_an_outer_join_give_only_the_final_rows(cluster: sl.Cluste
         assert view.checked_step() == [({"customer": "c"}, {"customer": "c", "region": "south", "amount": 7})]
 
 
-def test_a_change_of_an_input_without_the_by_column_runs_the_whole_query(cluster: sl.Cluster) -> None:
+def test_change_to_input_without_by_column_triggers_a_full_refresh(cluster: sl.Cluster) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("b", 1)})
     put(cluster, "rates", {"eur": {"rate": 2}})
     query = "SELECT customer, sum(amount * rate) AS total FROM latest.orders, latest.rates GROUP BY ALL"
@@ -96,7 +96,7 @@ def test_transfers_never_change_the_sum_of_all_balances(cluster: sl.Cluster) -> 
     assert set(cluster.topic("total").to_pyarrow(value_format="json")["total"].to_pylist()) == {0}
 
 
-def test_a_late_record_corrects_its_hour(cluster: sl.Cluster) -> None:
+def test_late_record_updates_its_time_bucket(cluster: sl.Cluster) -> None:
     put(cluster, "clicks", {1: {"seen": "2026-01-01T10:05:00"}, 2: {"seen": "2026-01-01T11:30:00"}})
     query = "SELECT time_bucket(INTERVAL 1 HOUR, seen) AS hour, count(*) AS n FROM clicks GROUP BY ALL"
     with stepped(cluster.view("v", query, key="hour", parse_dates=True)) as view:
@@ -121,9 +121,7 @@ def test_a_view_waits_for_a_missing_topic_and_for_its_first_record(cluster: sl.C
     [order("a", 0.5), order("a", "many"), {**order("a", 1), "tip": 2}, order(7, 1), {**order("a", 1), "note": [1]}],  # type: ignore[arg-type]
 )
 @pytest.mark.parametrize("table", ["orders", "latest.orders"])
-def test_a_value_that_does_not_fit_its_column_loads_the_input_again(
-    cluster: sl.Cluster, table: str, later: Any
-) -> None:
+def test_value_that_mismatches_its_column_type_reloads_the_input(cluster: sl.Cluster, table: str, later: Any) -> None:
     put(cluster, "orders", {1: {**order("a", 5), "note": None}})
     with stepped(cluster.view("v", f"SELECT * EXCLUDE (headers, timestamp) FROM {table}", key="key")) as view:
         view.checked_step()
@@ -131,7 +129,7 @@ def test_a_value_that_does_not_fit_its_column_loads_the_input_again(
         view.checked_step()
 
 
-def test_first_keys_after_records_without_one_are_text(cluster: sl.Cluster) -> None:
+def test_first_key_after_keyless_records_is_read_as_text(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("orders", order("a", 5))
     with stepped(cluster.view("v", "SELECT key, count(*) AS n FROM orders GROUP BY ALL", key="key")) as view:
@@ -140,7 +138,7 @@ def test_first_keys_after_records_without_one_are_text(cluster: sl.Cluster) -> N
         view.checked_step()
 
 
-def test_a_field_that_the_sample_lacks_is_found(cluster: sl.Cluster) -> None:
+def test_field_missing_from_the_sample_is_found(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for number in range(6000):
             producer.send("orders", {"n": number, **({"tip": 1} if number == 1500 else {})})
@@ -148,7 +146,7 @@ def test_a_field_that_the_sample_lacks_is_found(cluster: sl.Cluster) -> None:
     assert rows(cluster, "FROM views.v") == [(1,)]
 
 
-def test_a_key_in_several_partitions_follows_the_rule_of_latest(cluster: sl.Cluster) -> None:
+def test_key_in_several_partitions_resolves_like_latest(cluster: sl.Cluster) -> None:
     cluster.create_topic("orders", num_partitions=2)
     now = int(time.time() * 1000)
     put(cluster, "orders", {1: order("a", 1)}, partition=0, timestamp=now - 50)
@@ -162,7 +160,9 @@ def test_a_key_in_several_partitions_follows_the_rule_of_latest(cluster: sl.Clus
 
 @pytest.mark.filterwarnings("ignore:retention or DeleteRecords has deleted")
 @pytest.mark.parametrize("table", ["orders", "latest.orders"])
-def test_rows_before_the_log_start_leave(cluster: sl.Cluster, table: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_rows_before_the_log_start_offset_are_removed(
+    cluster: sl.Cluster, table: str, caplog: pytest.LogCaptureFixture
+) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("b", 1), 3: order("b", 2)})
     query = f"SELECT customer, sum(amount) AS total FROM {table} GROUP BY ALL"
     with stepped(cluster.view("v", query, key="customer", by="customer")) as view:
@@ -174,7 +174,7 @@ def test_rows_before_the_log_start_leave(cluster: sl.Cluster, table: str, caplog
         assert "sl.state" in caplog.text
 
 
-def test_rows_older_than_the_start_leave_at_the_next_step() -> None:
+def test_rows_older_than_relative_start_expire_at_the_next_refresh() -> None:
     with sl.Cluster(clock="manual") as cluster:
         query = "SELECT count(*) AS n FROM orders"
         now = dt.datetime.now(dt.timezone.utc)
@@ -211,7 +211,7 @@ def test_a_tombstone_that_compaction_has_removed_is_not_missed() -> None:
             assert ({"customer": "b"}, None) in view.checked_step()
 
 
-def test_an_input_or_the_result_may_be_created_again_during_a_run(cluster: sl.Cluster) -> None:
+def test_input_and_output_topics_can_be_recreated_during_a_run(cluster: sl.Cluster) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("b", 1)})
     with cluster.view("v", TOTALS, key="customer", by="customer").start() as live:
         cluster.topic("orders").delete()
@@ -223,7 +223,7 @@ def test_an_input_or_the_result_may_be_created_again_during_a_run(cluster: sl.Cl
     assert rows(cluster, "FROM views.v") == [("b", 2, 1), ("c", 5, 5)]
 
 
-def test_keywords_give_a_frame_and_a_scan_whose_end_is_ignored(cluster: sl.Cluster) -> None:
+def test_keyword_tables_accept_dataframes_and_scans_that_keep_growing(cluster: sl.Cluster) -> None:
     put(cluster, "orders", {0: order("old", 1), 1: order("a", 5)})
     schema = {"customer": pa.string(), "amount": pa.decimal128(6, 2)}
     tables = {
@@ -249,7 +249,7 @@ def test_a_pivot_gets_a_column_for_a_new_value(cluster: sl.Cluster) -> None:
         assert len(view.checked_step()) == 1
 
 
-def test_untouched_sums_of_floats_are_not_written_again(cluster: sl.Cluster) -> None:
+def test_unchanged_float_sums_are_not_rewritten(cluster: sl.Cluster) -> None:
     amounts = pa.array([1 / (number + 3) for number in range(140_000)])
     with cluster.producer() as producer:
         producer.send_table(
@@ -282,7 +282,9 @@ def test_lag_covers_every_scan_of_a_topic(cluster: sl.Cluster, partitions: list[
     assert cluster.jobs()[0]["lag"] == lag
 
 
-def test_a_record_is_lag_until_every_input_has_read_it(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_record_counts_as_lag_until_every_input_has_read_it(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     put(cluster, "orders", {1: order("ada", 1)})
     with stepped(cluster.view("v", "SELECT count(*) AS n FROM orders a, latest.orders b")) as view:
         # A record arrives after the first input has been polled.

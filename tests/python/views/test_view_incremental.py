@@ -42,7 +42,7 @@ def order(customer: int | None, amount: int, day: int = 1, code: str = "1") -> d
         (f"SELECT max(COLUMNS('amount|code')), customer AS k {ORDERS} GROUP BY ALL", None),
     ],
 )
-def test_the_mode_of_queries_near_the_rule(
+def test_refresh_mode_is_correct_for_borderline_queries(
     cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, query: str, obstacle: str | None
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -68,7 +68,7 @@ def test_groups_can_depend_on_parameters(cluster: sl.Cluster) -> None:
     assert view.view.status().mode == "incremental"
 
 
-def test_a_failed_check_corrects_the_result_and_switches_to_full_refreshes(
+def test_failed_check_corrects_result_and_switches_to_full_refresh(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(_grouping, "obstacle", lambda *_: None)
@@ -86,7 +86,7 @@ def test_a_failed_check_corrects_the_result_and_switches_to_full_refreshes(
         view.checked_step()
 
 
-def test_a_key_shared_by_two_groups_is_rejected_with_the_group_by_columns(cluster: sl.Cluster) -> None:
+def test_duplicate_key_error_suggests_the_group_by_columns(cluster: sl.Cluster) -> None:
     put(cluster, "orders", {1: order(1, 5)})
     with stepped(cluster.view("v", f"SELECT customer, code, count(*) {ORDERS} GROUP BY ALL", key="customer")) as view:
         view.step()
@@ -108,11 +108,11 @@ def send_orders(cluster: sl.Cluster, chance: random.Random, count: int, keys: in
         producer.send_table("orders", pa.table(columns), key="id", tombstones="deleted")
 
 
-def test_a_refresh_gathers_only_changed_groups_unless_they_cover_much_of_the_input(
+def test_refresh_reads_only_changed_groups_unless_many_changed(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chance = random.Random(1)
-    send_orders(cluster, chance, 14_000, 14_000)
+    rng = random.Random(1)
+    send_orders(cluster, rng, 14_000, 14_000)
     taken = []
     take = _row_store.RowStore.take
 
@@ -122,14 +122,14 @@ def test_a_refresh_gathers_only_changed_groups_unless_they_cover_much_of_the_inp
 
     with stepped(cluster.view("v", TOTALS, key="customer")) as view:
         view.step()
-        send_orders(cluster, chance, 3, 14_000)
+        send_orders(cluster, rng, 3, 14_000)
         with monkeypatch.context() as patch:
             patch.setattr(view.steps, "check", lambda: None)
             patch.setattr(_row_store.RowStore, "take", counting)
             patch.setattr(_storage.InputRows, "sync", lambda _: pytest.fail("the full table was updated"))
             view.step()
         assert 0 < sum(taken) < 100
-        send_orders(cluster, chance, 7_000, 14_000)
+        send_orders(cluster, rng, 7_000, 14_000)
         view.checked_step()
         assert (view.status.incremental_refreshes, view.status.full_refreshes) == (1, 2)
 
@@ -148,12 +148,12 @@ def test_storage_stays_bounded_and_correct_through_spills_and_compactions(
     monkeypatch.setattr(Database, "spill", counting)
     monkeypatch.setattr(_row_store, "_CHUNK_BYTES", 40_000)
     monkeypatch.setattr(_storage, "_RESIDENT_CHUNKS", 0)
-    chance = random.Random(2)
+    rng = random.Random(2)
     cluster.create_topic("orders", num_partitions=2)
     query = TOTALS if mode == "incremental" else f"FROM ({TOTALS})"
     with stepped(cluster.view("v", query, key="customer")) as view:
         for _ in range(12):
-            send_orders(cluster, chance, 1_500, 2_000)
+            send_orders(cluster, rng, 1_500, 2_000)
             view.step()
         assert rows(cluster, "FROM views.v") == rows(cluster, query)
         view.steps.check()

@@ -75,7 +75,7 @@ def change(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(len(QUERIES) * TIMES))
-def test_random_changes_with_aborts_and_crashes(
+def test_view_matches_sql_under_random_changes_aborts_and_crashes(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     chance = random.Random(seed)
@@ -236,7 +236,7 @@ LOOSER = {
 }
 
 
-def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, tmp_path: Path) -> None:
+def test_tpch_views_match_sql_under_inserts_and_deletes(cluster: sl.Cluster, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(Path(sys.prefix) / ".duckdb")}
     printed = subprocess.run(
         [sys.executable, "-c", TPCH], cwd=tmp_path, env=environment, stdout=subprocess.PIPE, check=True
@@ -250,7 +250,7 @@ def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, t
         with cluster.producer() as producer:
             for name, table in tables.items():
                 is_small = table.num_rows <= 25
-                numbers = [it for it in range(table.num_rows) if is_small or chance.random() < share]
+                numbers = [row_number for row_number in range(table.num_rows) if is_small or chance.random() < share]
                 deleted = [not is_small and chance.random() < deleted_share for _ in numbers]
                 part = table.take(numbers).append_column("row", pa.array(map(str, numbers)))
                 producer.send_table(
@@ -265,7 +265,9 @@ def test_the_22_queries_of_tpch_under_inserts_and_deletes(cluster: sl.Cluster, t
         }
 
     def rounded(relation: Any) -> list[Any]:
-        return sorted([f"{it:.9g}" if isinstance(it, float) else repr(it) for it in row] for row in relation.fetchall())
+        return sorted(
+            [f"{cell:.9g}" if isinstance(cell, float) else repr(cell) for cell in row] for row in relation.fetchall()
+        )
 
     send(0.9, 0)
     changed = set()

@@ -72,7 +72,7 @@ def test_warnings_about_the_query_are_logged_once(
     assert caplog.text.count(warning) == count
 
 
-def test_a_column_that_becomes_text_is_reported_and_the_advice_works(
+def test_column_changing_to_text_warns_and_suggested_fix_works(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     query = "SELECT max(amount) AS top FROM sales"
@@ -115,7 +115,7 @@ def test_a_record_that_breaks_the_query_is_explained(cluster: sl.Cluster, value:
             view.step()
 
 
-def test_a_join_explains_its_schema_and_its_full_refreshes(cluster: sl.Cluster) -> None:
+def test_join_reports_schema_errors_and_full_refresh_reasons(cluster: sl.Cluster) -> None:
     put(cluster, "shops", {"east": {"shop": "east", "city": "Oslo"}})
     rest = "city, sum(amount) FROM sales JOIN shops USING (shop) GROUP BY ALL"
     with pytest.raises(sl.JobError, match="schema= applies to every topic"):
@@ -138,7 +138,7 @@ def test_errors_null_tolerates_malformed_records(cluster: sl.Cluster, value_form
     assert cluster.topic("v").scan(value_format="auto").value_format == ("json" if value_format == "json" else "schema")
 
 
-def test_read_options_apply_and_tables_can_have_their_names(cluster: sl.Cluster) -> None:
+def test_read_options_apply_and_tables_can_be_named_like_options(cluster: sl.Cluster) -> None:
     cluster.create_topic("split", num_partitions=2)
     for partition in (0, 1):
         put(cluster, "split", {partition: {"n": partition + 5}}, partition=partition)
@@ -148,7 +148,7 @@ def test_read_options_apply_and_tables_can_have_their_names(cluster: sl.Cluster)
     assert rows(cluster, "FROM views.v") == [(b"1", 12)]
 
 
-def test_the_plain_name_of_a_view_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_querying_a_view_without_the_views_prefix_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
     cluster.view("v", TOTALS, key="shop").run(until="latest")
     put(cluster, "sales-state", {1: "open"})
     cluster.sql("FROM views.v, latest.v AS last, sales, changes", changes=cluster.topic("v"))

@@ -25,7 +25,9 @@ def values(cluster: sl.Cluster, topic: sl.Topic) -> list[bytes | None]:
 
 
 @pytest.mark.parametrize("kind", ["run", "async run"])
-def test_jobs_that_their_handler_gives_up_are_dead_letters(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_rejected_and_repeatedly_released_jobs_are_dead_lettered(
+    cluster: sl.Cluster, topic: sl.Topic, kind: str
+) -> None:
     fill(cluster, topic, 2)
     dead = f"{topic.name}.dead"
     # The first is rejected once, and the second released four times.
@@ -36,7 +38,7 @@ def test_jobs_that_their_handler_gives_up_are_dead_letters(cluster: sl.Cluster, 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_large_dead_letter_is_cut_and_sent_back_whole(
+def test_large_dead_letter_is_truncated_but_redriven_in_full(
     cluster: sl.Cluster, topic: sl.Topic, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     dead = cluster.create_topic(f"{topic.name}.dead", max_message_bytes=2000).name
@@ -74,7 +76,7 @@ queue.run(handle, workers=4, dead_letter=sys.argv[2] + ".dead", progress=lambda 
 """
 
 
-def test_a_job_that_kills_its_worker_takes_no_other_with_it(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_job_that_crashes_its_worker_does_not_dead_letter_other_jobs(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 6)
     done: list[int] = []
     codes = []
@@ -94,7 +96,7 @@ def test_a_job_that_kills_its_worker_takes_no_other_with_it(cluster: sl.Cluster,
     assert (letter.value, dict(letter.headers)["__dlq.errors.delivery.count"]) == (b"1", b"5")
 
 
-def test_redrive_passes_records_that_fit_only_compressed_or_not_at_all(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_redrive_compresses_large_records_and_skips_oversized_ones(cluster: sl.Cluster, topic: sl.Topic) -> None:
     sent = [b"first", b"x" * 20_000, os.urandom(20_000), b"last"]
     with cluster.producer() as producer:
         for value in sent:
@@ -105,7 +107,7 @@ def test_redrive_passes_records_that_fit_only_compressed_or_not_at_all(cluster: 
     assert values(cluster, topic)[4:] == [sent[0], sent[1], sent[3]]
 
 
-def test_redrive_sends_no_record_of_a_later_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_redrive_does_not_resend_records_from_a_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
     cluster.create_topic(f"{topic.name}.dead", max_message_bytes=2000)
     with cluster.producer() as producer:
         producer.send(topic.name, b"x" * 5000)
@@ -116,7 +118,7 @@ def test_redrive_sends_no_record_of_a_later_topic(cluster: sl.Cluster, topic: sl
     assert cluster.group(again.name).redrive(dead) == (0, 1)
 
 
-def test_redrives_at_once_share_the_letters(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_concurrent_redrives_send_each_dead_letter_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
     cluster.create_topic(f"{topic.name}.dead", num_partitions=3)
     fill(cluster, topic, 20)
     dead = give_up(cluster, topic, 20)
@@ -125,7 +127,7 @@ def test_redrives_at_once_share_the_letters(cluster: sl.Cluster, topic: sl.Topic
     assert len(values(cluster, topic)) == 40
 
 
-def test_the_letter_of_a_letter_is_sent_back_with_its_origin(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_redriven_nested_dead_letter_keeps_its_origin_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
     dead = cluster.topic(give_up(cluster, topic, 1))
     assert cluster.group(dead.name).redrive(give_up(cluster, dead, 1)) == (1, 0)
@@ -133,7 +135,7 @@ def test_the_letter_of_a_letter_is_sent_back_with_its_origin(cluster: sl.Cluster
     assert second.headers == first.headers
 
 
-def test_a_compacted_topic_takes_letters_without_a_key(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_compacted_dead_letter_topic_accepts_keyless_records(cluster: sl.Cluster, topic: sl.Topic) -> None:
     cluster.create_topic(f"{topic.name}.dead", cleanup_policy="compact")
     fill(cluster, topic, 2)
     dead = give_up(cluster, topic, 2)
@@ -145,7 +147,7 @@ def test_a_compacted_topic_takes_letters_without_a_key(cluster: sl.Cluster, topi
     ]
 
 
-def test_a_letter_of_the_broker_goes_back_with_its_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_broker_written_dead_letter_is_redriven_with_its_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
     dead = cluster.create_topic(f"dlq.{topic.name}", config={"errors.deadletterqueue.group.enable": "true"})
     configs = {"errors.deadletterqueue.topic.name": dead.name, "errors.deadletterqueue.copy.record.enable": "true"}
     cluster.admin().alter_configs(group_id=topic.name, set=configs)
@@ -159,7 +161,7 @@ def test_a_letter_of_the_broker_goes_back_with_its_headers(cluster: sl.Cluster, 
     assert again == first
 
 
-def test_a_dead_letter_lacks_its_value_only_if_that_alone_is_too_large(cluster: sl.Cluster) -> None:
+def test_dead_letter_omits_value_only_if_it_is_too_large_on_its_own(cluster: sl.Cluster) -> None:
     values = [b"%d" % number * 10_000 for number in range(10)]
     values[4] = b"x" * 2_000_000
     config = {"errors.deadletterqueue.group.enable": "true", "max.message.bytes": 25_000}

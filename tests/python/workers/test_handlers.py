@@ -29,7 +29,9 @@ class Awaited:
 
 
 @pytest.mark.parametrize("kind", ["process", "run"])
-def test_threads_refuse_handlers_whose_body_would_not_run(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_threaded_workers_reject_handlers_whose_body_would_not_run(
+    cluster: sl.Cluster, topic: sl.Topic, kind: str
+) -> None:
     fill(cluster, topic, 3)
     hidden = [lambda message: awaited(message), lambda message: yields(message)]
     for handler in [awaited, functools.partial(awaited), Awaited(), yields, lambda: None, None, *hidden]:
@@ -41,7 +43,7 @@ def test_threads_refuse_handlers_whose_body_would_not_run(cluster: sl.Cluster, t
 
 
 @pytest.mark.parametrize("kind", ["async process", "async run"])
-def test_an_event_loop_calls_a_plain_handler_once(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_async_workers_call_a_sync_handler_once_per_message(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     seen: list[int] = []
     assert work(cluster, topic, kind, lambda message: seen.append(message.offset), 3) == (3, 0)
@@ -49,21 +51,21 @@ def test_an_event_loop_calls_a_plain_handler_once(cluster: sl.Cluster, topic: sl
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_returned_future_is_part_of_the_handler(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_future_returned_by_a_handler_determines_its_outcome(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 2)
     with ThreadPoolExecutor() as pool:
         options = {"retries": 0, "dead_letter": f"{topic.name}.dead"}
         assert work(cluster, topic, kind, lambda m: pool.submit(divmod, 1, m.offset), 2, **options) == (1, 1)
 
 
-def test_a_future_of_a_coroutine_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_future_that_resolves_to_a_coroutine_is_rejected(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def work(_: sl.Job) -> None: ...
 
     with ThreadPoolExecutor() as pool, pytest.raises(TypeError, match="threads cannot await"):
         queue_of(cluster, topic, 1).run(lambda job: pool.submit(work, job))
 
 
-def test_the_future_of_an_async_handler_is_awaited(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_future_returned_by_an_async_handler_is_awaited(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> Any:
         async def work(_: sl.Job) -> Any:
             return pool.submit(int, "no number")
@@ -75,7 +77,7 @@ def test_the_future_of_an_async_handler_is_awaited(cluster: sl.Cluster, topic: s
         assert asyncio.run(main()) == (0, 1)
 
 
-def test_a_future_that_stops_an_iteration_is_a_failed_try(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_future_raising_stop_iteration_counts_as_a_failed_attempt(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> Any:
         queue = queue_of(cluster, topic, 1, "async_")
         return await queue.run(lambda _: pool.submit(next, iter(())), retries=0, progress=lambda *_: queue.stop())
@@ -84,7 +86,7 @@ def test_a_future_that_stops_an_iteration_is_a_failed_try(cluster: sl.Cluster, t
         assert asyncio.run(main()) == (0, 1)
 
 
-def test_lazy_work_that_a_handler_returns_is_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_handler_returning_unstarted_awaitable_or_generator_is_rejected(cluster: sl.Cluster, topic: sl.Topic) -> None:
     class Query:
         def __await__(self) -> Any:
             yield
@@ -102,9 +104,7 @@ def test_lazy_work_that_a_handler_returns_is_refused(cluster: sl.Cluster, topic:
 
 
 @pytest.mark.parametrize("read", [lambda consumer: consumer.poll(timeout=0), iter])
-def test_a_handler_cannot_take_messages_that_process_would_commit(
-    cluster: sl.Cluster, topic: sl.Topic, read: Any
-) -> None:
+def test_handler_cannot_poll_the_consumer_during_process(cluster: sl.Cluster, topic: sl.Topic, read: Any) -> None:
     queue_of(cluster, topic, 1).close()
     with (
         cluster.consumer(topic.name, auto_offset_reset="earliest", stop_at_end=True) as consumer,
@@ -114,7 +114,7 @@ def test_a_handler_cannot_take_messages_that_process_would_commit(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_any_number_of_retries_works(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_thousands_of_retries_are_supported(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 1)
     tries = iter(range(1100))
 
@@ -125,7 +125,7 @@ def test_any_number_of_retries_works(cluster: sl.Cluster, topic: sl.Topic, kind:
     assert work(cluster, topic, kind, handle, 1, retries=2000, backoff=0.0) == (1, 0)
 
 
-def test_the_backoff_stays_at_its_longest() -> None:
+def test_backoff_is_capped_at_its_maximum() -> None:
     schedule: Schedule[Any] = Schedule(1.0)
     schedule.add(None)
     for number in range(2000):
@@ -136,7 +136,9 @@ def test_the_backoff_stays_at_its_longest() -> None:
 
 
 @pytest.mark.parametrize("kind", ["run", "async run"])
-def test_a_job_that_runs_alone_does_so_until_its_last_retry(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_redelivered_job_runs_in_isolation_through_all_its_retries(
+    cluster: sl.Cluster, topic: sl.Topic, kind: str
+) -> None:
     fill(cluster, topic, 2)
     for _ in range(2):
         with cluster.queue(topic.name, group_id=topic.name) as queue:
@@ -155,7 +157,7 @@ def test_a_job_that_runs_alone_does_so_until_its_last_retry(cluster: sl.Cluster,
     assert tries == [0, 0, 1]
 
 
-def test_a_transaction_commits_the_message_of_its_handler(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_send_offsets_in_a_handler_commits_the_current_message(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 3)
     committed = []
 
@@ -173,7 +175,7 @@ def test_a_transaction_commits_the_message_of_its_handler(cluster: sl.Cluster, t
 
 
 @pytest.mark.parametrize("end", ["cancelled", "raises", "aborts"])
-def test_a_message_that_its_transaction_has_committed_is_done(cluster: sl.Cluster, topic: sl.Topic, end: str) -> None:
+def test_message_committed_by_a_transaction_is_not_reprocessed(cluster: sl.Cluster, topic: sl.Topic, end: str) -> None:
     queue_of(cluster, topic, 3).close()
     output, failures = cluster.create_topic(f"{topic.name}-out"), [ValueError()]
 

@@ -49,13 +49,13 @@ async def take(queue: sl.AsyncQueue, count: int) -> list[int]:
     return sorted(found)
 
 
-def test_a_loop_accepts_each_job_at_its_next_turn(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_loop_accepts_each_job_on_the_next_iteration(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     with cluster.queue(jobs.name, group_id="loop") as queue:
         assert numbers(islice(queue, 10)) == list(range(10))
     assert (queue.counts.accepted, left(cluster, jobs, "loop")) == (10, 0)
 
 
-def test_an_idle_queue_ends_its_loop_and_its_run(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_idle_timeout_ends_iteration_and_run(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> list[sl.Job]:
         async with cluster.async_queue(topic.name, group_id=topic.name, idle_timeout=0.1) as queue:
             assert await queue.next(0.1) is None
@@ -67,7 +67,7 @@ def test_an_idle_queue_ends_its_loop_and_its_run(cluster: sl.Cluster, topic: sl.
     assert asyncio.run(main()) == []
 
 
-def test_the_first_job_waits_for_no_heartbeat_interval() -> None:
+def test_first_job_arrives_without_waiting_for_a_heartbeat_interval() -> None:
     hour = 3_600_000
     config = {
         "heartbeat.interval": hour,
@@ -82,7 +82,7 @@ def test_the_first_job_waits_for_no_heartbeat_interval() -> None:
             assert queue.next(60) is not None
 
 
-def test_a_body_that_raises_releases_its_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_exception_in_loop_body_releases_the_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     def work(limit: int) -> list[int]:
         seen = []
         for job in islice(cluster.queue(jobs.name, group_id="raises"), 8):
@@ -96,7 +96,7 @@ def test_a_body_that_raises_releases_its_job(cluster: sl.Cluster, jobs: sl.Topic
     assert sorted(work(100)) == list(range(2, 10))
 
 
-def test_a_loop_that_is_left_accepts_its_last_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_break_accepts_the_last_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     for job in cluster.queue(jobs.name, group_id="breaks"):
         if job.value == b"4":
             break
@@ -104,7 +104,7 @@ def test_a_loop_that_is_left_accepts_its_last_job(cluster: sl.Cluster, jobs: sl.
     assert sorted(numbers(islice(cluster.queue(jobs.name, group_id="breaks"), 5))) == list(range(5, 10))
 
 
-def test_a_body_may_decide_itself(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_loop_body_can_release_or_reject_a_job_explicitly(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     deliveries: Counter[int] = Counter()
     with cluster.queue(jobs.name, group_id="decides") as queue:
         for job in islice(queue, 12):
@@ -160,10 +160,10 @@ def test_members_share_the_jobs_of_one_partition(cluster: sl.Cluster, jobs: sl.T
     assert sorted(seen) == list(range(10))
 
 
-def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_workers_run_concurrently_and_dead_letter_failed_jobs(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     tries: Counter[int] = Counter()
     together = threading.Barrier(4, timeout=30)
-    told: list[tuple[int, int]] = []
+    reports: list[tuple[int, int]] = []
 
     def handle(job: sl.Job) -> None:
         number = int(job.value)
@@ -174,7 +174,7 @@ def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, j
             raise ValueError(number)
 
     def progress(done: int, failed: int) -> None:
-        told.append((done, failed))
+        reports.append((done, failed))
         if done + failed == 10:
             queue.stop()
 
@@ -182,7 +182,7 @@ def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, j
     dead = f"{jobs.name}.dead"
     worked = queue.run(handle, workers=4, retries=2, backoff=0.05, dead_letter=dead, progress=progress)
     assert worked == (9, 1)
-    assert told[-1] == worked
+    assert reports[-1] == worked
     assert tries == Counter({number: 3 if number in {7, 8} else 1 for number in range(10)})
     [letter] = cluster.consumer(dead, auto_offset_reset="earliest", stop_at_end=True)
     headers = dict(letter.headers)
@@ -193,7 +193,7 @@ def test_workers_process_jobs_at_once_and_bury_what_fails(cluster: sl.Cluster, j
     assert left(cluster, jobs, "pool") == 0
 
 
-def test_stop_lets_the_jobs_in_work_end(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_stop_lets_in_flight_jobs_finish(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     queue = cluster.queue(jobs.name, group_id="stops")
     done: list[int] = []
 
@@ -210,7 +210,7 @@ def test_stop_lets_the_jobs_in_work_end(cluster: sl.Cluster, jobs: sl.Topic) -> 
     assert sorted(rest + done) == list(range(10))
 
 
-def test_wrong_options_are_refused(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_queue_rejects_invalid_options(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     with pytest.raises(ValueError, match="workers is 0: it must be at least 1"):
         cluster.queue(jobs.name, group_id="options").run(print, workers=0)
     with pytest.raises(ValueError, match="needs a topic and a group_id"):
@@ -219,7 +219,7 @@ def test_wrong_options_are_refused(cluster: sl.Cluster, jobs: sl.Topic) -> None:
         next(iter(cluster.queue(jobs.name, group_id="options", auto_offset_reset="sometimes")))
 
 
-def test_a_queue_may_begin_with_new_jobs(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_auto_offset_reset_latest_skips_existing_jobs(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     def starts(group: sl.Group) -> list[int]:
         return [lag.committed for lag in group.lag().values()]
 
@@ -245,7 +245,7 @@ with sl.connect(sys.argv[1]) as client:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_the_work_cleanly(cluster: sl.Cluster, jobs: sl.Topic, number: signal.Signals) -> None:
+def test_signal_shuts_down_workers_gracefully(cluster: sl.Cluster, jobs: sl.Topic, number: signal.Signals) -> None:
     command = [sys.executable, "-c", INTERRUPTED, cluster.bootstrap_servers, jobs.name]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -264,7 +264,7 @@ async def fail(queue: sl.AsyncQueue) -> None:
         raise LookupError
 
 
-def test_an_async_loop_and_its_end(run: Run, cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_async_loop_accepts_on_break_and_releases_on_exception(run: Run, cluster: sl.Cluster, jobs: sl.Topic) -> None:
     async def main() -> None:
         group = f"async-{asyncio.get_running_loop().__class__.__module__}"
         async for job in cluster.async_queue(jobs.name, group_id=group):
@@ -279,7 +279,7 @@ def test_an_async_loop_and_its_end(run: Run, cluster: sl.Cluster, jobs: sl.Topic
     run(main())
 
 
-def test_async_workers(run: Run, cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_async_workers_run_concurrently_and_retry_failed_jobs(run: Run, cluster: sl.Cluster, jobs: sl.Topic) -> None:
     async def main() -> None:
         group = f"tasks-{asyncio.get_running_loop().__class__.__module__}"
         tries: Counter[int] = Counter()

@@ -19,7 +19,7 @@ def explicit(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "")
     return create(topic.name, group_id=topic.name, acknowledgement="explicit", idle_timeout=WAIT)
 
 
-def test_the_end_of_a_block_accepts_an_undecided_job(
+def test_leaving_a_with_block_accepts_an_undecided_job(
     cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     with explicit(cluster, topic, 3) as queue:
@@ -36,7 +36,7 @@ def test_the_end_of_a_block_accepts_an_undecided_job(
     [(LookupError(), 2), (GeneratorExit(), 2), (SystemExit(1), 2), (KeyboardInterrupt(), 1), (SystemExit(0), 1)],
     ids=repr,
 )
-def test_an_exception_in_a_block_gives_the_job_back(
+def test_exception_in_a_with_block_releases_the_job(
     cluster: sl.Cluster, topic: sl.Topic, error: BaseException, deliveries: int
 ) -> None:
     with explicit(cluster, topic, 1) as queue, pytest.raises(type(error)), queue.next(WAIT):
@@ -45,7 +45,7 @@ def test_an_exception_in_a_block_gives_the_job_back(
         assert queue.next(WAIT).deliveries == deliveries
 
 
-def test_a_loop_goes_on_after_it_has_caught_the_exception_of_a_block(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_loop_continues_after_catching_a_with_block_exception(cluster: sl.Cluster, topic: sl.Topic) -> None:
     seen = []
     with explicit(cluster, topic, 1) as queue:
         for job in islice(queue, 2):
@@ -55,7 +55,7 @@ def test_a_loop_goes_on_after_it_has_caught_the_exception_of_a_block(cluster: sl
     assert (seen, queue.counts[:2]) == ([1, 2], (0, 2))
 
 
-def test_the_next_turn_is_an_error_until_the_job_is_decided(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_advancing_the_loop_raises_until_the_job_is_decided(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with explicit(cluster, topic, 2) as queue:
         jobs = iter(queue)
         job = next(jobs)
@@ -68,7 +68,7 @@ def test_the_next_turn_is_an_error_until_the_job_is_decided(cluster: sl.Cluster,
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_loop_that_ends_accepts_nothing(cluster: sl.Cluster, topic: sl.Topic, count: int) -> None:
+def test_ending_a_loop_does_not_accept_the_last_job(cluster: sl.Cluster, topic: sl.Topic, count: int) -> None:
     with explicit(cluster, topic, 1) as queue:
         for job in islice(queue, count):  # noqa: B007
             if count == 2:
@@ -92,7 +92,7 @@ def test_a_job_that_is_dropped_after_its_loop_goes_to_another_member(cluster: sl
             assert other.next(WAIT).deliveries == 2
 
 
-def test_next_holds_several_jobs_and_run_accepts_by_itself(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_next_can_hold_several_jobs_and_run_accepts_automatically(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with explicit(cluster, topic, 3) as queue:
         batch = [queue.next(WAIT) for _ in range(2)]
         assert all(job.accept() for job in batch)
@@ -100,7 +100,7 @@ def test_next_holds_several_jobs_and_run_accepts_by_itself(cluster: sl.Cluster, 
     assert queue.counts.accepted == 3
 
 
-def test_an_async_loop_has_the_same_rules(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_async_loop_also_requires_explicit_acknowledgement(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> None:
         async with queue:
             async for job in queue:
@@ -114,6 +114,6 @@ def test_an_async_loop_has_the_same_rules(cluster: sl.Cluster, topic: sl.Topic) 
     assert queue.counts[:2] == (1, 1)
 
 
-def test_another_mode_is_refused(cluster: sl.Cluster) -> None:
+def test_unknown_acknowledgement_mode_is_rejected(cluster: sl.Cluster) -> None:
     with pytest.raises(ValueError, match='acknowledgement is "manual": it must be "explicit" or "implicit"'):
         cluster.queue("jobs", group_id="workers", acknowledgement="manual")  # type: ignore[arg-type]

@@ -43,7 +43,7 @@ def busy() -> Iterator[sl.Cluster]:
             yield cluster
 
 
-def test_python_shows_the_jobs(busy: sl.Cluster) -> None:
+def test_group_api_reports_job_counts(busy: sl.Cluster) -> None:
     group = busy.group("senders")
     described = group.describe()
     assert (described.protocol_type, [m.assignment for m in described.members]) == ("share", [[("emails", 0)]])
@@ -58,7 +58,7 @@ def test_python_shows_the_jobs(busy: sl.Cluster) -> None:
     assert busy.group("sender").lag() == {}
 
 
-def test_the_command_shows_the_jobs(busy: sl.Cluster) -> None:
+def test_groups_describe_command_reports_job_counts(busy: sl.Cluster) -> None:
     row = json.loads(groups(busy, "describe", "senders", "--json"))
     numbers = {"start_offset": 0, "log_end_offset": 10, "lag": 7, "waiting": 6, "locked": 1, "given_up": 1}
     assert row == {"group": "senders", "topic": "emails", "partition": 0, "members": 1, **numbers}
@@ -67,7 +67,7 @@ def test_the_command_shows_the_jobs(busy: sl.Cluster) -> None:
     assert busy.group("senders").describe().members[0].member_id in text
 
 
-def test_the_doctor_judges_the_jobs(busy: sl.Cluster) -> None:
+def test_doctor_reports_pending_and_discarded_jobs(busy: sl.Cluster) -> None:
     busy.create_topic("letters")
     found = {finding.code: finding.text for finding in busy.doctor(topic="emails", group_id="senders").findings}
     assert found["group-lag"] == "Share group senders has 1 member and 7 jobs pending in emails: 6 waiting, 1 locked."
@@ -75,7 +75,7 @@ def test_the_doctor_judges_the_jobs(busy: sl.Cluster) -> None:
     assert "has never read topic letters" in repr(busy.doctor(topic="letters", group_id="senders"))
 
 
-def test_the_console_shows_the_jobs(busy: sl.Cluster) -> None:
+def test_console_reports_job_counts(busy: sl.Cluster) -> None:
     with busy.console() as console:
         base, _, query = console.url.partition("?")
 
@@ -90,14 +90,14 @@ def test_the_console_shows_the_jobs(busy: sl.Cluster) -> None:
     assert group["partitions"]["rows"][0]["jobs"] == group["jobs"]
 
 
-def test_the_metrics_count_the_jobs(busy: sl.Cluster) -> None:
+def test_metrics_report_job_counts(busy: sl.Cluster) -> None:
     frame = busy.metrics().to_polars().filter(consumergroup="senders", topic="emails", partition="0")
     values = dict(frame.select("name", "value").iter_rows())
     assert values["kafka_consumergroup_lag"] == 7
     assert (values["strandline_sharegroup_locked"], values["strandline_sharegroup_given_up_total"]) == (1, 1)
 
 
-def test_a_queue_is_reset_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_share_group_can_be_reset_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> None:
     name = topic.name
     with cluster.producer() as producer:
         for number in range(5):
@@ -123,7 +123,7 @@ def test_a_queue_is_reset_and_deleted(cluster: sl.Cluster, topic: sl.Topic) -> N
     assert first() == 0
 
 
-def test_each_dead_letter_of_a_group_is_sent_back_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_redrive_resends_each_of_the_groups_dead_letters_once(cluster: sl.Cluster, topic: sl.Topic) -> None:
     name, dead = topic.name, f"{topic.name}.dead"
     with cluster.producer() as producer:
         producer.send(name, "deleted").result()
@@ -161,7 +161,7 @@ def join_streams_group(cluster: sl.Cluster, group: str, topic: str) -> None:
         assert responses.read(15)[13:] == b"\x00\x00"
 
 
-def test_a_streams_group_has_the_partitions_of_its_tasks() -> None:
+def test_streams_group_assignment_lists_its_task_partitions() -> None:
     with sl.Cluster(config={"group.streams.initial.rebalance.delay.ms": 0}) as cluster:
         with cluster.producer() as producer:
             producer.send("lines", "one")

@@ -90,7 +90,9 @@ def loop(code: str, queue: Any, **names: object) -> None:
         "list(islice(queue, 2))",
     ],
 )
-def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
+def test_failed_job_is_redelivered_with_a_higher_delivery_count(
+    cluster: sl.Cluster, topic: sl.Topic, code: str
+) -> None:
     with queue_of(cluster, topic, 2) as queue:
         loop(code, queue)
         gc.collect()
@@ -121,7 +123,7 @@ def test_a_failed_job_comes_again_and_loses_a_delivery(cluster: sl.Cluster, topi
         "for job in islice(takewhile(is_first, queue), 1): pass",
     ],
 )
-def test_a_loop_that_ends_in_order_accepts_its_last_job(
+def test_loop_that_ends_normally_accepts_its_last_job(
     cluster: sl.Cluster, topic: sl.Topic, code: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with queue_of(cluster, topic, 1) as queue:
@@ -129,7 +131,7 @@ def test_a_loop_that_ends_in_order_accepts_its_last_job(
     assert (queue.counts.accepted, "is not accepted" in caplog.text) == (1, False)
 
 
-def test_a_job_that_may_be_done_is_repeated_with_a_warning(
+def test_job_with_uncertain_outcome_is_released_with_a_warning(
     cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     with queue_of(cluster, topic, 1) as queue:
@@ -137,7 +139,7 @@ def test_a_job_that_may_be_done_is_repeated_with_a_warning(
     assert (queue.counts.released, "offset 0 is not accepted" in caplog.text) == (1, True)
 
 
-def test_an_interrupt_through_a_generator_uses_up_no_delivery(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_interrupt_through_a_generator_does_not_count_as_a_delivery(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with pytest.raises(KeyboardInterrupt), queue_of(cluster, topic, 1) as queue:
         loop("for job in bar(queue): raise KeyboardInterrupt", queue)
     with queue_of(cluster, topic, 0) as queue:
@@ -155,7 +157,7 @@ def test_an_untested_python_releases_the_last_job(
 
 
 @pytest.mark.parametrize("code", ["next(iter(queue))", "list(islice(queue, 1))[0]", "next(job for job in queue)"])
-def test_the_program_decides_about_the_job_that_a_call_returns(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
+def test_job_taken_without_a_loop_stays_undecided(cluster: sl.Cluster, topic: sl.Topic, code: str) -> None:
     with queue_of(cluster, topic, 1) as queue:
         job = eval(code, {"queue": queue, "islice": islice})
         assert not job.decided
@@ -163,7 +165,7 @@ def test_the_program_decides_about_the_job_that_a_call_returns(cluster: sl.Clust
     assert queue.counts.accepted == is_in_time
 
 
-def test_a_failed_job_comes_again_without_the_garbage_collector(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_failed_job_is_redelivered_with_gc_disabled(cluster: sl.Cluster, topic: sl.Topic) -> None:
     gc.disable()
     try:
         with queue_of(cluster, topic, 2) as queue:
@@ -183,7 +185,7 @@ def test_the_first_implicit_acceptance_logs_how_to_be_explicit(
         assert caplog.text.count('acknowledgement="explicit"') == lines
 
 
-def test_a_loop_is_not_refused_and_installs_no_hook(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_handing_jobs_to_a_pool_is_allowed_and_installs_no_excepthook(cluster: sl.Cluster, topic: sl.Topic) -> None:
     hook = threading.excepthook
     with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
         loop("for job in islice(queue, 3): pool.submit(str, job)", queue, pool=pool)
@@ -204,7 +206,7 @@ def test_break_accepts_the_last_job_of_an_async_loop(cluster: sl.Cluster, topic:
 
 @pytest.mark.parametrize("prefix", ["", "async_"])
 @pytest.mark.parametrize(("decision", "worked"), [("accept", (2, 0)), ("reject", (1, 1)), ("release", (2, 0))])
-def test_run_counts_what_the_handler_has_decided(
+def test_run_counts_reflect_the_handlers_explicit_decisions(
     cluster: sl.Cluster, topic: sl.Topic, prefix: str, decision: str, worked: tuple[int, int]
 ) -> None:
     queue, calls = queue_of(cluster, topic, 2, prefix), []
@@ -222,7 +224,7 @@ def test_run_counts_what_the_handler_has_decided(
     assert (asyncio.run(main()) if prefix else queue.run(handler)) == worked
 
 
-def test_a_job_whose_fetches_are_lost_reaches_the_dead_letters(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_job_is_dead_lettered_despite_lost_fetch_responses(cluster: sl.Cluster, topic: sl.Topic) -> None:
     letters = cluster.create_topic(f"{topic.name}.dead")
     cluster.admin().alter_configs(group_id=topic.name, set={"share.delivery.count.limit": "2"})
     with queue_of(cluster, topic, 1) as queue:
@@ -233,7 +235,7 @@ def test_a_job_whose_fetches_are_lost_reaches_the_dead_letters(cluster: sl.Clust
     assert letters.record_count == 1
 
 
-def test_a_commit_after_process_keeps_the_done_messages(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_commit_after_process_preserves_completed_messages(cluster: sl.Cluster, topic: sl.Topic) -> None:
     queue_of(cluster, topic, 3).close()
     options: dict[str, Any] = {"group_id": topic.name, "auto_offset_reset": "earliest", "stop_at_end": True}
     has_begun, again = threading.Barrier(3, timeout=WAIT), []
@@ -246,7 +248,7 @@ def test_a_commit_after_process_keeps_the_done_messages(cluster: sl.Cluster, top
     assert again == [1]
 
 
-def test_a_kept_iterator_releases_the_job_of_a_body_that_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_stored_iterator_releases_the_job_when_the_body_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
     with cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT) as queue:
         jobs = iter(queue)
@@ -260,7 +262,7 @@ def test_a_kept_iterator_releases_the_job_of_a_body_that_raises(cluster: sl.Clus
     assert queue.counts[:2] == (1, 1)
 
 
-def test_a_kept_async_iterator_releases_it_too(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_stored_async_iterator_releases_the_job_when_the_body_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
 
     async def main() -> int:

@@ -23,7 +23,9 @@ ROUNDS = 30 * TIMES**2
 
 
 @pytest.mark.parametrize("stop", [KeyboardInterrupt, SystemExit])
-def test_an_interrupted_loop_uses_up_no_delivery(cluster: sl.Cluster, topic: sl.Topic, stop: type[Exception]) -> None:
+def test_interrupted_loop_does_not_increase_the_delivery_count(
+    cluster: sl.Cluster, topic: sl.Topic, stop: type[Exception]
+) -> None:
     fill(cluster, topic, 2)
     seen = []
 
@@ -40,7 +42,7 @@ def test_an_interrupted_loop_uses_up_no_delivery(cluster: sl.Cluster, topic: sl.
 
 
 @pytest.mark.soak
-def test_a_job_that_is_accepted_before_close_stays_done(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_job_accepted_before_close_is_not_redelivered(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, ROUNDS)
     for offset in range(ROUNDS):
         with cluster.queue(topic.name, group_id=topic.name) as queue:
@@ -50,7 +52,7 @@ def test_a_job_that_is_accepted_before_close_stays_done(cluster: sl.Cluster, top
         assert queue.counts == (1, 0, 0, 0)
 
 
-def test_a_consumer_keeps_what_is_done_if_it_stops_before_a_message(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_completed_offsets_survive_a_stop_before_the_first_message(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 5)
     partition = sl.TopicPartition(topic.name, 0)
     cluster.admin().alter_offsets(topic.name, {partition: sl.types.CommittedOffset(1, "done:1-2")})
@@ -92,7 +94,7 @@ else:
 
 
 @pytest.mark.parametrize("kind", ["process", "process in a thread", "async process", "async run"])
-def test_sigterm_commits_what_is_done(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
+def test_sigterm_commits_completed_messages(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     command = [sys.executable, "-c", SIGNALLED, cluster.bootstrap_servers, topic.name, kind]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
@@ -105,7 +107,7 @@ def test_sigterm_commits_what_is_done(cluster: sl.Cluster, topic: sl.Topic, kind
 
 
 @pytest.mark.parametrize("kind", ["process", "async process", "async run"])
-def test_sigterm_ends_the_process_at_its_deadline_while_the_broker_answers_nothing(kind: str) -> None:
+def test_sigterm_deadline_is_enforced_when_the_broker_is_unresponsive(kind: str) -> None:
     shortened = "from strandline._workers import control; control.DEADLINE, control.GRACE = 0.4, 0.2"
     with sl.Cluster() as cluster:
         fill(cluster, cluster.create_topic("jobs"), 3)
@@ -121,7 +123,7 @@ def test_sigterm_ends_the_process_at_its_deadline_while_the_broker_answers_nothi
 
 
 @pytest.mark.parametrize("method", ["run", "process"])
-def test_closing_the_client_lets_the_handlers_end(cluster: sl.Cluster, topic: sl.Topic, method: str) -> None:
+def test_closing_the_client_lets_running_handlers_finish(cluster: sl.Cluster, topic: sl.Topic, method: str) -> None:
     fill(cluster, topic, 3)
     client: Any = sl.connect(cluster.bootstrap_servers)
     closing = threading.Thread(target=client.close)
@@ -164,7 +166,7 @@ def test_sigterm_sends_the_records_of_finished_jobs(cluster: sl.Cluster, topic: 
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_sigterm_ends_a_child_of_a_handler(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_sigterm_terminates_a_process_forked_by_a_handler(cluster: sl.Cluster, topic: sl.Topic) -> None:
     forking, codes = multiprocessing.get_context("fork"), []
     has_begun = forking.Event()
 

@@ -14,7 +14,7 @@ from .helpers import WAIT, fail, fill, queue_of, reader
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
-def test_a_member_with_its_last_messages_takes_part_in_rebalances(
+def test_member_finishing_its_last_messages_still_joins_rebalances(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], protocol: str
 ) -> None:
     topic = new_topic(partitions=2)
@@ -60,7 +60,9 @@ def test_slow_last_messages_keep_the_member_in_its_group(cluster: sl.Cluster, to
         assert consumer.process(lambda _: threading.Event().wait(0.1)) == (25, 0)
 
 
-def test_a_long_job_keeps_its_member_and_its_lock(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_long_running_job_keeps_its_group_membership_and_lock(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]
+) -> None:
     # With so many partitions, each of two members reads only some.
     name = new_topic(partitions=101).name
     with cluster.producer() as producer:
@@ -77,7 +79,7 @@ def test_a_long_job_keeps_its_member_and_its_lock(cluster: sl.Cluster, new_topic
 
 
 @pytest.mark.parametrize("when", ["before", "on_assign"])
-def test_a_seek_repeats_what_was_done_out_of_order(cluster: sl.Cluster, topic: sl.Topic, when: str) -> None:
+def test_seek_reprocesses_messages_completed_out_of_order(cluster: sl.Cluster, topic: sl.Topic, when: str) -> None:
     fill(cluster, topic, 4)
     cluster.admin().alter_offsets(topic.name, {(topic.name, 0): sl.types.CommittedOffset(0, "done:1-3", None)})
     seen: list[int] = []
@@ -92,7 +94,7 @@ def test_a_seek_repeats_what_was_done_out_of_order(cluster: sl.Cluster, topic: s
     assert seen == [0, 1, 2, 3]
 
 
-def test_deleted_jobs_are_not_waiting(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_deleted_jobs_do_not_count_as_lag(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with queue_of(cluster, topic, 5) as queue:
         queue.next().accept()
     cluster.admin().delete_records({sl.TopicPartition(topic.name, 0): 3})

@@ -167,8 +167,8 @@ class Workload:
         assert len(self.done) - len(done) <= self.repeats, f"done again: {Counter(self.done).most_common(3)}"
         assert self.most_deliveries == 1, "an orderly stop has used up a delivery"
         for key in range(KEYS if self.kind.endswith("process") else 0):
-            of_key = [offset for offset in dict.fromkeys(self.done) if offset % KEYS == key]
-            assert of_key == list(range(key, self.count, KEYS))[: len(of_key)], "a key is out of order"
+            key_offsets = [offset for offset in dict.fromkeys(self.done) if offset % KEYS == key]
+            assert key_offsets == list(range(key, self.count, KEYS))[: len(key_offsets)], "a key is out of order"
 
     def finish(self) -> None:
         self.work()
@@ -241,7 +241,7 @@ def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES,
         load, visits = Workload(cluster, kind, first.topic, first.count), itertools.count()
         load.repeats = kind.startswith("async")
         try:
-            with interrupted(lambda at: at == line and next(visits) == visit):  # noqa: B023
+            with interrupted(lambda current: current == line and next(visits) == visit):  # noqa: B023
                 load.work("cancelled handler", 1)
             load.check()
             load.finish()
@@ -258,20 +258,22 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_rules_hold_after_any_stops(cluster: sl.Cluster, kind: str) -> None:
+def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_rules_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
+def test_invariants_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
     # An event loop runs the whole loop in the calling thread: about 500 lines.
     step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5
     assert interrupt_each_line(cluster, kind, step=step) > 50
 
 
-def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_model_detects_a_commit_that_skips_polled_messages(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     positions = ledger.Ledger.positions
 
     def without_inbox(self: ledger.Ledger) -> object:
@@ -283,7 +285,9 @@ def test_a_position_that_forgets_polled_messages_is_found(cluster: sl.Cluster, m
         interrupt_each_line(cluster, "async process", {ledger.__file__})
 
 
-def test_a_key_that_goes_on_after_a_failure_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_model_detects_a_key_that_continues_after_a_failure(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     after_failure = pool.Pool._after_failure
 
     async def frees_the_lane(self: Any, task: Any, error: BaseException) -> bool | None:
@@ -296,7 +300,9 @@ def test_a_key_that_goes_on_after_a_failure_is_found(cluster: sl.Cluster, monkey
         explore(cluster, "process", 100, shrinks=False)
 
 
-def test_a_stop_that_uses_up_deliveries_is_found(cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_model_detects_a_stop_that_increases_delivery_counts(
+    cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def releases(runner: jobs.JobRunner) -> None:
         runner.native.close()
         runner.ended.set()

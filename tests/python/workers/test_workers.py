@@ -34,7 +34,7 @@ def reader(cluster: sl.Cluster, topic: sl.Topic, group: str = "workers") -> sl.C
 
 
 @pytest.mark.parametrize(("order", "most"), [("key", 5), ("partition", 2), ("none", 8)])
-def test_only_messages_of_one_order_wait_for_each_other(
+def test_only_messages_with_the_same_ordering_key_run_sequentially(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
     order: Literal["key", "partition", "none"],
@@ -50,9 +50,9 @@ def test_only_messages_of_one_order_wait_for_each_other(
 
     def handle(message: sl.Message) -> None:
         nonlocal met
-        lane = message.key if order == "key" else message.partition
+        ordering_key = message.key if order == "key" else message.partition
         with lock:
-            seen[lane].append(message.offset)
+            seen[ordering_key].append(message.offset)
             met += 1
             waits = met <= most
         if waits:
@@ -66,7 +66,7 @@ def test_only_messages_of_one_order_wait_for_each_other(
         assert list(consumer) == []
 
 
-def test_a_failed_message_ends_the_work_and_only_it_is_repeated(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_failed_message_stops_processing_and_is_the_only_one_repeated(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic)
     tries: Counter[int] = Counter()
 
@@ -85,9 +85,9 @@ def test_a_failed_message_ends_the_work_and_only_it_is_repeated(cluster: sl.Clus
     assert tries == Counter({offset: 3 if offset == 7 else 1 for offset in range(30)})
 
 
-def test_messages_that_fail_to_the_end_are_buried(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_messages_that_exhaust_their_retries_are_dead_lettered(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic)
-    told: list[tuple[int, int]] = []
+    reports: list[tuple[int, int]] = []
 
     def handle(message: sl.Message) -> None:
         if message.offset in {3, 4}:
@@ -100,10 +100,10 @@ def test_messages_that_fail_to_the_end_are_buried(cluster: sl.Cluster, topic: sl
             retries=1,
             backoff=0.01,
             dead_letter=f"{topic.name}.dead",
-            progress=lambda *counts: told.append(counts),
+            progress=lambda *counts: reports.append(counts),
         )
     assert worked == (28, 2)
-    assert told[-1] == worked
+    assert reports[-1] == worked
     letters = list(cluster.consumer(f"{topic.name}.dead", auto_offset_reset="earliest", stop_at_end=True))
     headers = [dict(letter.headers) for letter in letters]
     assert sorted(letter.value or b"" for letter in letters) == [b"3", b"4"]
@@ -125,7 +125,7 @@ with sl.connect(sys.argv[1]) as client:
 """
 
 
-def test_a_killed_process_repeats_only_what_was_not_done(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_restart_after_a_kill_repeats_only_unfinished_messages(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic)
     with subprocess.Popen(
         [sys.executable, "-c", KILLED, cluster.bootstrap_servers, topic.name], stdout=subprocess.PIPE, text=True
@@ -149,7 +149,7 @@ def test_a_killed_process_repeats_only_what_was_not_done(cluster: sl.Cluster, to
     assert left == [4]
 
 
-def test_tasks_process_messages_side_by_side(run: Run, cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_async_process_handles_messages_concurrently(run: Run, cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic)
 
     async def main() -> None:
@@ -173,7 +173,7 @@ def test_tasks_process_messages_side_by_side(run: Run, cluster: sl.Cluster, topi
     run(main())
 
 
-def test_wrong_options_are_refused(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_process_rejects_invalid_options(cluster: sl.Cluster, topic: sl.Topic) -> None:
     with reader(cluster, topic) as consumer:
         with pytest.raises(ValueError, match="order is 'time': it must be 'key', 'partition' or 'none'"):
             consumer.process(print, order="time")  # type: ignore[arg-type]
@@ -181,7 +181,7 @@ def test_wrong_options_are_refused(cluster: sl.Cluster, topic: sl.Topic) -> None
             consumer.process(print, retries=-1)
 
 
-def test_the_metadata_of_a_commit_lists_what_is_done() -> None:
+def test_commit_metadata_lists_completed_offsets() -> None:
     done = [(101, 103), (107, 107), (110, 111)]
     assert listing(100, done) == "done:1-3,7,10-11"
     assert listed(CommittedOffset(100, "done:1-3,7,10-11")) == done
@@ -191,7 +191,7 @@ def test_the_metadata_of_a_commit_lists_what_is_done() -> None:
 
 
 @pytest.mark.parametrize(("holes", "fits"), [(1100, True), (4000, False)])
-def test_a_long_list_of_what_is_done_is_deflated(holes: int, fits: bool) -> None:
+def test_long_list_of_completed_offsets_is_compressed(holes: int, fits: bool) -> None:
     offsets = sorted(random.Random(1).sample(range(0, 1000 * holes, 2), holes))
     done = [(hole + 1, after - 1) for hole, after in itertools.pairwise(offsets)]
     text = listing(offsets[0], done)
