@@ -275,7 +275,7 @@ def test_killing_one_of_three_brokers_loses_and_duplicates_no_rows(three: sl.Clu
     with pipeline(three, batch_rows=20).start() as live:
         until("it has begun", lambda: live.status().written)
         three.brokers[three.topic("p-state").describe().partitions[0].leader - three.brokers[0].id].kill()
-        # These rows leave work for the time after the kill, however fast the pipeline is.
+        # These rows ensure that work remains after the kill, however fast the pipeline is.
         send(three, times[-50:])
         until("it has caught up", lambda: live.status().closed == times[-1])
     assert run(three) == times[:-1]

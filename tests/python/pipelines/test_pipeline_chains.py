@@ -1,4 +1,4 @@
-"""Pipelines that read the output of others, and the order of what a pipeline writes."""
+"""Chained pipelines, and the order of a pipeline's output."""
 
 from collections.abc import Iterator
 from typing import Any

@@ -1,4 +1,4 @@
-"""The columns of an input whose fields are rare, have had no value, or change their type."""
+"""Input columns for fields that are rare, have only been null, or change type."""
 
 from collections.abc import Iterator
 from decimal import Decimal
@@ -118,7 +118,7 @@ def test_dicts_in_a_result_keep_only_their_own_keys(cluster: sl.Cluster, value_f
     put(cluster, *({"ts": ts} for ts in range(3)))
     with cluster.producer() as producer:
         if value_format == "avro":
-            # The fields of a record are the same in each row, and the keys of a map are not.
+            # An Avro record has the same fields in every row, whereas a map's keys can vary.
             maps = pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int64()))
             inner = pa.array([[{"in": [("a", 1)]}]], pa.list_(pa.struct({"in": maps.type})))
             producer.send_table("out", pa.table({"n": [0], "own": maps, "inner": inner}), value_format="avro")
@@ -221,7 +221,7 @@ def test_precision_loss_in_float64_is_logged(cluster: sl.Cluster, caplog: pytest
 def run_per_cell(
     cluster: sl.Cluster, query: Any, form: str, cells: list[Any], compatibility: str, schema: Any = None
 ) -> Subject:
-    """Run one step for each cell of plain JSON, and return the output."""
+    """Run one micro-batch per JSON value in `cells`, and return the output subject."""
     with cluster.producer() as producer:
         out = Subject(cluster, producer)
     out.ask("PUT", f"/config/{out.name}", compatibility=compatibility)

@@ -1,4 +1,4 @@
-"""A frame as an input of a pipeline."""
+"""DataFrames as pipeline inputs."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""What the first run of a pipeline accepts, tries and says."""
+"""Defaults, checks and warnings on a pipeline's first run."""
 
 import datetime as dt
 from collections.abc import Iterator

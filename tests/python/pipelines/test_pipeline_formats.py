@@ -1,4 +1,4 @@
-"""A pipeline takes the format of an input from its records, and keeps it."""
+"""A pipeline detects each input's format from its records, and keeps using that format."""
 
 import inspect
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ def cluster() -> Iterator[sl.Cluster]:
 
 
 def run(cluster: sl.Cluster, name: str, query: str = "SELECT n FROM t", **options: Any) -> list[Any]:
-    """Run a pipeline on the topic with its name, and return the first field of all its results."""
+    """Run a pipeline on the topic `name`, and return the first column of its entire output."""
     output = f"{name}-out"
     cluster.pipeline(name, query, inputs={"t": sl.rows(name, **options)}, output=output).run(until="latest")
     table = cluster.topic(output).to_pyarrow(value_format="json", columns=["value"])

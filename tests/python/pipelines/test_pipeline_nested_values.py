@@ -1,4 +1,4 @@
-"""The nested values of an input reach the query whole, whatever is in other rows."""
+"""Nested input values reach the query intact, regardless of what other rows contain."""
 
 import datetime as dt
 import uuid

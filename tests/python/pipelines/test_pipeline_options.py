@@ -1,4 +1,4 @@
-"""Each option of a pipeline means the same in `run`, `start`, `preview` and `apply`, and for nested types."""
+"""Pipeline options behave the same in `run`, `start`, `preview` and `apply`, and with nested types."""
 
 import datetime as dt
 import json

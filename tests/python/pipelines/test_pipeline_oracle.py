@@ -1,6 +1,6 @@
-"""Pipelines against one SQL query over the whole log, with random logs, batch sizes, pauses and failures.
+"""Compare pipelines with an oracle: one SQL query over the whole log.
 
-In `make soak` there are more seeds.
+Logs, batch sizes, pauses and failures are random. `make soak` runs more seeds.
 """
 
 import json
@@ -29,7 +29,7 @@ SCHEMA = pa.schema({"id": pa.int64(), "ts": pa.int64(), "who": pa.string(), "amo
 ACCEPTED = f"""FROM {{0}} QUALIFY ts IS NOT NULL
     AND coalesce(ts >= (max(ts) OVER (PARTITION BY partition ORDER BY "offset"
     ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) - {LATENESS}) // {{1}} * {{1}}, true)"""
-# The query of each job, and the topic and the margins of its second input.
+# Maps each job to its query and, if it has a second input, that input's `(topic, before, after)`.
 JOBS: dict[str, tuple[str, tuple[str, int, int] | None]] = {
     "window": (
         "SELECT epoch_ms(window_start) t, who, median(amount) m, count(DISTINCT amount) n FROM a GROUP BY ALL",
@@ -53,7 +53,10 @@ def own() -> Iterator[sl.Cluster]:
 
 
 def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: int) -> Iterator[None]:
-    """Write a log in pieces. Partition 1 has few rows, and partition 2 may be empty for long."""
+    """Write a random log, yielding after each piece.
+
+    Partition 1 gets few rows, and partition 2 may stay empty for a long time.
+    """
     now, number = 100_000, 0
     with cluster.producer(transactional_id="feed", linger_ms=0) as producer:
         for _ in range(pieces):
@@ -82,7 +85,7 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
 
 
 def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: float = 0.25) -> None:
-    """Let steps fail before their transaction, in it, and after it."""
+    """Inject random crashes before, during and after each micro-batch's transaction."""
     commit, send = MicroBatchWriter.write_micro_batch, MicroBatchWriter.send
 
     def maybe(probability: float) -> None:
@@ -118,7 +121,7 @@ def read(cluster: sl.Cluster, topic: str, **options: Any) -> Any:
 
 
 def oracle(cluster: sl.Cluster, topics: dict[str, str], size: int = SIZE) -> duckdb.DuckDBPyConnection:
-    """Return a database with the accepted rows of each input, and with its whole log."""
+    """Return a database with two tables per input: its accepted rows and its whole log."""
     database = duckdb.connect()
     for name, topic in topics.items():
         database.register(f"log_{name}", read(cluster, topic, schema=SCHEMA))
@@ -174,7 +177,7 @@ def test_totals_read_from_own_output_count_each_row_once(
 
 BY_WINDOW = """SELECT epoch_ms(window_start) AS s, epoch_ms(window_end) AS e, who, count(*) AS n, sum(id)::BIGINT AS ids
     FROM a GROUP BY ALL"""
-# Follows each key from row to row, with the start of the row's session.
+# Walks each key's rows in time order, carrying the start time of the current session.
 SESSIONS = """WITH RECURSIVE numbered AS (SELECT *, row_number() OVER (PARTITION BY who ORDER BY ts) AS n FROM a),
     walk AS (
         SELECT who, n, id, ts, ts AS s FROM numbered WHERE n = 1 UNION ALL
@@ -190,13 +193,13 @@ RUNNING = {
     "totals": """SELECT who, coalesce(any_value(total), 0) + sum(amount) AS total
         FROM a LEFT JOIN totals USING (who) GROUP BY who""",
 }
-# A total begins again after a pause between the windows of its key.
+# A key's total resets when the gap between its windows reaches the TTL.
 TOTALS = """WITH marked AS (SELECT *, coalesce(ts // 100 - lag(ts // 100) OVER w >= {0} // 100, true)::INT AS new FROM a
         WINDOW w AS (PARTITION BY who ORDER BY ts, id, partition)),
     lives AS (SELECT *, sum(new) OVER (PARTITION BY who ORDER BY ts, id, partition) AS life FROM marked)
     SELECT id, who, sum(amount) OVER (PARTITION BY who, life ORDER BY ts, id, partition) AS total FROM lives"""
 TOTAL = {"who": pa.string(), "total": pa.int64()}
-# The query and the options of each pipeline, the step of its frontier, and the query of the oracle.
+# Maps each job to its query, pipeline options, frontier granularity and oracle query.
 STATEFUL_JOBS: dict[str, tuple[Any, dict[str, Any], int, str]] = {
     "sessions": (BY_WINDOW, {"window": sl.sessions("350ms", by="who")}, 1, SESSIONS.format(10**9)),
     "longest": (BY_WINDOW, {"window": sl.sessions("350ms", by="who", longest="500ms")}, 1, SESSIONS.format(500)),
@@ -239,7 +242,7 @@ def test_state_sessions_and_overlapping_windows_match_oracle(
     assert rows_of(shown.filter(pc.field("who") != "end"), expected.columns) == rows
 
 
-# Each pipeline of a chain: its query, its time column and its window.
+# Maps each pipeline in the chain to its query, time column and window.
 CHAIN = {
     "clean": ("SELECT id, ts, who, amount FROM a WHERE id % 7 > 0", "ts", None),
     "seconds": ("SELECT window_start AS second, who, sum(amount)::BIGINT AS amount FROM a GROUP BY ALL", "ts", "1s"),
@@ -264,7 +267,7 @@ def chain(cluster: sl.Cluster, prefix: str, chance: random.Random) -> list[sl.Pi
 
 
 class Process:
-    """Takes the steps of a pipeline by the test's clock, and starts again after each crash."""
+    """Runs a pipeline's micro-batches on the test's clock, and restarts it after each crash."""
 
     def __init__(self, pipeline: sl.Pipeline, clock: list[int]) -> None:
         self.pipeline, self.clock = pipeline, clock
@@ -323,11 +326,11 @@ def test_chain_output_per_key_is_the_same_live_and_in_a_backfill(
         return True
 
     crash_often(monkeypatch, rng, rate=0.04)
-    # Each phase is longer than `idle`. A number is the pipeline that is paused.
+    # Each phase lasts longer than `idle`. An integer phase is the index of the pipeline to pause.
     for phase in [None, *rng.sample([0, 1, 2, "silence", "broker"], 5), None]:
         began = clock[0]
         if phase == "broker":
-            # The rows of the pause arrive after the pipelines have seen the broker again.
+            # Rows produced during the outage arrive only after the pipelines have reached the broker again.
             clock[0] += 4000
             tick()
             produce(range(began, clock[0], 100))
@@ -359,7 +362,7 @@ def test_chain_output_per_key_is_the_same_live_and_in_a_backfill(
 @pytest.mark.filterwarnings("ignore:pipeline 'p' rejects")
 def test_query_receives_the_same_rows_as_a_single_scan(own: sl.Cluster, errors: str, seed: int) -> None:
     rng = random.Random(f"{errors}{seed}")
-    # The values of each field, in the order in which they begin to occur.
+    # Each field's possible values. Every stage adds the next value to the choices.
     later: dict[str, list[Any]] = {
         "n": [None, 9, 100, 2.5],
         "tags": [[], [None], [{"a": 1}], [{"b": "x"}]],
@@ -372,7 +375,7 @@ def test_query_receives_the_same_rows_as_a_single_scan(own: sl.Cluster, errors: 
             return {name: without_nulls(item) for name, item in value.items() if item is not None}
         if isinstance(value, list):
             return [without_nulls(item) for item in value]
-        # Rows that were written before a column became text have its earlier type.
+        # Rows written before a column became a string column keep the earlier type.
         return json.dumps(value) if value is True or value == 1 else value
 
     def values(table: pa.Table) -> list[Any]:

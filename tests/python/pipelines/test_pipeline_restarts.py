@@ -1,4 +1,4 @@
-"""Pipelines that run on a schedule, rest for long, or find changed topics and schemas at their next start."""
+"""Pipelines that run on a schedule, stay idle for a long time, or restart with changed topics and schemas."""
 
 import datetime as dt
 import json

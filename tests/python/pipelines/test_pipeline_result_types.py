@@ -1,4 +1,4 @@
-"""The types of a first result with missing values neither stop later results nor change them in silence."""
+"""Types inferred from a first result with missing values neither block nor silently alter later results."""
 
 import datetime as dt
 import json

@@ -1,4 +1,4 @@
-"""The rules of pipelines: time, idle partitions, restarts and fencing."""
+"""Pipeline semantics: event time, idle partitions, restarts and fencing."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +29,8 @@ def test_ordered_backfill_rejects_no_rows_and_uses_bounded_memory(cluster: sl.Cl
     dense, sparse = range(0, 20_001, 20), range(0, 20_001, 200)
     send(cluster, dense)
     send(cluster, sparse, partition=1)
-    # All rows would take about 60,000 bytes, and without pausing the sparse partition is read in the first steps.
+    # Buffering all rows would need about 60,000 bytes. Unless the sparse partition is paused, the first micro-batches
+    # read all of it.
     assert run(cluster, batch_rows=100, memory=20_000) == sorted([*dense[:-1], *sparse[:-1]])
     assert reasons(cluster) == []
 

@@ -1,4 +1,4 @@
-"""State by key, tombstones, sessions, overlapping windows, paths and units of times, and what a pipeline waits for."""
+"""Keyed state, tombstones, sessions, overlapping windows, event time paths and units, and `waits_for`."""
 
 import datetime as dt
 import math
@@ -245,7 +245,7 @@ def test_row_at_session_end_starts_the_next_session() -> None:
 
 
 def test_restart_continues_after_session_split_at_maximum_length(own: sl.Cluster) -> None:
-    # The open session of y makes each restart read a part of the closed session of x.
+    # Because user `y` has an open session, each restart rereads part of user `x`'s closed session.
     window, inputs = sl.sessions("1s", by="user", longest="2s"), {"a": sl.rows("a", time="ts")}
     visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, output="out", idle=None)
     for events in ([("x", 0), ("x", 900), ("y", 1500), ("x", 1800), ("x", 2100)], [("x", 2900)]):

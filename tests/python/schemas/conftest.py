@@ -1,4 +1,4 @@
-"""Fixtures for the tests of values with schemas."""
+"""Fixtures for the schema tests."""
 
 from collections.abc import Callable, Iterator
 
@@ -10,7 +10,7 @@ from support.schemas import Subject
 
 @pytest.fixture(scope="module")
 def new() -> Iterator[Callable[[], Subject]]:
-    """Create topics in a cluster with a registry."""
+    """Yield a factory that creates topics in a cluster with a schema registry."""
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         yield lambda: Subject(cluster, producer)
 

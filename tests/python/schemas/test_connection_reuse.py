@@ -1,4 +1,4 @@
-"""The registry client reuses its HTTP connections, replaces closed ones, and overlaps lookups."""
+"""The registry client reuses HTTP connections, replaces closed connections, and runs lookups concurrently."""
 
 import json
 import threading
@@ -39,7 +39,7 @@ def registry(on_request: Callable[[BaseHTTPRequestHandler], object], *, closes_s
 
 
 def round_trip(cluster: sl.Cluster, name: str, url: str, schema_ids: list[int]) -> None:
-    """Write and scan a record for each of these IDs."""
+    """Write one record per schema ID, and check that a scan decodes them all."""
     topic = cluster.create_topic(name)
     with cluster.producer() as producer:
         for schema_id in schema_ids:

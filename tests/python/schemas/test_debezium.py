@@ -1,4 +1,4 @@
-"""The change events of Debezium are read as rows, in Avro and in JSON with or without its schema."""
+"""Debezium change events are read as rows, from Avro or from JSON with or without a schema."""
 
 import json
 from datetime import date, datetime, time, timezone
@@ -16,7 +16,7 @@ PRICE = {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "para
 
 
 def change(after: Any, op: str = "c", **more: Any) -> dict[str, Any]:
-    """Return a change of Debezium."""
+    """Return a Debezium change event."""
     return {"before": None, "after": after, "op": op, "source": {"ts_ms": 0}, **more}
 
 

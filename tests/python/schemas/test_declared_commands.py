@@ -22,7 +22,7 @@ LINES = "".join(json.dumps(row, default=str) + "\n" for row in ROWS)
 
 
 def run(topic: Subject, folder: Path, schema: str, command: str, *arguments: object, stdin: str = "") -> str:
-    """Return the error of a command, which is empty if it has succeeded."""
+    """Run a CLI command and return its stderr if it fails, or an empty string if it succeeds."""
     (folder / "schema").write_text(schema)
     line = [strandline_binary(), command, topic.topic, *arguments, "-b", topic.cluster.bootstrap_servers]
     line += ["--schema", folder / "schema", "--schema-registry", topic.cluster.schema_registry_url]

@@ -1,4 +1,4 @@
-"""For random schemas and values, objects are written as by fastavro, by protobuf and by the encoder of frames."""
+"""For random schemas and values, the object encoder matches fastavro, protobuf and the DataFrame encoder."""
 
 import datetime as dt
 import itertools
@@ -20,7 +20,7 @@ _NAMES = itertools.count()
 
 
 def scalars(draw: random.Random) -> dict[str, tuple[pa.DataType, Make]]:
-    """Return the column and a source of values for each kind that Avro and Protobuf share."""
+    """Return the Arrow type and a value generator for each scalar type, by Protobuf type name."""
 
     def integer(bits: int, is_signed: bool = True) -> Make:
         minimum = -(2 ** (bits - 1)) * is_signed
@@ -46,7 +46,7 @@ def scalars(draw: random.Random) -> dict[str, tuple[pa.DataType, Make]]:
 
 
 def nested(draw: random.Random, kinds: dict[str, tuple[Any, pa.DataType, Make]]) -> tuple[pa.DataType, Make]:
-    """Return the column and the values of a record. The names of each value have another order."""
+    """Return a record's Arrow type and a value generator that shuffles the field order."""
 
     def make() -> dict[str, Any]:
         return {name: kinds[name][2]() for name in draw.sample([*kinds], len(kinds))}
@@ -90,7 +90,7 @@ def avro_type(draw: random.Random, depth: int, choice: str = "") -> tuple[Any, p
 
 
 def message_type(draw: random.Random, depth: int, messages: list[str]) -> tuple[str, pa.DataType, Make]:
-    """Add a message after those of its fields."""
+    """Generate a random message type, and append it to `messages` after the types its fields use."""
 
     def field() -> tuple[str, pa.DataType, Make]:
         name, (column, make) = draw.choice([*scalars(draw).items()])
@@ -114,7 +114,10 @@ def message_type(draw: random.Random, depth: int, messages: list[str]) -> tuple[
 
 
 def written(topic: Subject, schema: str, form: Any, rows: list[Any], column: pa.DataType) -> list[bytes]:
-    """Return the values of rows, which are the same from objects and from a frame, with and without a declaration."""
+    """Return the encoded rows.
+
+    Asserts that objects and an Arrow table, with or without a declared schema, produce the same bytes.
+    """
     frame = pa.Table.from_struct_array(pa.array(rows, column))
     for row in rows:
         topic.producer.send(topic.topic, row, schema=schema)
@@ -135,7 +138,7 @@ def test_avro_encoding_matches_fastavro(topic: Subject, seed: int) -> None:
 
 
 def filled(message: Any, value: Any) -> Any:
-    """Set the fields of a message through the library of Protobuf."""
+    """Populate a message using the protobuf library."""
     if isinstance(value, dt.datetime):
         message.FromDatetime(value)
         return message

@@ -1,4 +1,4 @@
-"""What a model allows, which format it gets, and how inference leads to a declaration."""
+"""Model validation, format selection, and the schema declarations that inference errors suggest."""
 
 import asyncio
 import dataclasses
@@ -97,7 +97,7 @@ def test_auto_format_with_a_schema_rejects_plain_text(topic: Subject) -> None:
 
 
 def pasted(error: object, argument: str = "schema") -> Any:
-    """Return the declaration with which an error ends."""
+    """Evaluate the schema declaration suggested at the end of an error message."""
     return eval(str(error).partition(f"Or declare the types explicitly: {argument}=")[2], {"pa": pa})
 
 

@@ -1,4 +1,4 @@
-"""A declared schema decides: it is registered once, and a value is converted exactly or refused."""
+"""A declared schema is authoritative: it is registered once, and each value is converted losslessly or rejected."""
 
 import asyncio
 import dataclasses

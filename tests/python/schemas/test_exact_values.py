@@ -1,4 +1,4 @@
-"""A value with a schema is read exactly, or is an error: unions, versions and large numbers."""
+"""Schema-encoded values are read exactly or raise an error, including unions, mixed versions and large numbers."""
 
 from __future__ import annotations
 

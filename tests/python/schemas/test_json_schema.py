@@ -1,4 +1,4 @@
-"""Values with a JSON Schema: valid values that differ stay different, and invalid rows are not sent."""
+"""JSON Schema values: distinct valid values remain distinguishable, and invalid rows are not sent."""
 
 import json
 from datetime import date

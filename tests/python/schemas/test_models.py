@@ -1,4 +1,7 @@
-"""A model is read and written as pydantic does it. The oracles are `model_dump_json` and `model_validate_json`."""
+"""Models are read and written the same way as in pydantic.
+
+The oracles are `model_dump_json` and `model_validate_json`.
+"""
 
 import datetime as dt
 import enum

@@ -1,4 +1,4 @@
-"""A subject that Python's objects have made takes the later objects of the same program, also after an upgrade."""
+"""A schema inferred from Python objects accepts the same application's later objects, even after an upgrade."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ both_formats = pytest.mark.parametrize("form", ["avro", "protobuf"])
 
 
 def send(topic: Subject, form: str, *tables: list[object] | pl.Series) -> list[object]:
-    """Send each as the column `x`, and return that column of the topic."""
+    """Send each list or Series as column `x`, and return the topic's entire `x` column."""
     for cells in tables:
         table = cells.to_frame("x") if isinstance(cells, pl.Series) else [{"x": cell} for cell in cells]
         assert topic.producer.send_table(topic.topic, table, value_format=form).failed == []
@@ -38,7 +38,7 @@ def test_inferred_json_schema_accepts_any_sequence_of_value_types(topic: Subject
     own = [None, 5, 5.5, "cafe", True, [], [1], ["a"], {}, {"a": 1}, {"a": 0.5, "b": "x"}]
     others = [(DAY, str(DAY)), (b"\1", "01"), (Decimal("1.25"), 1.25), ({1: 2}, {"1": 2}), (math.nan, None)]
     pairs = [*itertools.product([*zip(own, own, strict=True), *others], repeat=2)]
-    # pandas has an empty map as an empty list.
+    # The pandas representation of an empty map is an empty list.
     pairs.remove((({1: 2}, {"1": 2}), ([], [])))
     given, expected = (
         [{f"f{index}": pair[turn][side] for index, pair in enumerate(pairs)} for turn in (0, 1, 0, 1)]

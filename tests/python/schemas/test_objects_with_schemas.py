@@ -1,4 +1,4 @@
-"""Python's objects are written by their own types and those of their fields, whatever is in other rows."""
+"""Each Python object is encoded according to its own type and its field's type, regardless of other rows."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from support.random_json import plain
 from support.schemas import Subject, avro, logical, record, seeds
 
 EVENTS = [record("Placed", item="long", note=("string", "none")), record("Cancelled", reason="string")]
-#: The type of each field in Avro, and values that fastavro takes for it.
+#: Maps each field to its Avro type and to values that fastavro accepts for it.
 AVRO: dict[str, tuple[Any, list[Any]]] = {
     "any": (["null", "string", "long", "boolean", "double"], [None, "5", 5, True, 0.5]),
     "event": (EVENTS, [{"item": 1}, {"item": 2, "note": "a"}, {"reason": "late"}]),
@@ -51,14 +51,14 @@ PROTOBUF: dict[str, list[Any]] = {
 
 
 def random_rows(seed: int, choices: dict[str, list[Any]], count: int) -> list[dict[str, Any]]:
-    """Return rows; `...` is a field that is missing."""
+    """Return `count` random rows. Choosing `...` omits the field."""
     dice = random.Random(seed)
     rows = ({name: dice.choice(own) for name, own in choices.items()} for _ in range(count))
     return [{name: cell for name, cell in row.items() if cell is not ...} for row in rows]
 
 
 def sent(topic: Subject, form: str, *holders: Any) -> list[bytes]:
-    """Send each, and return all values of the topic without their ids."""
+    """Send each table, and return all of the topic's values without their schema ID prefix."""
     for holder in holders:
         assert topic.producer.send_table(topic.topic, holder, value_format=form).failed == []
     return [message.value[5:] for message in topic.messages()]
@@ -355,7 +355,7 @@ def test_all_null_column_matches_any_optional_field(topic: Subject, form: str, k
     relation = duckdb.sql("select 1 as id, null as note, null as flag")
     sent(topic, form, pd.read_csv(io.StringIO(text)), pl.read_csv(text.encode()), relation)
     assert (plain(topic.rows()), topic.latest()["version"]) == ([{"id": 1}] * 3, 1)
-    # A value after the first batch is not lost.
+    # A non-null value after the first batch fails its row instead of being dropped.
     batches = pl.DataFrame({"id": 1, "note": [None, 0.5], "flag": None}).to_arrow().to_reader(1)
     assert [row for row, _ in topic.producer.send_table(topic.topic, batches, value_format=form).failed] == [1]
 

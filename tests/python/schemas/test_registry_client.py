@@ -1,4 +1,4 @@
-"""The client of schema registries, against servers that fail, redirect, want tokens or are behind a proxy."""
+"""The schema registry client against servers that fail, redirect, require tokens or are behind a proxy."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Serve = Callable[[Answer], str]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[sl.Cluster]:
-    """A broker whose topic `rows` has one value of schema 1."""
+    """A broker whose topic `rows` contains one value with schema ID 1."""
     with sl.Cluster() as cluster:
         with cluster.producer() as producer:
             producer.send("rows", b"\0\0\0\0\1\x0e")
@@ -35,7 +35,10 @@ def cluster() -> Iterator[sl.Cluster]:
 
 @pytest.fixture
 def serve() -> Iterator[Serve]:
-    """Start servers. Their function returns the status, the content and any headers, or nothing if it has responded."""
+    """Yield a function that starts an HTTP server with a given request handler.
+
+    The handler returns `(status, content, *headers)`, or an empty tuple if it wrote the response itself.
+    """
     servers = []
 
     def start(answer: Answer) -> str:
@@ -67,7 +70,7 @@ def serve() -> Iterator[Serve]:
 
 
 def registry(request: BaseHTTPRequestHandler) -> tuple[Any, ...]:
-    """Respond as a registry that has schema 1, whose name and default a new schema must not have."""
+    """Serve schema ID 1, whose name and default would be invalid in a newly registered schema."""
     return (200, ROW) if "/schemas/ids/1" in request.path else MISSING
 
 

@@ -1,4 +1,4 @@
-"""What `send_table` takes comes back, from both producers."""
+"""Data sent with `send_table` round-trips, with both the sync and the async producer."""
 
 import asyncio
 import datetime as dt
@@ -17,7 +17,7 @@ from support.schemas import Subject, record
 
 UTC = st.just(dt.timezone.utc)
 NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda nanos: nanos // 10 * 10 + 1)
-# The type and the cells of each kind of column. A text that is a date would come back as one.
+# The Arrow type and value strategy of each kind of column. Strings are kept too short to be parsed as dates.
 KINDS: list[tuple[pa.DataType, st.SearchStrategy[Any]]] = [
     (pa.int64(), st.integers(-(2**63), 2**63 - 1)),
     (pa.float64(), st.floats(allow_nan=False, allow_infinity=False)),
@@ -36,7 +36,7 @@ def frames(draw: st.DrawFn) -> pa.Table:
     times = st.datetimes(dt.datetime(2002, 1, 1), dt.datetime(2024, 1, 1), timezones=UTC)
     columns = {"id": pa.array(range(count)), "at": pa.array([draw(times) for _ in range(count)])}
     for number, (kind, cells) in enumerate(draw(st.lists(st.sampled_from(KINDS), max_size=6))):
-        # A column without a value has no type in JSON.
+        # The first value is never null, because an all-null column has no type in JSON.
         columns[f"c{number}"] = pa.array([draw(cells), *(draw(st.none() | cells) for _ in range(count - 1))], kind)
     return pa.table(columns)
 

@@ -1,4 +1,4 @@
-"""A scan goes back to its topic as it came, and a later frame gets the version that it needs."""
+"""Resending a scan to its topic reproduces the original bytes, and later DataFrames evolve the schema as needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A value that its schema allows is read with its type, whatever the first records of the topic had."""
+"""Any value allowed by its schema is read with the right type, regardless of the topic's first records."""
 
 from __future__ import annotations
 

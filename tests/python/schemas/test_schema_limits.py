@@ -1,4 +1,8 @@
-"""No schema ends or blocks the registry, no value takes all memory, and the registry keeps what records need."""
+"""Schema registry limits.
+
+No schema can crash or hang the registry, no value can exhaust memory, and the registry keeps the schemas that records
+need.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from support.schemas import Subject, record
 
 
 def doubled(levels: int, first: dict[str, Any], *default: Any) -> dict[str, Any]:
-    """Return an Avro record in which each type has the one before twice."""
+    """Return an Avro record in which each level contains the previous level's type twice."""
     for level in range(1, levels):
         first = record(f"T{level}", a=(first, *default), b=(f"T{level - 1}", *default))
     return first
@@ -103,7 +107,7 @@ def test_referenced_subject_cannot_be_deleted(new: Callable[[], Subject]) -> Non
     )
     assert address.ask("DELETE", f"/subjects/{address.name}")["error_code"] == 42206
     assert [topic.ask("DELETE", f"/subjects/{topic.name}") for topic in (customers, address)] == [[1], [1]]
-    # Records of the deleted version can still be read.
+    # Records that use the soft-deleted version must remain readable, so its reference cannot be permanently deleted.
     assert address.ask("DELETE", f"/subjects/{address.name}?permanent=true")["error_code"] == 42206
     assert [topic.ask("DELETE", f"/subjects/{topic.name}?permanent=true") for topic in (customers, address)] == [
         [1],

@@ -1,4 +1,4 @@
-"""`send_table` uses a topic's schema if the values fit, and a new version only adds to it."""
+"""`send_table` reuses a topic's schema if the values match it, and any new version is purely additive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random schemas and values, held against fastavro, google.protobuf and Python's `json`."""
+"""Random schemas and values, checked against fastavro, google.protobuf and Python's `json`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 @pytest.fixture(scope="module")
 def new() -> Iterator[Callable[[], Subject]]:
-    """Create topics in a cluster with a registry."""
+    """Yield a factory that creates topics in a cluster with a schema registry."""
     with sl.Cluster(schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         yield lambda: Subject(cluster, producer)
 
@@ -38,7 +38,7 @@ def topic(new: Callable[[], Subject]) -> Subject:
     return new()
 
 
-#: Avro types without parts, each with a function that makes a value.
+#: Scalar Avro types, each with a value generator.
 SIMPLE: list[tuple[Any, Callable[[random.Random], Any]]] = [
     ("int", lambda dice: dice.randint(-(2**31), 2**31 - 1)),
     ("long", lambda dice: dice.choice([0, 2**63 - 1, -(2**63)])),
@@ -54,7 +54,7 @@ SIMPLE: list[tuple[Any, Callable[[random.Random], Any]]] = [
 
 
 def word(kind: Any) -> str:
-    """Return the name of a type in a union."""
+    """Return the name that identifies an Avro type as a union branch."""
     return str(kind.get("name", kind["type"]) if isinstance(kind, dict) else kind)
 
 
@@ -76,7 +76,7 @@ def avro_type(dice: random.Random, depth: int, names: Iterator[int], is_branch: 
 
 
 def evolved(dice: random.Random, kind: Any, names: Iterator[int]) -> Any:
-    """Return a type that reads the values of this one."""
+    """Return a randomly evolved, backward-compatible version of an Avro type."""
     if isinstance(kind, list):
         return [evolved(dice, branch, names) if word(branch).startswith("R") else branch for branch in kind]
     if word(kind).startswith("R"):
@@ -91,7 +91,7 @@ def evolved(dice: random.Random, kind: Any, names: Iterator[int]) -> Any:
 
 
 def avro_value(dice: random.Random, kind: Any) -> Any:
-    """Return a value for fastavro; that of a union is a pair with the name of its branch."""
+    """Return a random value for fastavro. A union value is a `(branch name, value)` pair."""
     if isinstance(kind, list):
         branch = dice.choice(kind)
         return None if branch == "null" else (word(branch), avro_value(dice, branch))
@@ -108,7 +108,10 @@ def avro_value(dice: random.Random, kind: Any) -> Any:
 
 
 def avro_bytes(kind: Any, value: Any) -> bytes:
-    """Return a value as fastavro writes its parts. It finds the branches of logical types only by their values."""
+    """Encode a value, using fastavro only for scalars.
+
+    Unions are encoded here because fastavro can select a logical type's branch only by value, not by name.
+    """
     match kind:
         case [*branches]:
             name, own = value or ("null", None)
@@ -126,7 +129,7 @@ def avro_bytes(kind: Any, value: Any) -> bytes:
 
 
 def without_branches(kind: Any, cell: Any) -> Any:
-    """Return a cell of a scan as fastavro returns the value of this type."""
+    """Convert a scanned cell to the value that fastavro returns for the same Avro type."""
     match kind:
         case _ if cell is None:
             return None
@@ -177,7 +180,7 @@ SCALARS: dict[int, list[Any]] = {
 
 
 def describe(dice: random.Random, message: Any, scope: str, depth: int) -> None:
-    """Add random fields to the descriptor of a message, with maps and inner messages in any order."""
+    """Add random fields to a message descriptor, interleaving maps and nested messages."""
     for number in dice.sample(range(1, 400), dice.randint(1, 5)):
         field = message.field.add(name=f"f{number}", number=number, type=dice.choice(list(SCALARS)), label=1)
         if depth and dice.random() < 0.4:
@@ -204,7 +207,7 @@ def is_map(field: Any) -> bool:
 
 
 def message_value(dice: random.Random, descriptor: Any, keys: Iterator[int]) -> dict[str, Any]:
-    """Return the arguments of a random message."""
+    """Return constructor arguments for a random message."""
 
     def one(field: Any) -> Any:
         return message_value(dice, field.message_type, keys) if field.message_type else dice.choice(SCALARS[field.type])
@@ -218,7 +221,7 @@ def message_value(dice: random.Random, descriptor: Any, keys: Iterator[int]) -> 
 
 
 def as_row(message: Any) -> Any:
-    """Return a message or a scalar as a scan has it."""
+    """Convert a Protobuf message or scalar to the value that a scan returns."""
 
     def cell(field: Any, value: Any) -> Any:
         if field.is_repeated:
@@ -245,7 +248,7 @@ def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     row = message_factory.GetMessageClass(pool.FindMessageTypeByName("Row"))
-    # Messages one after the other are one message, in which later fields replace or extend earlier ones.
+    # Concatenated messages parse as one message, in which later fields replace or extend earlier ones.
     pieces = ([row(**message_value(dice, row.DESCRIPTOR, keys)) for _ in range(dice.randint(1, 3))] for _ in range(10))
     values = [b"".join(piece.SerializeToString() for piece in some) for some in pieces]
     topic.send(number, *(b"\0" + value for value in values))
@@ -259,7 +262,10 @@ def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[
 
 
 def holds(cell: Any, value: Any) -> bool:
-    """Return whether a cell has a JSON value. A column of text has strings as they are, or any value as JSON."""
+    """Return whether a scanned cell represents a JSON value.
+
+    A string column contains either plain strings or JSON-encoded values.
+    """
     if isinstance(cell, dict) and isinstance(value, dict):
         return set(value) <= set(cell) and all(holds(own, value.get(name)) for name, own in cell.items())
     if isinstance(cell, list) and isinstance(value, list):

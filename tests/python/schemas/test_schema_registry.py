@@ -1,4 +1,4 @@
-"""The registry beside the broker, with the serializers and deserializers of confluent-kafka as they are."""
+"""The broker's built-in schema registry, tested with unmodified confluent-kafka serializers and deserializers."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ def url() -> Iterator[str]:
 
 @pytest.fixture
 def registry(url: str, request: pytest.FixtureRequest) -> SchemaRegistryClient:
-    """Confluent's client; each test has a context of its own."""
+    """Confluent's registry client, with a separate schema context for each test."""
     name = request.node.name.replace("[", "-").replace("]", "")
     return SchemaRegistryClient({"url": f"{url}/contexts/.{name}"})
 
 
 def message_class(name: str, fields: list[tuple[str, int, int]], package: str = "shop") -> Any:
-    """Return a Protobuf class with these fields: name, number and type."""
+    """Return a Protobuf class with the given `(name, number, type)` fields."""
     file = descriptor_pb2.FileDescriptorProto(name=f"{name}.proto", package=package, syntax="proto3")
     message = file.message_type.add(name=name)
     for field, number, kind in fields:

@@ -1,4 +1,4 @@
-"""Frames sent with `value_format=`: Confluent's deserializers and our own scans read what was sent."""
+"""DataFrames sent with `value_format=` can be read by Confluent's deserializers and by our own scans."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_dataframe_is_sent_as_avro(cluster: sl.Cluster, registry: SchemaRegistry
             .to_polars()
         )
         assert rows.rows() == frame.rows()
-        # The same columns, or some of them, fit into the schema that is there.
+        # The same columns, or a subset of them, reuse the registered schema.
         producer.send_table("sent", frame.select("id", "price"), key="id", value_format="avro")
         assert registry.get_versions("sent-value") == [1]
         more = frame.select("id", "price", pl.lit("x").alias("note"))
@@ -83,7 +83,7 @@ def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaR
     with cluster.producer() as producer:
 
         def send(frame: pl.DataFrame, **options: Any) -> list[Any]:
-            """Send a frame, and return what Confluent's deserializer makes of all values."""
+            """Send a DataFrame, and return all of the topic's values as decoded by Confluent's deserializer."""
             assert producer.send_table("as-json", frame, value_format="json-schema", **options).failed == []
             with cluster.consumer("as-json", auto_offset_reset="earliest", stop_at_end=True) as consumer:
                 return [read(message.value, context) for message in consumer]
@@ -97,7 +97,7 @@ def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaR
             "to": {"city": "x"},
         }
         assert second == {"price": None, "at": None, "day": None, "tags": [], "to": {"city": None}}
-        # The same columns, or some of them, fit into the schema that is there.
+        # The same columns, or a subset of them, reuse the registered schema.
         assert send(frame.select("id", "price"), key="id")[2:] == [{"price": 1.5}, {"price": None}]
         assert registry.get_versions("as-json-value") == [1]
         assert send(frame.select("price", note=pl.lit("x")))[-1] == {"price": None, "note": "x"}
@@ -106,7 +106,7 @@ def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaR
             send(pl.DataFrame({"price": [True]}))
         rows = cluster.topic("as-json").scan(value_format="schema", columns=["price", "day", "note"]).to_polars()
         assert rows.rows()[-1] == (None, None, "x")
-        # A single column is the value itself.
+        # With `value=`, that column's cells are the record values, with no enclosing object.
         assert producer.send_table("alone", frame, value="id", value_format="json-schema").rows == 2
     with cluster.consumer("alone", auto_offset_reset="earliest", stop_at_end=True) as consumer:
         assert [message.decode() for message in consumer] == [1, 2]
@@ -143,7 +143,7 @@ def test_dataframe_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegi
     with cluster.producer() as producer:
 
         def send(frame: pl.DataFrame) -> list[Any]:
-            """Send a frame, and return what Confluent's deserializer makes of all values."""
+            """Send a DataFrame, and return all of the topic's values as decoded by Confluent's deserializer."""
             assert producer.send_table("as-protobuf", frame, value_format="protobuf").failed == []
             kind = registered_message(cluster, "as-protobuf-value", "as_protobuf")
             read = ProtobufDeserializer(kind, {"use.deprecated.format": False}, schema_registry_client=registry)
@@ -167,7 +167,7 @@ def test_dataframe_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegi
         assert second == {"id": "-2", "to": {}}
         rows = cluster.topic("as-protobuf").scan(value_format="schema", columns=frame.columns).to_polars()
         assert rows.rows() == frame.rows()
-        # The same columns, or some of them, fit into the schema that is there. Others are added to it.
+        # The same columns, or a subset of them, reuse the registered schema. New columns add a version.
         assert send(frame.select("price", "id"))[2:] == [{"id": "1", "price": 1.5}, {"id": "-2"}]
         assert registry.get_versions("as-protobuf-value") == [1]
         assert send(frame.select("id", more=pl.lit(True)))[-1] == {"id": "-2", "more": True}

@@ -1,4 +1,4 @@
-"""Values of confluent-kafka's serializers, read as typed columns."""
+"""Values written by confluent-kafka's serializers, read as typed columns."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def registry(cluster: sl.Cluster) -> SchemaRegistryClient:
 
 @pytest.fixture
 def send(cluster: sl.Cluster, registry: SchemaRegistryClient, request: pytest.FixtureRequest) -> Iterator[Send]:
-    """Send values with an Avro schema to the test's topic, and return its name."""
+    """Yield a function that sends Avro values to the test's topic and returns the topic name."""
     topic = "".join(c if c.isalnum() else "-" for c in request.node.name)
     with cluster.producer() as producer:
 
@@ -66,7 +66,7 @@ def send(cluster: sl.Cluster, registry: SchemaRegistryClient, request: pytest.Fi
 
 
 def record(*fields: tuple[Any, ...], name: str = "Order") -> dict[str, Any]:
-    """Return a record schema; each field is a name, a type and maybe a default."""
+    """Return an Avro record schema. Each field is `(name, type)` or `(name, type, default)`."""
     names = ("name", "type", "default")
     return {"type": "record", "name": name, "fields": [dict(zip(names, field, strict=False)) for field in fields]}
 
@@ -169,7 +169,7 @@ def test_json_schema_determines_column_types(cluster: sl.Cluster, registry: Sche
 
 
 def protobuf_class(file: descriptor_pb2.FileDescriptorProto, name: str) -> Any:
-    """Return the class of a message in a new file."""
+    """Load a file descriptor into a new pool, and return the class of the named message."""
     pool = descriptor_pool.DescriptorPool()
     pool.AddSerializedFile(timestamp_pb2.DESCRIPTOR.serialized_pb)
     pool.Add(file)
@@ -304,7 +304,7 @@ def test_stream_decodes_values_with_schemas(cluster: sl.Cluster, send: Send) -> 
 def random_type(
     random: random.Random, depth: int, names: Iterator[int]
 ) -> tuple[Any, Callable[[], Any], Callable[[Any], Any]]:
-    """Return a random Avro type, a function that makes a value, and one that converts it to what a table has."""
+    """Return a random Avro type, a value generator, and a function that converts a value to its expected table cell."""
 
     def same(value: Any) -> Any:
         return value
@@ -374,7 +374,7 @@ def test_scan_reads_random_values_from_the_avro_serializer(cluster: sl.Cluster, 
     assert table.to_pylist() == [shown(value) for value in values]
 
 
-# The types of Protobuf by their numbers, with a function that makes a value.
+# Value generators, by Protobuf field type number.
 SCALARS: dict[int, Callable[[random.Random], Any]] = {
     1: lambda source: source.uniform(-1e300, 1e300),
     3: lambda source: source.choice([0, -1, 2**63 - 1, -(2**63)]),
@@ -392,7 +392,7 @@ SCALARS: dict[int, Callable[[random.Random], Any]] = {
 
 
 def random_message(source: random.Random, message: Any, depth: int) -> Callable[[], dict[str, Any]]:
-    """Add random fields to the descriptor of a message, and return a function that makes a value for each."""
+    """Add random fields to a message descriptor, and return a generator of values for those fields."""
     makers: dict[str, Callable[[], Any]] = {}
     for number in source.sample(range(1, 400), source.randint(1, 6)):
         name, label = f"f{number}", source.choice([1, 1, 3])

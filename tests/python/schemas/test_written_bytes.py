@@ -1,6 +1,6 @@
-"""A frame gets the stored bytes, whether inference proposes its schema or that schema is declared.
+"""DataFrames encode to the bytes in `written_bytes.json`, whether the schema is inferred or declared.
 
-PYTHONPATH=tests python tests/python/schemas/test_written_bytes.py     stores those of further cases
+To record new cases, run `PYTHONPATH=tests python tests/python/schemas/test_written_bytes.py`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NOON = dt.datetime(2026, 3, 2, 12, 0, 0, 500_000)
 BEFORE_1970 = dt.datetime(1960, 1, 1, 0, 0, 1, 250_000)
 PAIRS = [[("a", 1), ("b", -2)], []]
 
-# A column of Arrow, or Python's objects.
+# Each test column is an Arrow array, a pandas Series or a list of Python objects.
 COLUMNS: dict[str, Any] = {
     "bool": pa.array([True, False, None]),
     "int8": pa.array([-128, 127, None], pa.int8()),
@@ -68,7 +68,7 @@ COLUMNS: dict[str, Any] = {
     "NaN of pandas": pd.Series([0.5, math.nan, 2.0]),
 }
 COLORS = {"type": "enum", "name": "Color", "symbols": ["BLUE", "RED"]}
-# The field that a subject has already, and the column that is sent for it.
+# Pairs of an already registered field type and the name of the column to send to that field.
 AVRO_FIELDS: list[tuple[Any, str]] = [
     ("int", "int64"),
     (["null", "long"], "float64"),
@@ -103,7 +103,7 @@ PROTOBUF_FIELDS = [
 ]
 PROTO = """syntax = "proto3"; import "google/protobuf/wrappers.proto";
     message Row { %s x = 1; message Empty {} } enum Color { BLUE = 0; RED = 1; }"""
-# The format, the column, and the field if the subject has one.
+# Maps each case to its format, its column name, and the registered field type (`None` to infer the schema).
 CASES: dict[str, tuple[Any, str, Any]] = {
     f"{form}: {name}": (form, name, None) for form in ("avro", "protobuf") for name in COLUMNS
 }
@@ -119,7 +119,10 @@ def table_of(cells: Any) -> Any:
 
 
 def written(topic: Subject, case: str, **options: Any) -> list[str | None] | None:
-    """Return the bytes after the id of each row, or `None` if it fails; `None` if the column is refused."""
+    """Return each row's encoded bytes in hex, without the schema ID prefix.
+
+    A row that fails is `None`. If the whole column is rejected, the result is `None`.
+    """
     form, column, _ = CASES[case]
     table, source = table_of(COLUMNS[column]), topic.cluster.topic(topic.topic)
     start = source.latest_offsets()

@@ -1,4 +1,4 @@
-"""Certificates and keys as people have them: made with `openssl` and `keytool`, in every form and order."""
+"""Real-world certificates and keys, generated with `openssl` and `keytool` in various formats and orders."""
 
 import shutil
 import ssl
@@ -19,7 +19,7 @@ EC = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
 
 
 def openssl(folder: Path, command: str) -> None:
-    """Run a command of openssl in a folder."""
+    """Run an `openssl` command in a directory."""
     subprocess.run(["openssl", *command.split()], check=True, capture_output=True, cwd=folder)
 
 
@@ -30,7 +30,7 @@ def _has_openssl(needs: Callable[[str], None]) -> None:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with a CA, one below it, and certificates of the latter for localhost and for an app."""
+    """A directory with a root CA, an intermediate CA, and leaf certificates for `localhost` and `app`."""
     directory = tmp_path_factory.mktemp("certificates")
     (directory / "sub.cnf").write_text("basicConstraints=critical,CA:TRUE\n")
     openssl(directory, f"req -x509 {EC} -subj /CN=root -keyout root.key -out root.pem")
@@ -47,7 +47,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def mutual(made: Path) -> Iterator[sl.Cluster]:
-    """A cluster whose clients need a certificate of the CA; its own chain is in the wrong order."""
+    """A cluster that requires client certificates. The broker's own certificate chain is deliberately out of order."""
     store = made / "store.pem"
     store.write_text(
         "".join((made / name).read_text() for name in ("root.pem", "sub.pem", "localhost.key", "localhost.pem"))
@@ -65,7 +65,7 @@ HUSH = {"ssl_key_password": "hush"}
 SIGN = "openssl x509 -req -CA sub.pem -CAkey sub.key -CAcreateserial"
 P12 = "openssl pkcs12 -export -in app.pem -inkey app.key -certfile sub.pem -passout pass:hush"
 
-# What a client may have as its key and certificates: the commands that write it, and the other settings.
+# Client keystore formats: the shell command that prints each keystore, and the extra client settings it needs.
 FORMS: dict[str, tuple[str, dict[str, Any]]] = {
     "the key first": ("cat app.key app.pem sub.pem", {}),
     "the root first": ("cat root.pem sub.pem app.pem app.key", {}),
@@ -125,7 +125,8 @@ def test_jks_keystore_and_truststore_are_read(made: Path, mutual: sl.Cluster, ne
         assert client.admin().list_topics() == []
 
 
-# What cannot be used, and the sentence that says what to do. {key} and {cert} are made by the command.
+# Unusable certificates and keys: the `openssl` command that writes `r.pem` (and sometimes `r.key`), and the expected
+# error.
 REFUSED = {
     "rsa:1024": (
         "req -x509 -newkey rsa:1024 -nodes -subj /CN=a -keyout r.key -out r.pem",
@@ -152,7 +153,7 @@ def test_unusable_certificate_or_key_raises_a_specific_error(made: Path, case: s
 
 
 def test_x509_v1_certificate_is_still_verified(made: Path, mutual: sl.Cluster) -> None:
-    """The certificates have version 1. The CA, the name and the password still count."""
+    """The CA and hostname are verified even for X.509 version 1 certificates."""
     own: dict[str, Any] = {"ssl_certificate_location": made / "app.pem", "ssl_key_location": made / "app.key"}
     openssl(made, f"req -x509 {EC} -subj /CN=root -keyout false.key -out false.pem")
     port = mutual.bootstrap_servers.rpartition(":")[2]
@@ -228,7 +229,7 @@ def test_listener_keystore_can_be_changed_with_alter_configs(tmp_path: Path) -> 
             with pytest.raises(sl.KafkaError, match="for each broker"):
                 admin.alter_configs(all_brokers=True, set={key: str(first)})
             assert admin.describe_configs(broker=1)[key].value == str(second)
-        # The properties still name the first one.
+        # The static config still points to the first keystore, so the restart must use the dynamic config.
         first.unlink()
         cluster.brokers[0].stop()
         cluster.brokers[0].start()

@@ -1,4 +1,4 @@
-"""Delegation tokens: a client logs in with one as its owner, until it expires."""
+"""Delegation tokens let a client authenticate as the token's owner until the token expires."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ USERS = {"alice": "secret", "scheduler": "secret"}
 @pytest.fixture(scope="module")
 def secure() -> Iterator[sl.Cluster]:
     """Three brokers with an authorizer, so that most changes are forwarded to another broker."""
-    # The brokers are anonymous to each other's controllers.
+    # Brokers connect to the controllers as `User:ANONYMOUS`.
     acls = {"authorizer_class_name": AUTHORIZER, "super_users": "User:strandline;User:ANONYMOUS"}
     with sl.Cluster(brokers=3, users=USERS, delegation_token_secret_key=SECRET, **acls) as cluster:
         cluster.create_topic("flights")
@@ -69,7 +69,7 @@ def test_a_token_has_the_permissions_of_its_owner(secure: sl.Cluster, mechanism:
 def test_token_authenticated_client_cannot_manage_tokens(secure: sl.Cluster) -> None:
     token = admin(secure, "alice").create_delegation_token()
     client = sl.Admin(**with_token(secure, token))
-    # The brokers take turns, and two of three forward the request.
+    # Requests rotate across the brokers, and two of the three forward them to the controller.
     for _ in range(6):
         with pytest.raises(sl.errors.DelegationTokenRequestNotAllowedError):
             client.create_delegation_token()

@@ -1,4 +1,4 @@
-"""The page about clusters leads from an empty folder to a secured cluster, with each command as it stands there."""
+"""The commands on the replicated clusters page, run as written, build a secured cluster from an empty directory."""
 
 import os
 import re
@@ -17,7 +17,7 @@ BINARY = Path(os.environ.get("STRANDLINE_BIN", "strandline"))
 
 
 def commands() -> list[tuple[str, str]]:
-    """Return the commands of the first section, each with the output that it shows."""
+    """Return `(command, expected output)` for each command in the page's first section."""
     section = PAGE.read_text().split("\n## ")[0]
     found: list[tuple[str, str]] = []
     for line in "".join(re.findall(r"```console\n(.*?)```", section, re.DOTALL)).splitlines():
@@ -29,7 +29,7 @@ def commands() -> list[tuple[str, str]]:
 
 
 def free_ports(count: int) -> int:
-    """Return the first of several free ports in a row, because other tests may use the usual ones."""
+    """Return the first of `count` consecutive free ports, because other tests may be using the default ports."""
     for first in range(20_000, 30_000, count):
         sockets = [socket.socket() for _ in range(count)]
         try:
@@ -60,7 +60,7 @@ def test_documented_commands_build_a_secured_cluster(tmp_path: Path) -> None:
                 nodes.append(node)
                 continue
             if nodes and not ready:
-                # One start is enough for each node.
+                # Every node must become ready the first time it starts.
                 assert all("is ready at localhost" in node.stdout.readline() for node in nodes if node.stdout)
                 ready = True
             ran = subprocess.run(
@@ -81,7 +81,7 @@ def test_documented_commands_build_a_secured_cluster(tmp_path: Path) -> None:
             with alice.producer() as producer, pytest.raises(sl.errors.TopicAuthorizationFailedError) as refused:
                 producer.send("flights", "x").result(30)
             assert "user alice needs WRITE on flights" in str(refused.value)
-        # Nothing is left open, and no node lacks a permission.
+        # The logs must not report an unsecured listener or any error, such as a node missing a permission.
         assert not re.findall(r".* WARN .*listener.*|.* ERROR .*", "".join(log.read_text() for log in logs))
     finally:
         for node in nodes:

@@ -1,4 +1,4 @@
-"""TLS and authentication: a cluster that has both, and clients that use them, rightly and wrongly."""
+"""TLS and authentication, with correctly and incorrectly configured clients."""
 
 import datetime
 import socket
@@ -24,7 +24,10 @@ def secure() -> Iterator[sl.Cluster]:
 
 
 def refused(error: type[Exception], **config: object) -> str:
-    """Return the error text of the first request. A client that retried it would outlast the test's timeout."""
+    """Return the error message of the client's first request.
+
+    The API timeout is so long that a client that retried would exceed the test's timeout.
+    """
     patient = {**config, "default_api_timeout_ms": 3_600_000}
     with sl.connect(**patient) as client, pytest.raises(error) as raised:  # type: ignore[arg-type]
         client.admin().list_topics()

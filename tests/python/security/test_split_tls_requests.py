@@ -1,4 +1,4 @@
-"""A large TLS request is answered wherever the network splits it, although the broker defers its wakeups."""
+"""A large TLS request gets a response wherever the network splits it, even though the broker defers its wakeups."""
 
 import random
 import socket
@@ -58,7 +58,7 @@ class TlsClient:
 
 @pytest.fixture
 def tls_port(tmp_path: Path, needs: Callable[[str], None]) -> Iterator[int]:
-    """The port of a standalone broker. An embedded one wraps its sockets, and does not defer wakeups."""
+    """The TLS port of a standalone broker. An embedded broker wraps its sockets and does not defer wakeups."""
     needs("openssl")
     command = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key -out cert"
     subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
@@ -92,7 +92,7 @@ def test_split_requests_are_answered(tmp_path: Path, tls_port: int) -> None:
                 size = rng.randint(1, len(encrypted))
                 first.sendall(encrypted[:size])
                 encrypted = encrypted[size:]
-                # Meanwhile, the broker reads that piece and starts to wait for the next.
+                # This round trip gives the broker time to read the piece and start waiting for the next.
                 other_client.round_trip()
             client.read_response()
             client.round_trip()

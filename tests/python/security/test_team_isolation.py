@@ -1,4 +1,4 @@
-"""Configs, HTTP services and displayed text give one team no access to another."""
+"""One team cannot reach another team's data through configs, HTTP services or displayed text."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Users, their passwords and quotas: from Python and from the command line."""
+"""Managing users, passwords and quotas from Python and from the command line."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ BOTH = ["SCRAM-SHA-256", "SCRAM-SHA-512"]
 
 @pytest.fixture(scope="module")
 def secure() -> Iterator[sl.Cluster]:
-    """A cluster with one user of its own."""
+    """A cluster with one preconfigured user."""
     with sl.Cluster(users={"admin": "secret"}) as cluster:
         yield cluster
 

@@ -1,4 +1,7 @@
-"""A data dir in an object store, here a folder with a `file://` URL. A kill erases the broker's local copies."""
+"""A data directory in an object store, simulated with a `file://` URL.
+
+Killing a broker erases its local copies.
+"""
 
 import os
 import pickle
@@ -43,7 +46,7 @@ def values(place: sl.Cluster | sl.DataDir, topic: str) -> list[bytes]:
 
 
 def size(folder: Path) -> int:
-    """Return the bytes in a folder whose files may be deleted meanwhile."""
+    """Return the total size of a directory, retrying if files are deleted concurrently."""
     try:
         return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
     except FileNotFoundError:
@@ -242,7 +245,7 @@ def test_an_idle_broker_writes_nothing(url: str, store: Path) -> None:
         cluster.create_topic("first")
         before = len(list((store / "journal").iterdir()))
         cluster.clock.advance("30m")
-    # The object of the stop would have whatever had changed.
+    # The journal object written at shutdown would contain any changes made while idle.
     *_, last = sorted((store / "journal").iterdir())
     assert len(list((store / "journal").iterdir())) <= before + 2
     assert last.stat().st_size < 4096

@@ -1,4 +1,4 @@
-"""Tables in another catalog, which is as strict as the REST specification and gives its user the least permissions."""
+"""Iceberg tables in an external catalog that enforces the REST specification and grants minimal permissions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ NAMESPACE = "/v1/namespaces/topics"
 
 
 class StrictCatalog(ThreadingHTTPServer):
-    """A catalog with one namespace. It commits only to a table that exists or was staged, whose id cannot change."""
+    """A REST catalog with one namespace.
+
+    It accepts commits only to existing or staged tables, and rejects any change to a table's UUID.
+    """
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)

@@ -1,4 +1,4 @@
-"""Topics as Iceberg tables: other engines read what `scan()` reads."""
+"""Topics as Iceberg tables: other engines read the same rows as `scan()`."""
 
 from urllib.request import Request, urlopen
 
@@ -24,7 +24,7 @@ def cluster():
 
 
 def committed(cluster: sl.Cluster) -> None:
-    """Let the time pass after which records are in their tables."""
+    """Advance the clock far enough for pending records to be committed to their tables."""
     cluster.clock.advance("2m")
 
 

@@ -1,4 +1,4 @@
-"""A table takes every record, and each value is in the column of its own type."""
+"""An Iceberg table accepts every record, and stores each value in a column that matches the value's type."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ New = Callable[..., Subject]
 
 @pytest.fixture(scope="module")
 def new() -> Iterator[New]:
-    """Create topics that are tables."""
+    """Yield a factory that creates topics with Iceberg tables."""
     with (
         sl.Cluster(iceberg=True, schema_registry=True, clock="manual") as cluster,
         cluster.producer(linger_ms=0) as producer,
@@ -40,13 +40,13 @@ def new() -> Iterator[New]:
 
 
 def load(cluster: sl.Cluster, name: str) -> Table:
-    """Return a table after the time that its records need to reach it."""
+    """Advance the clock until pending records are committed, and load the table."""
     cluster.clock.advance("62s")
     return load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url).load_table(f"topics.{name}")
 
 
 def rows(topic: Subject, *commits: list[Any]) -> list[dict[str, Any]]:
-    """Send lists of JSON values, each for one commit, and return the values' columns as pyiceberg reads them."""
+    """Send each list of JSON values as a separate commit, and return the value columns as read by pyiceberg."""
     for index, values in enumerate(commits):
         if index > 0:
             topic.cluster.clock.advance("62s")
@@ -188,7 +188,7 @@ def test_first_typed_value_after_empty_values_keeps_the_column_name(
     for row in sent:
         topic.producer.send_table(topic.topic, [row], value_format=form)
         topic.cluster.clock.advance("62s")
-    # A record of the first version may also come later, as from another partition.
+    # A record with the first schema version can also arrive later, for example from another partition.
     topic.producer.send(topic.topic, topic.scan("binary").to_pyarrow()["value"][0].as_py()).result()
     first, *later = [row.get("in", row) for row in rows(topic)]
     assert [(later_row["n"], later_row["x"]) for later_row in later] == [(1, full), (1, empty)]
@@ -211,7 +211,7 @@ def test_record_with_a_just_registered_schema_does_not_go_to_the_dlq() -> None:
     with sl.Cluster(iceberg=True, schema_registry=True) as cluster, cluster.producer(linger_ms=0) as producer:
         topic = Subject(cluster, producer, iceberg_mode="value_schema_id_prefix", iceberg_target_lag_ms=100)
         tables, sent, commits = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url), 0, 0
-        # Each commit is a chance for a schema to be registered while it begins.
+        # Each commit can race with a schema being registered just as the commit starts.
         while commits < 8:
             for _ in range(20):
                 topic.send(topic.register(record(f"Row{sent}", n="int"), subject=f"s{sent}"), b"\2")
@@ -239,7 +239,7 @@ def test_catalog_has_no_nested_namespaces(new: New) -> None:
 
 
 def as_sent(value: Any, kind: Any, notes: dict[str, Any]) -> Any:
-    """Return the JSON value that a cell holds, from the notes of its table about fields and roles."""
+    """Reconstruct the JSON value that was sent from a cell, using the table's notes on field names and roles."""
     if value is None or kind.is_primitive:
         return value
     if isinstance(value, list):
@@ -255,7 +255,7 @@ def as_sent(value: Any, kind: Any, notes: dict[str, Any]) -> Any:
 
 @pytest.mark.soak
 def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
-    # DuckDB does not read commits from the future of a manual clock.
+    # DuckDB ignores commits with future timestamps, so this test cannot use a manual clock.
     with sl.Cluster(iceberg=True) as cluster, cluster.producer(linger_ms=0) as producer:
         tables = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url)
         for seed in seeds(2):
@@ -282,14 +282,14 @@ def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
 
 
 def without_empty(value: Any) -> Any:
-    """Return a value without the fields that are null or empty lists, and with null for other empty lists."""
+    """Drop fields that are null or empty lists, and replace any other empty list with null."""
     if isinstance(value, dict):
         return plain({name: without_empty(field) for name, field in value.items()})
     return ([without_empty(item) for item in value] or None) if isinstance(value, list) else value
 
 
 def test_tables_from_a_released_version_can_be_read_and_appended_to(tmp_path: Path) -> None:
-    # A table has its location in all its lists of files, so the new one must be as long.
+    # The table's location is embedded in its Avro manifests, so the new path must have the same length.
     old, root = b"/tmp/" + b"t" * 195, tmp_path / ("t" * (199 - len(bytes(tmp_path))))
     with tarfile.open(RELEASED / "tables.tar.gz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -316,6 +316,7 @@ def test_tables_from_a_released_version_can_be_read_and_appended_to(tmp_path: Pa
             {"offset": 5, "n_string": "none", "at_struct": {"x": "right"}},
         ]
         assert read("orders") == [*plain(expected["orders"]), {"offset": 2, "id": 3, "to": {"city": "Rome"}}]
-        # Two columns of this table had one name. Its first data file still has, which pyiceberg cannot read.
+        # This table once had two columns with the same name. Its first data file still does, so pyiceberg cannot read
+        # that file.
         labels = load(cluster, "labels").scan(row_filter="offset > 0").to_arrow()["labels"].to_pylist()
         assert plain(labels) == [{"app_name": "c", "value_ID": 3}]

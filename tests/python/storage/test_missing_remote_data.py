@@ -1,4 +1,4 @@
-"""A store that lacks what the brokers have put there is a reason to wait, and never one to delete."""
+"""When data is missing from the object store, brokers wait for it and never delete anything in response."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ def test_permanently_lost_store_needs_two_manual_steps_to_abandon(tmp_path: Path
             table(cluster, "orders")
         with pytest.raises(sl.errors.KafkaStorageError, match="lacks the offsets 0 to 0"):
             cluster.fork()
-        # Otherwise the table would wait for the lost record, and hold up the clock.
+        # Otherwise the table would wait for the lost record and block the manual clock.
         cluster.admin().alter_configs(topic="orders", set={"iceberg.mode": "disabled"})
     assert not list(store.iterdir())
     (data / CHECKPOINT).unlink()
-    # A data dir of a release without that file is in this state too.
+    # A data directory from a release that predates the checkpoint file is in the same state.
     with sl.Cluster(data, **settings(store)) as cluster:
         tier(cluster)
         assert cluster.topic("orders").earliest_offsets() == [0]
@@ -93,7 +93,7 @@ def test_lost_and_found_directory_is_not_mistaken_for_a_cluster(tmp_path: Path) 
     with sl.Cluster(**settings(tmp_path)) as cluster:
         cluster.create_topic("orders", config=TIERED)
         send(cluster, "saved")
-        # Root may read every folder, so this one is made unreadable by a damaged state.
+        # Root can read any directory, so a damaged state file stands in for missing permissions.
         (topic,) = tmp_path.glob("*/orders-*")
         damaged = tmp_path / "lost+found" / topic.name / "0" / "state" / "1"
         damaged.parent.mkdir(parents=True)

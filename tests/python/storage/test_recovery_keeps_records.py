@@ -1,4 +1,4 @@
-"""Recovery keeps what it cannot explain, and `verify` predicts what a broker will serve."""
+"""Recovery preserves data that it cannot account for, and `verify` predicts what a broker will serve."""
 
 import shutil
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Data dirs of released versions are read completely: `tests/released` has each version with its expected content."""
+"""Data directories written by released versions remain fully readable.
+
+`tests/released` stores each version's data and its expected content.
+"""
 
 import hashlib
 from pathlib import Path
@@ -54,7 +57,7 @@ def test_data_dirs_of_released_versions_are_read_completely(
     version: str, name: str, brokers: int, tmp_path: Path
 ) -> None:
     unpack(version, name, tmp_path)
-    # The second start reads files that the first one has written.
+    # The second startup reads the files that the first startup wrote.
     for _ in range(2):
         with sl.Cluster(brokers=brokers, data_dir=tmp_path / name, **NO_EXPIRY) as cluster:
             assert content(cluster) == EXPECTED[version][name]
@@ -64,7 +67,8 @@ def test_data_dirs_of_released_versions_are_read_completely(
 
 @pytest.mark.parametrize("version", versions_with("bucket"))
 def test_bucket_data_from_a_released_version_is_read_completely(version: str, tmp_path: Path) -> None:
-    # It has the records of `one`. Its last broker was killed, so its journal has a checkpoint and changes.
+    # The `bucket` fixture contains the same records as `one`. Its last broker was killed, so its journal contains both
+    # a checkpoint and later changes.
     unpack(version, "bucket", tmp_path)
     url = (tmp_path / "bucket").as_uri()
     assert sl.open_log(url).topic("last").scan().to_pyarrow()["value"].to_pylist() == [b"before the kill"]
@@ -76,7 +80,7 @@ def test_bucket_data_from_a_released_version_is_read_completely(version: str, tm
 
 @pytest.mark.parametrize("version", versions_with("later"))
 def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str, tmp_path: Path) -> None:
-    # The release has read the first 50 orders, of which 7 are in an open window.
+    # The released version read the first 50 orders, 7 of which are in an open window.
     unpack(version, "later", tmp_path)
     orders = [{"ts": 1_700_000_040_000 + 7000 * n, "user": f"u{n % 3}", "amount": n} for n in range(50, 100)]
     query = "SELECT window_start, user, sum(amount)::BIGINT AS total FROM orders GROUP BY ALL"
@@ -98,7 +102,7 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
 @pytest.mark.parametrize("version", versions_with("jobs"))
 @pytest.mark.parametrize("moves", [False, True])
 def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path: Path) -> None:
-    # The release has read the first 50 orders: for a running total, for sessions, and into a mirror.
+    # The released version processed the first 50 orders with three jobs: a running total, session windows and a mirror.
     unpack(version, "jobs", tmp_path)
     orders = []
     for n in range(50, 100):

@@ -1,4 +1,4 @@
-"""On a single node, damage raises an error whose advice works."""
+"""On a single node, log corruption raises an error whose suggested recovery steps work."""
 
 import re
 from pathlib import Path

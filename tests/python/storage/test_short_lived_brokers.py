@@ -23,7 +23,7 @@ def load_history(cluster: sl.Cluster, size: int = 10) -> None:
 
 
 def start(data_dir: Path | str, *, warns: bool, **configs: Any) -> sl.Cluster:
-    """Start a broker with a manual clock. `warns` says whether it finds expired records in a local directory."""
+    """Start a broker with a manual clock. If `warns`, expect a warning about expired local records."""
     with pytest.warns(UserWarning, match="about to delete older records") if warns else nullcontext():
         return sl.Cluster(data_dir, clock="manual", **configs)
 

@@ -1,4 +1,4 @@
-"""A response that waits in a socket never changes, and tiered fetches are verified."""
+"""A fetch response buffered in a socket is unaffected by later log changes, and tiered fetches are verified."""
 
 import os
 import socket

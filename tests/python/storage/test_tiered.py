@@ -19,12 +19,12 @@ from support.waiting import until
 SEGMENT = 1 << 20
 #: Each record is 64 KiB, so a segment has about 16.
 VALUE = b"x" * (1 << 16)
-#: The segments that are not copied yet stay on the brokers.
+#: Segments stay on the brokers until they have been uploaded.
 TIERED = {"remote_storage_enable": True, "segment_bytes": SEGMENT, "local_retention_bytes": SEGMENT, "retention_ms": -1}
 
 
 def settings(store: Path) -> dict[str, object]:
-    """Settings of brokers with a folder as object store."""
+    """Return broker settings that use a local directory as the object store."""
     return {"remote_log_storage_system_enable": True, "object_store_url": str(store)}
 
 
@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster(tmp_path: Path, store: Path) -> Iterator[sl.Cluster]:
-    """A cluster with a manual clock, so that copies and retention happen at once."""
+    """A cluster with a manual clock, so that tests can trigger uploads and retention without waiting."""
     with sl.Cluster(tmp_path / "data", clock="manual", **settings(store)) as cluster:
         yield cluster
 
@@ -57,7 +57,7 @@ def abort(producer: sl.Producer) -> None:
 
 
 def settle(cluster: sl.Cluster) -> None:
-    """Copy closed segments, and delete them from the brokers."""
+    """Upload closed segments, and delete their local copies."""
     cluster.clock.advance("31s")
     cluster.clock.advance("5m")
 
@@ -72,7 +72,7 @@ def strandline(cluster: sl.Cluster, *arguments: str) -> str:
 
 
 def offsets(cluster: sl.Cluster, topic: str, time: int) -> int:
-    """Return what ListOffsets finds for partition 0."""
+    """Return the ListOffsets result for partition 0, or -1 if there is none."""
     names = {-4: "earliest-local", -5: "latest-tiered", -6: "earliest-pending-upload"}
     out = strandline(cluster, "topics", "--json", "offsets", topic, "--time", names.get(time, str(time)))
     offset = json.loads(out.splitlines()[0])["offset"]
@@ -126,7 +126,7 @@ def test_a_scan_reads_the_store_without_a_broker(tmp_path: Path, store: Path) ->
     assert [int(key) for key in found["key"].to_pylist()] == found["offset"].to_pylist() == expected
     everything = topic.scan(key_format="utf8", isolation_level="read_uncommitted").to_pyarrow()
     assert everything["key"].to_pylist()[100] == "aborted"
-    # A part in the middle, by offset and by time, also in another process.
+    # Scan a range in the middle by offset (after a pickle round trip, as in another process) and by time.
     part = pickle.loads(pickle.dumps(topic.scan(start=37, end=53, key_format="utf8")))
     assert part.to_pyarrow()["offset"].to_pylist() == list(range(37, 53))
     since = dt.datetime.fromtimestamp(1_700_000_000.070, dt.timezone.utc)
@@ -224,7 +224,7 @@ def test_follower_with_an_empty_disk_skips_tiered_segments(tmp_path: Path, store
         empty.start()
         cluster.wait_in_sync("flights")
         assert min(int(path.stem) for path in directory.glob("*.log")) >= 60
-        # It can lead, although it never had the first records.
+        # The rebuilt follower can become leader even though it never fetched the earliest records.
         for broker in cluster.brokers:
             if broker.id != empty.id:
                 broker.kill()

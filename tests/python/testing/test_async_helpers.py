@@ -1,4 +1,4 @@
-"""The waits and fixtures for async tests."""
+"""Wait helpers and fixtures for async tests."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Tests of a cluster with a manual clock: events that take days happen at once."""
+"""A cluster with a manual clock, which makes events that take days happen immediately."""
 
 import datetime as dt
 import socket
@@ -184,7 +184,7 @@ def test_advancing_the_clock_keeps_connections_open(cluster: sl.Cluster) -> None
         connection.sendall(struct.pack(">ihhih", 10, 18, 0, 7, -1))
         assert struct.unpack(">ii", connection.recv(8))[1] == 7
     with cluster.consumer("flights") as consumer:
-        # A long poll waits in the machine's time.
+        # A long poll waits in real time, not on the manual clock.
         assert consumer.poll(timeout=1.2) == []
         send(cluster, "flights", (None, "v"))
         assert topic.record_count == 1
@@ -283,7 +283,7 @@ def test_held_bytes_counts_deleted_segments_still_used_by_scans(cluster: sl.Clus
     small = topic.scan().to_polars()
     assert cluster.held_bytes == 0
     cluster.clock.advance("8d")
-    # The deleted files still exist for some time, under another name.
+    # The deleted segments still exist under a `.deleted` name until the file deletion delay has passed.
     assert cluster.held_bytes == 0
     cluster.clock.advance("61s")
     assert cluster.held_bytes == 2 * size
@@ -313,13 +313,14 @@ def test_held_bytes_counts_deleted_topic_still_used_by_a_dataframe(cluster: sl.C
 
 
 def test_cleanup_policy_survives_a_conflicting_broker_default(tmp_path: Path) -> None:
-    old = 1_600_000_000_000  # older than what the broker keeps by default
+    old = 1_600_000_000_000  # older than the default retention
     with sl.Cluster(tmp_path) as cluster:
         cluster.create_topic("accounts", cleanup_policy="compact", min_compaction_lag_ms=172_800_000)
         with cluster.producer() as producer:
             for number in range(10):
                 producer.send("accounts", "1", key=str(number), timestamp=old)
-    # The topic's lag is above the new limit of the broker, but its other configs stay valid.
+    # The topic's minimum compaction lag exceeds the broker's new maximum, but the topic's other configs must still
+    # apply.
     with sl.Cluster(tmp_path, clock="manual", log_cleaner_max_compaction_lag_ms=86_400_000) as cluster:
         cluster.clock.advance("10m")
         assert cluster.topic("accounts").scan().count() == 10

@@ -1,4 +1,4 @@
-"""A project's own Kafka tests run with one line: `serve -- COMMAND`, `strandline_listen`, or `KafkaContainer`."""
+"""Existing Kafka tests run with a one-line change: `serve -- COMMAND`, `strandline_listen` or `KafkaContainer`."""
 
 import itertools
 import os

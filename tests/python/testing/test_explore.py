@@ -1,4 +1,4 @@
-"""Explorations and replays as a whole: what they refuse, report and clean up."""
+"""End-to-end tests of `explore` and `replay`: input validation, reports and cleanup."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from strandline.explore import ExplorationError, Run, explore, replay
 from support import ROOT
 
 PAGE = ROOT / "docs" / "testing/crash-testing.md"
-# A loaded machine must not make a run stuck.
+# The long timeout keeps a run from being reported as stuck on a loaded machine.
 PATIENT = {"seed": shop.three_orders, "timeout": 60}
 
 
@@ -57,7 +57,7 @@ def test_correct_program_passes_and_report_lists_untried_faults() -> None:
 
 
 def gives_up(run: Run) -> None:
-    """Skip a batch at its third try, as programs do that count their crashes."""
+    """Skip the batch on the third attempt, like an application that counts its crashes."""
     with (run.folder / "starts").open("a") as starts:
         starts.write("x")
     with orders(run) as consumer, sl.Producer(run.bootstrap_servers) as producer:
@@ -122,7 +122,7 @@ def has_an_outbox(run: Run) -> None:
             consumer.commit()
         shop.save(run, outbox.read_bytes())
     finally:
-        # Its end takes so long that the explorer stops it, because its offsets are at the end.
+        # Linger until the explorer stops the program, which it does because all offsets are committed.
         while not run.stopping:
             threading.Event().wait(0.01)
 

@@ -1,7 +1,8 @@
-"""The explorer finds the mistake of each program in `gallery`, and accuses none that is mended.
+"""The explorer finds the bug in each `gallery` program, and reports none in the fixed versions.
 
-`make test` explores half of them and their twins, each with one kind of fault. STRANDLINE_TIMES sets how often each
-program is explored with all faults in `make soak`. This runs ten rounds, with a line for each program:
+`make test` explores half of the programs and their fixed versions, each with one kind of fault. In `make soak`,
+STRANDLINE_TIMES sets how many times each program is explored with all faults. This command runs ten rounds and prints a
+line for each program:
 
     STRANDLINE_TIMES=10 pytest -v -m long -k each_round tests/python/testing/test_explore_gallery.py
 """
@@ -28,7 +29,7 @@ class Mistake(NamedTuple):
     expect: str
     outcome: Callable[..., list[str]] | None
     verdict: str
-    # The kinds of faults that show it.
+    # The fault kinds that expose the bug.
     kinds: str
 
 
@@ -72,7 +73,7 @@ def explored(name: str, mended: bool, **options: Any) -> Report:
     program: Any = partial(mistake.function, mended=mended)
     if name == "command":
         program = [sys.executable, with_confluent.__file__, "mended" if mended else "faulty"]
-    # A first and a last record show each mistake, and a run mostly waits for the timers of its client.
+    # Two records are enough to expose every bug, and a run spends most of its time waiting for client timers.
     seed = partial(shop.orders, count=2)
     return explore(program, seed=seed, outcome=mistake.outcome, expect=mistake.expect, workers=8, **options)
 

@@ -1,6 +1,6 @@
 """Programs with their own timers, locks, threads and child processes.
 
-The tests marked `long` wait for timers of several seconds, which are their subject.
+The tests marked `long` exercise timers that take several seconds.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ OPTIONS = {"seed": shop.three_orders, "outcome": shop.saved, "repeats": 1, "time
 
 
 def at(kind: str, comment: str) -> str:
-    """Return the schedule with a fault at the first pass of the line that has this comment."""
+    """Return a schedule that injects a fault on the first execution of the line ending in `comment`."""
     lines = Path(__file__).read_text().splitlines()
     [number] = [number for number, line in enumerate(lines, 1) if line.endswith(f"# {comment}")]
     return f"{kind}:{Path(__file__).name}:{number}#1"
@@ -322,7 +322,7 @@ def saves_outside(run: Run, folder: Path) -> None:
 
 @pytest.mark.parametrize("resets", [False, True])
 def test_leftover_work_warns_and_callbacks_run_on_the_test_thread(tmp_path: Path, resets: bool) -> None:
-    # A connection of SQLite refuses another thread.
+    # A SQLite connection raises if it is used from another thread.
     with closing(sqlite3.connect(":memory:")) as db:
 
         def outcome(_: Run) -> list[str]:

@@ -1,4 +1,4 @@
-"""The pure parts of the explorer: names of schedules, the order of the search, verdicts, progress and stories."""
+"""Unit tests of the explorer's pure logic: schedule syntax, search order, verdicts, progress and fault stories."""
 
 from dataclasses import dataclass
 from decimal import Decimal

@@ -142,7 +142,7 @@ def test_end_session_removes_the_member(cluster: sl.Cluster, protocol: str) -> N
         [member] = cluster.group("g").describe().members
         with pytest.raises(sl.errors.UnknownMemberIdError, match='member "other" of group "g"'):
             cluster.end_session("g", "other")
-        # The member would join again.
+        # Hold these requests, because the member would otherwise rejoin.
         for api in ("Heartbeat", "JoinGroup", "ConsumerGroupHeartbeat"):
             cluster.brokers[0].hold_requests(api)
         cluster.end_session("g", member.member_id)
@@ -157,7 +157,7 @@ def test_end_session_redelivers_queue_job_to_another_member() -> None:
         with cluster.queue("t", group_id="g", client_id="first") as first:
             assert first.next(timeout=60)
             [member] = cluster.group("g").describe().members
-            # The member would join again.
+            # Hold heartbeats, because the member would otherwise rejoin.
             for broker in cluster.brokers:
                 broker.hold_requests("ShareGroupHeartbeat", client_id="first")
             cluster.end_session("g", member.member_id)

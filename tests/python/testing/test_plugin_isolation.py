@@ -1,4 +1,4 @@
-"""With the pytest plugin no test sees the state of another, however the tests are parametrized or distributed."""
+"""The pytest plugin isolates tests from each other, regardless of how they are parametrized or distributed."""
 
 import logging
 

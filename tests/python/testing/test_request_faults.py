@@ -1,4 +1,4 @@
-"""Tests of injected request faults: a broker refuses requests of an API with an error."""
+"""Injected request faults: a broker rejects requests to a given API with a chosen error."""
 
 from collections.abc import Iterator
 from typing import Literal, TypeAlias
@@ -176,10 +176,10 @@ def test_fail_requests_rejects_invalid_arguments(cluster: sl.Cluster) -> None:
             broker.fail_requests("Produce", error=error)
     with pytest.raises(ValueError, match="times is 0"):
         broker.fail_requests("Produce", error="REQUEST_TIMED_OUT", times=0)
-    # APIs between brokers and controllers cannot be refused.
+    # Faults cannot be injected into broker-to-controller APIs.
     with pytest.raises(ValueError, match="it must be one of"):
         broker.fail_requests("AlterPartition", error="REQUEST_TIMED_OUT")
-    # Their responses have no error for a single topic.
+    # These APIs have no per-topic error code in their responses.
     for api in ("JoinGroup", "ApiVersions", "AlterPartitionReassignments"):
         with pytest.raises(sl.errors.InvalidRequestError, match=f"{api} cannot be rejected for one topic.*Produce"):
             broker.fail_requests(api, error="REQUEST_TIMED_OUT", topic="t")

@@ -1,4 +1,4 @@
-"""Each test of views has a cluster of its own, because its queries name the topics."""
+"""Each view test gets its own cluster, because the queries use fixed topic names."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""What a view writes, what it refuses, and how it is shown."""
+"""A view's output, validation errors and display."""
 
 import json
 import math

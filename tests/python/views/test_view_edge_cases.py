@@ -1,4 +1,4 @@
-"""The cases in which other engines give a wrong result, and each doubt after which an input is loaded again."""
+"""Cases that other engines get wrong, and the conditions that make a view reload an input."""
 
 import datetime as dt
 import math
@@ -151,7 +151,8 @@ def test_key_in_several_partitions_resolves_like_latest(cluster: sl.Cluster) -> 
     now = int(time.time() * 1000)
     put(cluster, "orders", {1: order("a", 1)}, partition=0, timestamp=now - 50)
     with stepped(cluster.view("v", TOTALS, key="customer", by="customer")) as view:
-        # The last but one brings back the record of the other partition, which a tombstone had hidden.
+        # The second-to-last record (older than the tombstone that it follows) makes the other partition's record
+        # current again.
         for value, partition, age in [(2, 1, 40), (3, 0, 45), (None, 1, 30), (4, 0, 35), (5, 1, 60), (None, 0, 0)]:
             view.checked_step()
             put(cluster, "orders", {1: value and order("a", value)}, partition=partition, timestamp=now - age)

@@ -1,4 +1,4 @@
-"""After each step, `views.NAME` equals `client.sql` of the same query: for random changes, and for TPC-H."""
+"""After each refresh, `views.NAME` equals `client.sql` of the same query, for random changes and for TPC-H."""
 
 import json
 import os
@@ -68,7 +68,7 @@ def change(
         producer.flush()
         if may_abort and chance.random() < 0.2:
             raise CrashError
-    # The next transaction begins only when the markers of this one are written.
+    # This transaction is a barrier: it can start only after the previous transaction's markers are written.
     with producer.transaction():
         producer.send("other", "")
 
@@ -105,7 +105,7 @@ def test_view_matches_sql_under_random_changes_aborts_and_crashes(
     assert view.run(until="latest").written == 0
 
 
-# The parts of a generated query: those that allow incremental refreshes, and those that prevent them.
+# For each part of a generated query: the choices that allow incremental refreshes, then the choices that prevent them.
 PARTS = {
     "group": (
         ["o.customer", "o.id % 4", "upper(o.customer) || (o.amount // 20)", "[o.id // 9]", "nullif(o.id % 3, 1) / 2"],
@@ -162,7 +162,7 @@ def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster
             assert (view.status.incremental_refreshes >= TIMES) == is_incremental, query
 
 
-# Joins, and whether a group of `c.customer` depends only on the orders of that customer.
+# Maps each join to whether a `c.customer` group depends only on that customer's orders.
 JOINS = {
     "latest.orders o JOIN latest.customers c ON c.customer = o.customer": True,
     "latest.customers c JOIN orders o ON o.amount > 5 AND o.customer = c.customer": True,
@@ -206,7 +206,7 @@ connection = duckdb.connect(config={"autoinstall_known_extensions": False})
 connection.execute(f"LOAD '{extension}'; CALL dbgen(sf = 0.001); EXPORT DATABASE '.' (FORMAT parquet)")
 print(json.dumps(dict(connection.sql("FROM tpch_queries()").fetchall())))
 """
-# The columns that identify a row of each query's result. The others have one row.
+# The key columns of each query's result. Queries that are not listed return a single row.
 KEYS = {
     1: ["l_returnflag", "l_linestatus"],
     2: ["s_name", "p_partkey"],
@@ -227,7 +227,7 @@ KEYS = {
     21: ["s_name"],
     22: ["cntrycode"],
 }
-# The data is so small that these constants of the queries would select no row.
+# Looser replacements for query predicates that would match no rows at this small scale factor.
 LOOSER = {
     "> 300": "> 230",
     "LIKE 'forest%'": "LIKE '%'",

@@ -1,4 +1,4 @@
-"""A view behaves like its query: its order, its read options, its warnings, and the cost of reading it."""
+"""Reading a view behaves like running its query: row order, read options, warnings and read cost."""
 
 from typing import Any
 

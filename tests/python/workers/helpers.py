@@ -1,4 +1,4 @@
-"""Fills topics and runs workers of each kind, for the tests in this folder."""
+"""Helpers that fill topics and run each kind of worker, for the tests in this directory."""
 
 import asyncio
 from typing import Any
@@ -6,25 +6,25 @@ from typing import Any
 import strandline as sl
 
 KINDS = ["process", "async process", "run", "async run"]
-# This timeout only ends a test that hangs.
+# Only a hanging test should reach this timeout.
 WAIT = 60
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int, key: str | None = None) -> None:
-    """Send the numbers below `count`."""
+    """Send the numbers from 0 to `count - 1`."""
     with cluster.producer() as producer:
         for number in range(count):
             producer.send(topic.name, str(number), key=key)
 
 
 def reader(cluster: sl.Cluster, topic: sl.Topic, prefix: str = "", **configs: Any) -> Any:
-    """Return a consumer that reads to the end of the log, in the group that has the name of the topic."""
+    """Return a consumer that stops at the end of the log, in a group named after the topic."""
     options = {"group_id": topic.name, "auto_offset_reset": "earliest", "stop_at_end": True, **configs}
     return getattr(cluster, f"{prefix}consumer")(topic.name, **options)
 
 
 def work(cluster: sl.Cluster, topic: sl.Topic, kind: str, handler: Any, count: int, **options: Any) -> Any:
-    """Process `count` messages in the group that has the name of the topic."""
+    """Process `count` messages in a group named after the topic."""
     prefix, method = "async_" * kind.startswith("async"), kind.split()[-1]
     if method == "run":
         client = getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
@@ -49,11 +49,11 @@ def letters(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
 
 
 def queue_of(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
-    """Send `count` jobs, and return a queue in the group that has the name of the topic."""
+    """Send `count` jobs, and return a queue whose group is named after the topic."""
     fill(cluster, topic, count)
     return getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
 
 
 def fail(_message: object) -> None:
-    """Fail for each message."""
+    """Raise `LookupError` for every message."""
     raise LookupError

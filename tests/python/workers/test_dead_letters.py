@@ -30,7 +30,7 @@ def test_rejected_and_repeatedly_released_jobs_are_dead_lettered(
 ) -> None:
     fill(cluster, topic, 2)
     dead = f"{topic.name}.dead"
-    # The first is rejected once, and the second released four times.
+    # The first job is rejected once, and the second job is released four times.
     worked = work(cluster, topic, kind, lambda job: job.release() if job.offset else job.reject(), 2, dead_letter=dead)
     assert worked == (0, 2)
     assert sorted(letter.value or b"" for letter in letters(cluster, dead)) == [b"0", b"1"]

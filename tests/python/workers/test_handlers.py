@@ -1,4 +1,4 @@
-"""The handlers of `run` and `process`: wrong kinds are refused, returned futures are awaited, failures are retried."""
+"""Handlers for `run` and `process`: unsupported types are rejected, futures are awaited, failures are retried."""
 
 import asyncio
 import functools

@@ -35,7 +35,7 @@ def numbers(messages: Any) -> list[int]:
 
 
 def left(cluster: sl.Cluster, jobs: sl.Topic, group: str) -> int:
-    """Return the number of jobs that the group has neither accepted nor given up."""
+    """Return the number of jobs that the group has neither accepted nor discarded."""
     return cluster.group(group).jobs()[jobs.name, 0].lag
 
 
@@ -100,7 +100,7 @@ def test_break_accepts_the_last_job(cluster: sl.Cluster, jobs: sl.Topic) -> None
     for job in cluster.queue(jobs.name, group_id="breaks"):
         if job.value == b"4":
             break
-    # The first queue is still open, and gives back what it has locked ahead after a second.
+    # The first queue is still open, but releases its prefetched jobs after one second.
     assert sorted(numbers(islice(cluster.queue(jobs.name, group_id="breaks"), 5))) == list(range(5, 10))
 
 
@@ -145,7 +145,7 @@ def test_members_share_the_jobs_of_one_partition(cluster: sl.Cluster, jobs: sl.T
             for count, job in enumerate(queue):
                 seen.append(int(job.value))
                 if count == 0:
-                    # Each member has a job of the same partition.
+                    # Each member holds a job from the same partition at the same time.
                     together.wait()
 
     queues = [cluster.queue(jobs.name, group_id="shares") for _ in range(3)]

@@ -13,7 +13,7 @@ from .helpers import WAIT, fill
 
 
 def explicit(cluster: sl.Cluster, topic: sl.Topic, count: int, prefix: str = "") -> Any:
-    """Send `count` jobs, and return an explicit queue in the group that has the name of the topic."""
+    """Send `count` jobs, and return a queue with explicit acknowledgement whose group is named after the topic."""
     fill(cluster, topic, count)
     create = getattr(cluster, f"{prefix}queue")
     return create(topic.name, group_id=topic.name, acknowledgement="explicit", idle_timeout=WAIT)

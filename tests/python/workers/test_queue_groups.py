@@ -1,4 +1,4 @@
-"""The group of a queue in Python, on the command line, in the console, the doctor and the metrics."""
+"""A queue's share group, as shown by the Python API, the CLI, the console, the doctor and the metrics."""
 
 import json
 import socket
@@ -36,7 +36,7 @@ def busy() -> Iterator[sl.Cluster]:
             queue.stop()
             for job, decision in zip(jobs[1:], ["accept", "reject", "accept"], strict=True):
                 getattr(job, decision)()
-            # The decisions end the fetch that waits, and a stopped queue sends no other.
+            # The acknowledgements complete the pending fetch, and a stopped queue sends no further fetches.
             queue._native.flush()
             for number in range(4, 10):
                 producer.send("emails", str(number)).result()
@@ -129,7 +129,7 @@ def test_redrive_resends_each_of_the_groups_dead_letters_once(cluster: sl.Cluste
         producer.send(name, "deleted").result()
         producer.send(name, "kept", key="k", headers={"h": "v"}).result()
         cluster.admin().delete_records({(name, 0): 1})
-        # These letters have no copy of their record, as the broker writes them by default.
+        # Like the broker's default dead letters, these contain only headers and no copy of the original record.
         for group, offset in [(name, 0), (name, 1), ("another", 1)]:
             origin = {"topic": name, "partition": "0", "offset": str(offset), "group": group}
             producer.send(dead, None, headers={f"__dlq.errors.{key}": text for key, text in origin.items()})
@@ -143,7 +143,10 @@ def test_redrive_resends_each_of_the_groups_dead_letters_once(cluster: sl.Cluste
 
 
 def join_streams_group(cluster: sl.Cluster, group: str, topic: str) -> None:
-    """Send the first StreamsGroupHeartbeat of a program that reads one topic. No Python client has this request."""
+    """Send the first StreamsGroupHeartbeat of an application that reads one topic.
+
+    The request is built by hand because no Python client supports it.
+    """
 
     def text(value: str) -> bytes:
         return bytes([len(value) + 1]) + value.encode()
@@ -157,7 +160,7 @@ def join_streams_group(cluster: sl.Cluster, group: str, topic: str) -> None:
     host, port = cluster.bootstrap_servers.split(":")
     with socket.create_connection((host, int(port)), WAIT) as connection, connection.makefile("rb") as responses:
         connection.sendall(struct.pack(">i", len(request)) + request)
-        # The size, the correlation id, the tags and the throttle time are before the error code.
+        # The error code follows the size, correlation ID, tagged fields and throttle time.
         assert responses.read(15)[13:] == b"\x00\x00"
 
 

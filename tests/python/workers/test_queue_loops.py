@@ -1,4 +1,7 @@
-"""An implicit loop accepts a job at its next turn, `break` or `return`, and releases it in doubt."""
+"""Implicit acknowledgement in loops.
+
+A job is accepted on the next iteration, `break` or `return`, and released if its outcome is uncertain.
+"""
 
 import asyncio
 import contextlib
@@ -18,7 +21,7 @@ from .helpers import WAIT, fail, fill, queue_of
 
 
 def bar(items: Iterable[Any]) -> Iterator[Any]:
-    """A generator like that of tqdm."""
+    """A pass-through generator, like tqdm's."""
     for item in items:  # noqa: UP028
         yield item
 
@@ -38,7 +41,10 @@ def is_first(job: sl.Job) -> bool:
 
 
 class Wrapper:
-    """An iterator around another. Only the garbage collector drops one that is in a reference cycle."""
+    """An iterator that wraps another iterator.
+
+    With `is_cycle`, it references itself, so only the garbage collector can free it.
+    """
 
     def __init__(self, items: Iterable[Any], *, is_cycle: bool) -> None:
         self.items, self.cycle = iter(items), is_cycle and self
@@ -51,7 +57,7 @@ class Wrapper:
 
 
 def loop(code: str, queue: Any, **names: object) -> None:
-    """Run the code as the body of a function, which catches the exception of its work."""
+    """Run `code` as a function body, suppressing the `LookupError` that `work` raises."""
     body = "".join(f"        {line}\n" for line in code.splitlines())
     scope = {**globals(), "contextlib": contextlib, "islice": islice, "takewhile": takewhile, **names}
     exec(f"def main(queue):\n    with contextlib.suppress(LookupError):\n{body}", scope)

@@ -1,4 +1,4 @@
-"""Workers that are stopped by a signal or by `close` keep what is done, and use up no delivery."""
+"""Workers stopped by a signal or by `close` commit completed work and do not increase delivery counts."""
 
 import asyncio
 import inspect

@@ -1,4 +1,4 @@
-"""Workers in their group: rebalances, slow jobs, seeks, and jobs that retention has deleted."""
+"""Workers as group members: rebalances, slow jobs, seeks, and jobs deleted by retention."""
 
 import threading
 from collections import Counter
@@ -28,7 +28,7 @@ def test_member_finishing_its_last_messages_still_joins_rebalances(
     waits, revoked = threading.Event(), []
 
     def handle(message: sl.Message) -> None:
-        # The first message of each partition fails until the rebalance, and the others are done.
+        # The first message of each partition keeps failing until the rebalance. All other messages succeed.
         if message.offset == 0 and not revoked:
             raise LookupError
         done[int(message.value or 0)] += 1
@@ -56,7 +56,7 @@ def test_member_finishing_its_last_messages_still_joins_rebalances(
 def test_slow_last_messages_keep_the_member_in_its_group(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 25)
     with reader(cluster, topic, max_poll_interval_ms=2000) as consumer:
-        # Together the handlers take longer than the interval, and each is far below it.
+        # In total the handlers take longer than `max.poll.interval.ms`, but each call takes far less.
         assert consumer.process(lambda _: threading.Event().wait(0.1)) == (25, 0)
 
 
@@ -107,7 +107,7 @@ def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, to
     is_full = threading.Event()
 
     def handle(job: sl.Job) -> None:
-        # A broker delivers at most 2,000 jobs after the first one that is not done.
+        # A broker delivers at most 2,000 jobs, counting from the oldest unfinished job.
         if job.offset == 1999:
             is_full.set()
         elif job.offset == 0:

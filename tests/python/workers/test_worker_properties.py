@@ -1,7 +1,7 @@
-"""The rules of `run` and `process`, with threads and asyncio, whatever stops them and wherever.
+"""Invariants of `run` and `process`, with threads and asyncio, however and wherever they are stopped.
 
-A model records what the handlers have done. After each stop the group's state is compared with it. In
-`make soak` there are more examples, and no line is left out.
+A model records which messages the handlers have completed, and is compared with the group's state after each stop.
+`make soak` runs more examples and interrupts at every line.
 """
 
 import asyncio
@@ -35,12 +35,12 @@ Line = tuple[str, int]
 
 
 class FailureError(Exception):
-    """The error of a handler."""
+    """An error raised by a test handler."""
 
 
 @contextlib.contextmanager
 def interrupted(chooses: Callable[[Line], bool]) -> Iterator[None]:
-    """Raise `KeyboardInterrupt` in this thread at the first line of the library that is chosen, as Ctrl-C does."""
+    """Simulate Ctrl-C by raising `KeyboardInterrupt` at the first library line that `chooses` accepts."""
 
     def trace(frame: FrameType, event: str, _argument: object) -> Any:
         if frame.f_code.co_filename not in FILES:
@@ -60,16 +60,16 @@ def interrupted(chooses: Callable[[Line], bool]) -> Iterator[None]:
 
 
 class Workload:
-    """A topic of numbers, a group that processes them, and the model of what it has done."""
+    """A topic of numbers, a group that processes them, and a model of the group's completed work."""
 
     def __init__(self, cluster: sl.Cluster, kind: str, topic: str | None = None, count: int = 0) -> None:
         self.cluster, self.kind = cluster, kind
         self.group = f"model-{next(NAMES)}"
         self.topic = topic or cluster.create_topic(self.group).name
         self.count = count
-        # The offsets for which the handler has returned, in that order.
+        # The offsets whose handler has returned, in completion order.
         self.done: list[int] = []
-        # How many messages may have been done twice: asyncio can be interrupted just after a handler has returned.
+        # The number of duplicates allowed, because asyncio can be interrupted just after a handler has returned.
         self.repeats = 0
         self.most_deliveries = 1
 
@@ -80,7 +80,7 @@ class Workload:
         self.count += count
 
     def work(self, how: str = "end", after: int = 0, workers: int = 2) -> None:
-        """Run until all is done, or until the stop `how` comes with the try after `after` others."""
+        """Run until all messages are done, or trigger the stop `how` after `after` handler calls."""
         if self.kind.endswith("run") and len(set(self.done)) == self.count:
             return
         tries, closers = itertools.count(), []
@@ -91,7 +91,7 @@ class Workload:
         client = self.client()
 
         def begin(message: Any) -> bool:
-            """Return whether the stop comes now."""
+            """Record a handler call, and return whether it should trigger the stop."""
             self.most_deliveries = max(self.most_deliveries, getattr(message, "deliveries", 1))
             is_due = next(tries) == after
             if is_due and how == "fail" and self.kind.endswith("process"):
@@ -152,13 +152,13 @@ class Workload:
     def client(self) -> Any:
         prefix = "async_" if self.kind.startswith("async") else ""
         if self.kind.endswith("run"):
-            # The timeout ends only a run that has lost a job.
+            # Only a run that has lost a job reaches this timeout.
             return getattr(self.cluster, f"{prefix}queue")(self.topic, group_id=self.group, idle_timeout=60)
         options = {"group_id": self.group, "auto_offset_reset": "earliest", "stop_at_end": True}
         return getattr(self.cluster, f"{prefix}consumer")(self.topic, **options)
 
     def check(self) -> None:
-        """Check the rules that hold at every moment."""
+        """Check the invariants that must always hold."""
         done = set(self.done)
         for lag in self.cluster.group(self.group).lag().values():
             assert done >= set(range(lag.committed)), "a message is committed that is not done"
@@ -177,7 +177,7 @@ class Workload:
 
 
 def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = True) -> None:
-    """Run random sequences of new messages and of stops."""
+    """Run random sequences of produces and stops."""
     stops = ["close", "cancel", "fail", "cancelled handler", "stop before a retry"]
 
     class Machine(RuleBasedStateMachine):
@@ -227,9 +227,9 @@ def explore(cluster: sl.Cluster, kind: str, examples: int, *, shrinks: bool = Tr
 
 
 def interrupt_each_line(cluster: sl.Cluster, kind: str, files: set[str] = FILES, step: int = 1) -> int:
-    """Interrupt a new group at each line that the calling thread runs, and let it finish. Returns their number.
+    """Interrupt a new group at each line that the calling thread executes, then let the group finish.
 
-    With a `step`, lines are left out.
+    Only every `step`-th line is tested. Returns the number of candidate lines.
     """
     first = Workload(cluster, kind)
     first.produce(6)
@@ -266,7 +266,7 @@ def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> N
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize("kind", KINDS)
 def test_invariants_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
-    # An event loop runs the whole loop in the calling thread: about 500 lines.
+    # With asyncio, the entire worker loop (about 500 lines) runs in the calling thread.
     step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5
     assert interrupt_each_line(cluster, kind, step=step) > 50
 

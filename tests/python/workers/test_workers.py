@@ -1,4 +1,4 @@
-"""Tests of `Consumer.process`: messages side by side, and a group that continues where its workers ended."""
+"""Tests of `Consumer.process`: concurrent handling, and resuming a group where its workers stopped."""
 
 import asyncio
 import itertools
@@ -21,7 +21,7 @@ Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
 
 def fill(cluster: sl.Cluster, topic: sl.Topic, count: int = 30) -> None:
-    """Send consecutive numbers, with a key that is the remainder by five."""
+    """Send consecutive numbers, keyed by the number modulo five."""
     with cluster.producer() as producer:
         for number in range(count):
             producer.send(topic.name, str(number), key=str(number % 5))
@@ -43,7 +43,7 @@ def test_only_messages_with_the_same_ordering_key_run_sequentially(
     topic = new_topic(partitions=2)
     fill(cluster, topic)
     seen: dict[object, list[int]] = defaultdict(list)
-    # As many messages as may be in work at once wait for each other here.
+    # The barrier opens only when the maximum possible number of messages is in flight.
     together = threading.Barrier(most, timeout=30)
     lock = threading.Lock()
     met = 0
