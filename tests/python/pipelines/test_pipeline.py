@@ -182,13 +182,13 @@ def test_importing_the_package_loads_neither_pipelines_nor_pyarrow() -> None:
     subprocess.run([sys.executable, "-c", f"{code}; assert 'pyarrow' not in sys.modules"], check=True)
 
 
-def program(cluster: sl.Cluster, folder: Path) -> str:
-    (folder / "job.py").write_text(f"""import strandline as sl
+def write_job_file(cluster: sl.Cluster, directory: Path) -> str:
+    (directory / "job.py").write_text(f"""import strandline as sl
 job = sl.connect({cluster.bootstrap_servers!r}).pipeline(
     "p", lambda events: events.select(["ts"]), inputs={{"events": sl.rows("in", time="ts")}},
     window="1s", idle=None, output="out", batch_rows=20)
 """)
-    return str(folder / "job.py")
+    return str(directory / "job.py")
 
 
 def test_run_command_stops_at_latest_and_reports_errors(
@@ -196,12 +196,12 @@ def test_run_command_stops_at_latest_and_reports_errors(
 ) -> None:
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
-    assert service.main([program(cluster, tmp_path), "--until", "latest"]) == 1
+    assert service.main([write_job_file(cluster, tmp_path), "--until", "latest"]) == 1
     assert capsys.readouterr().err.startswith("strandline: ")
     send(cluster, [100, 1500])
-    assert service.main([program(cluster, tmp_path), "--until", "latest"]) == 0
+    assert service.main([write_job_file(cluster, tmp_path), "--until", "latest"]) == 0
     assert "read=2, written=1" in capsys.readouterr().out
-    with open(program(cluster, tmp_path), "a") as file:
+    with open(write_job_file(cluster, tmp_path), "a") as file:
         file.write('more = [sl.Pipeline(None, "p", "FROM a", inputs={"a": "a"})]')
     with pytest.raises(SystemExit):
         service.main([file.name])
@@ -211,7 +211,9 @@ def test_run_command_stops_at_latest_and_reports_errors(
 def test_run_command_serves_metrics_until_sigterm(cluster: sl.Cluster, tmp_path: Path) -> None:
     send(cluster, [100, 1500])
     command = [sys.executable, "-c", "import sys, strandline_command as it; sys.exit(it.main())", "run"]
-    with subprocess.Popen([*command, program(cluster, tmp_path), "--metrics", "0"], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [*command, write_job_file(cluster, tmp_path), "--metrics", "0"], stdout=subprocess.PIPE
+    ) as process:
         try:
             assert process.stdout
             url = process.stdout.readline().split()[1].decode()
@@ -258,7 +260,9 @@ def test_killing_the_process_loses_and_duplicates_no_rows(cluster: sl.Cluster, t
     times = list(range(0, 60_000 * kills + 1, 100))
     send(cluster, times)
     for count in range(200, 400 * kills, 400):
-        with subprocess.Popen([sys.executable, "-m", "strandline", "run", program(cluster, tmp_path)]) as process:
+        with subprocess.Popen(
+            [sys.executable, "-m", "strandline", "run", write_job_file(cluster, tmp_path)]
+        ) as process:
             try:
                 until("it has written more", lambda count=count: len(written(cluster)) >= count)
             finally:

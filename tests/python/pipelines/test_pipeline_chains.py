@@ -18,7 +18,7 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def second(cluster: sl.Cluster, time: str = "ts") -> sl.Pipeline:
+def downstream(cluster: sl.Cluster, time: str = "ts") -> sl.Pipeline:
     """Return a pipeline that copies the closed windows of `out` to `end`."""
     inputs = {"events": sl.rows("out", time=time)}
     return cluster.pipeline("q", "SELECT ts FROM events", inputs=inputs, window="1s", idle=None, output="end")
@@ -37,8 +37,8 @@ def test_partitions_are_merged_by_time_and_keep_their_order(cluster: sl.Cluster,
 def test_query_that_reverses_rows_causes_no_late_rows_downstream(cluster: sl.Cluster) -> None:
     send(cluster, range(0, 5001, 500))
     run(cluster, "SELECT ts FROM events ORDER BY ts DESC", window=None, batch_rows=4)
-    assert second(cluster).preview(frame="pyarrow")["ts"].to_pylist() == list(range(0, 5001, 500))
-    assert second(cluster).run(until="latest").rejected == 0
+    assert downstream(cluster).preview(frame="pyarrow")["ts"].to_pylist() == list(range(0, 5001, 500))
+    assert downstream(cluster).run(until="latest").rejected == 0
     assert written(cluster, "end") == list(range(0, 5000, 500))
 
 
@@ -47,7 +47,7 @@ def test_watermark_alone_closes_windows_and_rejects_earlier_rows(cluster: sl.Clu
     for times in ([100], [3000], [200]):
         send(cluster, times)
         run(cluster, "SELECT ts FROM events WHERE ts < 1000", window=None)
-        second(cluster).run(until="latest")
+        downstream(cluster).run(until="latest")
     assert written(cluster, "end") == [100]
     assert written(cluster, "q-rejected", "reason") == ["late after a watermark"]
 
@@ -56,7 +56,7 @@ def test_watermark_does_not_apply_to_a_different_time_column(cluster: sl.Cluster
     for times in ([10_100, 11_000], [11_100, 12_000], [13_000]):
         send(cluster, times)
         run(cluster, "SELECT ts, ts - 5000 AS began FROM events")
-        assert second(cluster, "began").run(until="latest").rejected == 0
+        assert downstream(cluster, "began").run(until="latest").rejected == 0
     assert written(cluster, "end") == [10_100, 11_000, 11_100]
 
 
@@ -76,7 +76,7 @@ def test_a_reader_waits_for_the_slowest_of_two_writers(cluster: sl.Cluster) -> N
     for partition, times in [(0, [100, 5000]), (1, [200, 1500]), (1, [1600, 5000])]:
         send(cluster, times, partition=partition)
         writers[partition].run(until="latest")
-        second(cluster).run(until="latest")
+        downstream(cluster).run(until="latest")
     assert written(cluster, "end") == [100, 200, 1500, 1600]
 
 
@@ -84,11 +84,11 @@ def test_a_reader_waits_for_the_slowest_of_two_writers(cluster: sl.Cluster) -> N
 def test_a_reader_does_not_wait_for_a_pipeline_that_was_replaced(cluster: sl.Cluster, successor: str) -> None:
     send(cluster, [100, 1500])
     run(cluster, window=None)
-    second(cluster).run(until="latest")
+    downstream(cluster).run(until="latest")
     send(cluster, [2500, 3500], topic="out" if successor == "producer" else "other")
     if successor == "pipeline":
         cluster.pipeline("new", "SELECT ts FROM other", inputs=sl.rows("other", time="ts"), output="out").run("latest")
-    second(cluster).run(until="latest")
+    downstream(cluster).run(until="latest")
     assert written(cluster, "end") == [100, 1500, 2500]
 
 
@@ -159,8 +159,8 @@ def test_late_row_warning_names_writer_with_different_event_time(
     send(cluster, [1000, 6000], partition=1)
     run(cluster, inputs={"events": "in"}, window=None)
     with pytest.warns(UserWarning, match="set time= on the inputs of 'p'"):
-        second(cluster).preview()
-    assert second(cluster).run(until="end").rejected == 1
+        downstream(cluster).preview()
+    assert downstream(cluster).run(until="end").rejected == 1
     assert "set time= on the inputs of 'p'" in caplog.text
 
 

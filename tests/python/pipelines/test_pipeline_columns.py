@@ -151,15 +151,15 @@ def test_untyped_schema_field_takes_type_of_first_non_null_value(cluster: sl.Clu
     assert cluster.topic("out").to_pyarrow(value_format="json", columns=["value"]).to_pylist() == rows
 
 
-def of_polars(events: pl.DataFrame) -> Any:
+def select_x_polars(events: pl.DataFrame) -> Any:
     return events.select("x")
 
 
-def of_pandas(events: pd.DataFrame) -> Any:
+def select_x_pandas(events: pd.DataFrame) -> Any:
     return events[["x"]]
 
 
-@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
     ("form", "cells"),
     [
@@ -195,7 +195,7 @@ def test_a_record_that_becomes_a_union_is_reported(
     assert f"read its values from {path}Card, {path}Cash" in caplog.text
 
 
-@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
     ("form", "first", "later"), [("protobuf", None, "a"), ("protobuf", [], ["a"]), ("json", {}, {"a": 1})], ids=str
 )
@@ -236,7 +236,7 @@ def run_per_cell(
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])
-@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 @pytest.mark.parametrize(
     "cells", [[None, 1, 2.5, 3], [[1], [2.5]], [[{"a": 1, "b": 1}], [{"a": 0.5, "b": 2}]]], ids=str
 )
@@ -256,7 +256,7 @@ def test_whole_number_floats_need_no_new_schema_version(cluster: sl.Cluster, for
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema", "protobuf"])
-@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars, of_pandas])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars, select_x_pandas])
 def test_fully_compatible_output_accepts_nulls_and_empty_lists(cluster: sl.Cluster, query: Any, form: str) -> None:
     cells = [
         {"floor": 1, "sizes": [1], "note": None, "tags": []},
@@ -323,7 +323,7 @@ MAPS = {
 
 
 @pytest.mark.parametrize("form", MAPS)
-@pytest.mark.parametrize("query", ["SELECT x FROM events", of_polars])
+@pytest.mark.parametrize("query", ["SELECT x FROM events", select_x_polars])
 def test_map_does_not_inherit_keys_from_earlier_rows(cluster: sl.Cluster, query: Any, form: str) -> None:
     cells = [{"a": 1}, {"b": 2}, {}]
     assert [dict(row["x"]) for row in run_per_cell(cluster, query, form, cells, "FULL", MAPS[form]).rows()] == cells

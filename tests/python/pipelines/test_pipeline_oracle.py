@@ -52,7 +52,7 @@ def own() -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: int) -> Iterator[None]:
+def feed(cluster: sl.Cluster, topics: list[str], rng: random.Random, pieces: int) -> Iterator[None]:
     """Write a random log, yielding after each piece.
 
     Partition 1 gets few rows, and partition 2 may stay empty for a long time.
@@ -60,18 +60,18 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
     now, number = 100_000, 0
     with cluster.producer(transactional_id="feed", linger_ms=0) as producer:
         for _ in range(pieces):
-            for is_aborted in chance.sample([False, False, True], 3):
+            for is_aborted in rng.sample([False, False, True], 3):
                 with suppress(CrashError), producer.transaction():
-                    for _ in range(chance.randrange(5, 25)):
-                        now, number = now + chance.randrange(120), number + 1
-                        time = now + 50_000 * is_aborted - chance.choice([0, 0, 0, 200, 900, 3000])
-                        row = {"id": number, "who": chance.choice("xyz"), "amount": chance.randrange(9)}
-                        value = {**row, "ts": time} if chance.random() < 0.95 else None
-                        producer.send(chance.choice(topics), value, key="k", partition=int(chance.random() < 0.2))
+                    for _ in range(rng.randrange(5, 25)):
+                        now, number = now + rng.randrange(120), number + 1
+                        time = now + 50_000 * is_aborted - rng.choice([0, 0, 0, 200, 900, 3000])
+                        row = {"id": number, "who": rng.choice("xyz"), "amount": rng.randrange(9)}
+                        value = {**row, "ts": time} if rng.random() < 0.95 else None
+                        producer.send(rng.choice(topics), value, key="k", partition=int(rng.random() < 0.2))
                     if is_aborted:
                         producer.flush()
                         raise CrashError
-            if chance.random() < 0.7:
+            if rng.random() < 0.7:
                 with producer.transaction():
                     for topic in topics:
                         producer.send(topic, {"id": 0, "ts": now, "who": topic, "amount": 0}, partition=2)
@@ -84,12 +84,12 @@ def feed(cluster: sl.Cluster, topics: list[str], chance: random.Random, pieces: 
     yield
 
 
-def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: float = 0.25) -> None:
+def crash_often(monkeypatch: pytest.MonkeyPatch, rng: random.Random, rate: float = 0.25) -> None:
     """Inject random crashes before, during and after each micro-batch's transaction."""
     commit, send = MicroBatchWriter.write_micro_batch, MicroBatchWriter.send
 
     def maybe(probability: float) -> None:
-        if chance.random() < probability:
+        if rng.random() < probability:
             raise CrashError
 
     def committing(store: MicroBatchWriter, *arguments: Any) -> None:
@@ -105,12 +105,12 @@ def crash_often(monkeypatch: pytest.MonkeyPatch, chance: random.Random, rate: fl
     monkeypatch.setattr(MicroBatchWriter, "send", sending)
 
 
-def run_through(cluster: sl.Cluster, chance: random.Random, topics: list[str], query: Any, **options: Any) -> None:
+def run_through(cluster: sl.Cluster, rng: random.Random, topics: list[str], query: Any, **options: Any) -> None:
     for topic in topics:
         cluster.create_topic(topic, num_partitions=3)
-    for _ in feed(cluster, topics, chance, pieces=2 if len(SEEDS) == 1 else 5):
+    for _ in feed(cluster, topics, rng, pieces=2 if len(SEEDS) == 1 else 5):
         while True:
-            rows = chance.choice([40, 100, 10_000] if len(SEEDS) == 1 else [3, 12, 40, 10_000])
+            rows = rng.choice([40, 100, 10_000] if len(SEEDS) == 1 else [3, 12, 40, 10_000])
             with suppress(CrashError):
                 cluster.pipeline("p", query, output="out", idle=None, batch_rows=rows, **options).run(until="latest")
                 break
@@ -257,11 +257,11 @@ EXPECTED = {
 TICK = 250
 
 
-def chain(cluster: sl.Cluster, prefix: str, chance: random.Random) -> list[sl.Pipeline]:
+def chain(cluster: sl.Cluster, prefix: str, rng: random.Random) -> list[sl.Pipeline]:
     pipelines, topic = [], "raw"
     for name, (query, time, window) in CHAIN.items():
         inputs, topic = {"a": sl.rows(topic, time=time)}, cluster.create_topic(prefix + name, num_partitions=3).name
-        options: dict[str, Any] = {"window": window, "idle": "1s", "batch_rows": chance.choice([30, 10_000])}
+        options: dict[str, Any] = {"window": window, "idle": "1s", "batch_rows": rng.choice([30, 10_000])}
         pipelines.append(cluster.pipeline(topic, query, inputs=inputs, output=topic, key="who", **options))
     return pipelines
 

@@ -21,11 +21,11 @@ CSV = "zip,tip,at\n10115,2,9999-12-31\n10115,n/a,9999-12-31\n"
 LINES = "".join(json.dumps(row, default=str) + "\n" for row in ROWS)
 
 
-def run(topic: Subject, folder: Path, schema: str, command: str, *arguments: object, stdin: str = "") -> str:
+def run(topic: Subject, directory: Path, schema: str, command: str, *arguments: object, stdin: str = "") -> str:
     """Run a CLI command and return its stderr if it fails, or an empty string if it succeeds."""
-    (folder / "schema").write_text(schema)
+    (directory / "schema").write_text(schema)
     line = [strandline_binary(), command, topic.topic, *arguments, "-b", topic.cluster.bootstrap_servers]
-    line += ["--schema", folder / "schema", "--schema-registry", topic.cluster.schema_registry_url]
+    line += ["--schema", directory / "schema", "--schema-registry", topic.cluster.schema_registry_url]
     done = subprocess.run([*map(str, line)], input=stdin, capture_output=True, text=True, timeout=60, check=False)
     return done.stderr if done.returncode else ""
 

@@ -52,8 +52,8 @@ PROTOBUF: dict[str, list[Any]] = {
 
 def random_rows(seed: int, choices: dict[str, list[Any]], count: int) -> list[dict[str, Any]]:
     """Return `count` random rows. Choosing `...` omits the field."""
-    dice = random.Random(seed)
-    rows = ({name: dice.choice(own) for name, own in choices.items()} for _ in range(count))
+    rng = random.Random(seed)
+    rows = ({name: rng.choice(own) for name, own in choices.items()} for _ in range(count))
     return [{name: cell for name, cell in row.items() if cell is not ...} for row in rows]
 
 

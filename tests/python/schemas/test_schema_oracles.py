@@ -40,71 +40,73 @@ def topic(new: Callable[[], Subject]) -> Subject:
 
 #: Scalar Avro types, each with a value generator.
 SIMPLE: list[tuple[Any, Callable[[random.Random], Any]]] = [
-    ("int", lambda dice: dice.randint(-(2**31), 2**31 - 1)),
-    ("long", lambda dice: dice.choice([0, 2**63 - 1, -(2**63)])),
-    ("float", lambda dice: dice.randint(-1000, 1000) / 8),
-    ("double", lambda dice: dice.uniform(-1e300, 1e300)),
-    ("boolean", lambda dice: dice.random() < 0.5),
-    ("string", lambda dice: dice.choice(["", "1", '"ä漢"'])),
-    ("bytes", lambda dice: dice.randbytes(dice.randrange(3))),
-    (logical("int", "date"), lambda dice: date.fromordinal(dice.randint(1, 3_000_000))),
-    (logical("long", "timestamp-micros"), lambda dice: EPOCH + timedelta(microseconds=dice.randint(0, 2**51))),
-    (logical("bytes", "decimal", precision=64, scale=3), lambda dice: Decimal(dice.randint(-(10**20), 10**20)) / 1000),
+    ("int", lambda rng: rng.randint(-(2**31), 2**31 - 1)),
+    ("long", lambda rng: rng.choice([0, 2**63 - 1, -(2**63)])),
+    ("float", lambda rng: rng.randint(-1000, 1000) / 8),
+    ("double", lambda rng: rng.uniform(-1e300, 1e300)),
+    ("boolean", lambda rng: rng.random() < 0.5),
+    ("string", lambda rng: rng.choice(["", "1", '"ä漢"'])),
+    ("bytes", lambda rng: rng.randbytes(rng.randrange(3))),
+    (logical("int", "date"), lambda rng: date.fromordinal(rng.randint(1, 3_000_000))),
+    (logical("long", "timestamp-micros"), lambda rng: EPOCH + timedelta(microseconds=rng.randint(0, 2**51))),
+    (logical("bytes", "decimal", precision=64, scale=3), lambda rng: Decimal(rng.randint(-(10**20), 10**20)) / 1000),
 ]
 
 
-def word(kind: Any) -> str:
+def branch_name(kind: Any) -> str:
     """Return the name that identifies an Avro type as a union branch."""
     return str(kind.get("name", kind["type"]) if isinstance(kind, dict) else kind)
 
 
-def avro_type(dice: random.Random, depth: int, names: Iterator[int], is_branch: bool = False) -> Any:
+def avro_type(rng: random.Random, depth: int, names: Iterator[int], is_branch: bool = False) -> Any:
     """Return a random Avro type."""
-    match dice.randrange(8 if depth else 3):
+    match rng.randrange(8 if depth else 3):
         case 3:
             return {"type": "enum", "name": f"E{next(names)}", "symbols": ["A", "B"]}
         case 4:
-            return {"type": "array", "items": avro_type(dice, depth - 1, names)}
+            return {"type": "array", "items": avro_type(rng, depth - 1, names)}
         case 5:
-            return {"type": "map", "values": avro_type(dice, depth - 1, names)}
+            return {"type": "map", "values": avro_type(rng, depth - 1, names)}
         case 6:
-            return record(f"R{next(names)}", **{f"f{next(names)}": avro_type(dice, depth - 1, names) for _ in range(2)})
+            return record(f"R{next(names)}", **{f"f{next(names)}": avro_type(rng, depth - 1, names) for _ in range(2)})
         case 7 if not is_branch:
-            branches = ["null", *(avro_type(dice, depth - 1, names, True) for _ in range(dice.randint(1, 3)))]
-            return list({word(kind): kind for kind in dice.sample(branches, dice.randint(2, len(branches)))}.values())
-    return dice.choice(SIMPLE)[0]
+            branches = ["null", *(avro_type(rng, depth - 1, names, True) for _ in range(rng.randint(1, 3)))]
+            return list(
+                {branch_name(kind): kind for kind in rng.sample(branches, rng.randint(2, len(branches)))}.values()
+            )
+    return rng.choice(SIMPLE)[0]
 
 
-def evolved(dice: random.Random, kind: Any, names: Iterator[int]) -> Any:
+def evolved(rng: random.Random, kind: Any, names: Iterator[int]) -> Any:
     """Return a randomly evolved, backward-compatible version of an Avro type."""
     if isinstance(kind, list):
-        return [evolved(dice, branch, names) if word(branch).startswith("R") else branch for branch in kind]
-    if word(kind).startswith("R"):
-        fields = {field["name"]: evolved(dice, field["type"], names) for field in kind["fields"]}
-        for name in [name for name, inner in fields.items() if not isinstance(inner, list) and dice.random() < 0.2]:
-            fields[name] = [fields[name], dice.choice(["null", record(f"R{next(names)}", x="int")])]
-        added = {f"f{next(names)}": (["null", avro_type(dice, 1, names, True)], None) for _ in range(dice.randrange(2))}
+        return [evolved(rng, branch, names) if branch_name(branch).startswith("R") else branch for branch in kind]
+    if branch_name(kind).startswith("R"):
+        fields = {field["name"]: evolved(rng, field["type"], names) for field in kind["fields"]}
+        for name in [name for name, inner in fields.items() if not isinstance(inner, list) and rng.random() < 0.2]:
+            fields[name] = [fields[name], rng.choice(["null", record(f"R{next(names)}", x="int")])]
+        added = {f"f{next(names)}": (["null", avro_type(rng, 1, names, True)], None) for _ in range(rng.randrange(2))}
         return record(kind["name"], **fields, **added)
-    if word(kind) in ("array", "map"):
-        return {key: evolved(dice, inner, names) if key != "type" else inner for key, inner in kind.items()}
+    if branch_name(kind) in ("array", "map"):
+        return {key: evolved(rng, inner, names) if key != "type" else inner for key, inner in kind.items()}
     return kind
 
 
-def avro_value(dice: random.Random, kind: Any) -> Any:
+def avro_value(rng: random.Random, kind: Any) -> Any:
     """Return a random value for fastavro. A union value is a `(branch name, value)` pair."""
     if isinstance(kind, list):
-        branch = dice.choice(kind)
-        return None if branch == "null" else (word(branch), avro_value(dice, branch))
+        branch = rng.choice(kind)
+        return None if branch == "null" else (branch_name(branch), avro_value(rng, branch))
     match kind:
         case {"fields": fields}:
-            return {field["name"]: avro_value(dice, field["type"]) for field in fields}
+            return {field["name"]: avro_value(rng, field["type"]) for field in fields}
         case {"items": items}:
-            return [avro_value(dice, items) for _ in range(dice.randrange(3))]
+            return [avro_value(rng, items) for _ in range(rng.randrange(3))]
         case {"values": values}:
-            return {f"k{n}": avro_value(dice, values) for n in range(dice.randrange(3))}
+            return {f"k{n}": avro_value(rng, values) for n in range(rng.randrange(3))}
         case {"symbols": symbols}:
-            return dice.choice(symbols)
-    return next(make for known, make in SIMPLE if known == kind)(dice)
+            return rng.choice(symbols)
+    return next(make for known, make in SIMPLE if known == kind)(rng)
 
 
 def avro_bytes(kind: Any, value: Any) -> bytes:
@@ -115,7 +117,7 @@ def avro_bytes(kind: Any, value: Any) -> bytes:
     match kind:
         case [*branches]:
             name, own = value or ("null", None)
-            index = [word(branch) for branch in branches].index(name)
+            index = [branch_name(branch) for branch in branches].index(name)
             return avro("long", index) + avro_bytes(branches[index], own)
         case {"fields": fields}:
             return b"".join(avro_bytes(field["type"], value[field["name"]]) for field in fields)
@@ -137,7 +139,7 @@ def without_branches(kind: Any, cell: Any) -> Any:
             return without_branches(others[0], cell)
         case [*branches]:
             [(name, own)] = [(name, own) for name, own in cell.items() if own is not None]
-            return without_branches(next(branch for branch in branches if word(branch) == name), own)
+            return without_branches(next(branch for branch in branches if branch_name(branch) == name), own)
         case {"fields": fields}:
             return {field["name"]: without_branches(field["type"], cell[field["name"]]) for field in fields}
         case {"items": items}:
@@ -150,11 +152,11 @@ def without_branches(kind: Any, cell: Any) -> Any:
 @pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.soak
 def test_evolving_avro_schemas_read_and_write_like_fastavro(new: Callable[[], Subject], seed: int) -> None:
-    dice, names, topic = random.Random(seed), itertools.count(), new()
-    schema, expected = record("Row", **{f"c{n}": avro_type(dice, 3, names) for n in range(4)}), []
+    rng, names, topic = random.Random(seed), itertools.count(), new()
+    schema, expected = record("Row", **{f"c{n}": avro_type(rng, 3, names) for n in range(4)}), []
     for _ in range(3):
-        schema = evolved(dice, schema, names)
-        values = [avro_bytes(schema, avro_value(dice, schema)) for _ in range(5)]
+        schema = evolved(rng, schema, names)
+        values = [avro_bytes(schema, avro_value(rng, schema)) for _ in range(5)]
         topic.send(topic.register(schema), *values)
         expected += [plain(fastavro.schemaless_reader(io.BytesIO(value), schema)) for value in values]
     assert [plain(without_branches(schema, row)) for row in topic.rows()] == expected
@@ -179,14 +181,14 @@ SCALARS: dict[int, list[Any]] = {
 }
 
 
-def describe(dice: random.Random, message: Any, scope: str, depth: int) -> None:
+def describe(rng: random.Random, message: Any, scope: str, depth: int) -> None:
     """Add random fields to a message descriptor, interleaving maps and nested messages."""
-    for number in dice.sample(range(1, 400), dice.randint(1, 5)):
-        field = message.field.add(name=f"f{number}", number=number, type=dice.choice(list(SCALARS)), label=1)
-        if depth and dice.random() < 0.4:
+    for number in rng.sample(range(1, 400), rng.randint(1, 5)):
+        field = message.field.add(name=f"f{number}", number=number, type=rng.choice(list(SCALARS)), label=1)
+        if depth and rng.random() < 0.4:
             field.type, field.type_name = FieldDescriptor.TYPE_MESSAGE, f"{scope}.M{number}"
-            describe(dice, message.nested_type.add(name=f"M{number}"), field.type_name, depth - 1)
-        match dice.randrange(5):
+            describe(rng, message.nested_type.add(name=f"M{number}"), field.type_name, depth - 1)
+        match rng.randrange(5):
             case 0:
                 field.label = 3
             case 1:
@@ -206,18 +208,18 @@ def is_map(field: Any) -> bool:
     return bool(field.message_type and field.message_type.GetOptions().map_entry)
 
 
-def message_value(dice: random.Random, descriptor: Any, keys: Iterator[int]) -> dict[str, Any]:
+def message_value(rng: random.Random, descriptor: Any, keys: Iterator[int]) -> dict[str, Any]:
     """Return constructor arguments for a random message."""
 
     def one(field: Any) -> Any:
-        return message_value(dice, field.message_type, keys) if field.message_type else dice.choice(SCALARS[field.type])
+        return message_value(rng, field.message_type, keys) if field.message_type else rng.choice(SCALARS[field.type])
 
     def whole(field: Any) -> Any:
         if is_map(field):
             return {next(keys): one(field.message_type.fields[1])}
-        return [one(field) for _ in range(dice.randrange(3))] if field.is_repeated else one(field)
+        return [one(field) for _ in range(rng.randrange(3))] if field.is_repeated else one(field)
 
-    return {field.name: whole(field) for field in descriptor.fields if dice.random() < 0.7}
+    return {field.name: whole(field) for field in descriptor.fields if rng.random() < 0.7}
 
 
 def as_row(message: Any) -> Any:
@@ -236,9 +238,9 @@ def as_row(message: Any) -> Any:
 @pytest.mark.parametrize("seed", seeds(25))
 @pytest.mark.soak
 def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[[], Subject], seed: int) -> None:
-    dice, keys, topic = random.Random(seed), itertools.count(), new()
+    rng, keys, topic = random.Random(seed), itertools.count(), new()
     file = descriptor_pb2.FileDescriptorProto(name="default", syntax="proto3")
-    describe(dice, file.message_type.add(name="Row"), ".Row", 2)
+    describe(rng, file.message_type.add(name="Row"), ".Row", 2)
     text = base64.b64encode(file.SerializeToString()).decode()
     number = topic.register(text, "PROTOBUF")
     assert (
@@ -249,7 +251,7 @@ def test_protobuf_is_stored_read_and_written_like_google_protobuf(new: Callable[
     pool.Add(file)
     row = message_factory.GetMessageClass(pool.FindMessageTypeByName("Row"))
     # Concatenated messages parse as one message, in which later fields replace or extend earlier ones.
-    pieces = ([row(**message_value(dice, row.DESCRIPTOR, keys)) for _ in range(dice.randint(1, 3))] for _ in range(10))
+    pieces = ([row(**message_value(rng, row.DESCRIPTOR, keys)) for _ in range(rng.randint(1, 3))] for _ in range(10))
     values = [b"".join(piece.SerializeToString() for piece in some) for some in pieces]
     topic.send(number, *(b"\0" + value for value in values))
     expected = [as_row(row.FromString(value)) for value in values]
@@ -280,8 +282,8 @@ def holds(cell: Any, value: Any) -> bool:
 @pytest.mark.soak
 @pytest.mark.filterwarnings("ignore:column .* has mixed types")
 def test_json_scan_matches_python_json_module(topic: Subject, form: str, seed: int) -> None:
-    dice = random.Random(seed)
-    values = [{"x": dice.random() * 1000, "row": random_object(dice, 3)} for _ in range(dice.choice([2, 5, 30]))]
+    rng = random.Random(seed)
+    values = [{"x": rng.random() * 1000, "row": random_object(rng, 3)} for _ in range(rng.choice([2, 5, 30]))]
     if form == "schema":
         schema = {"type": "object", "properties": {"row": {"type": "object", "properties": {"b": {}}}}}
         topic.send(topic.register(schema, "JSON"), *(json.dumps(value).encode() for value in values))

@@ -18,9 +18,9 @@ RSA = "-newkey rsa:2048 -nodes"
 EC = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
 
 
-def openssl(folder: Path, command: str) -> None:
+def openssl(directory: Path, command: str) -> None:
     """Run an `openssl` command in a directory."""
-    subprocess.run(["openssl", *command.split()], check=True, capture_output=True, cwd=folder)
+    subprocess.run(["openssl", *command.split()], check=True, capture_output=True, cwd=directory)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -127,7 +127,7 @@ def test_jks_keystore_and_truststore_are_read(made: Path, mutual: sl.Cluster, ne
 
 # Unusable certificates and keys: the `openssl` command that writes `r.pem` (and sometimes `r.key`), and the expected
 # error.
-REFUSED = {
+UNUSABLE = {
     "rsa:1024": (
         "req -x509 -newkey rsa:1024 -nodes -subj /CN=a -keyout r.key -out r.pem",
         "RSA key has 1024 bits: generate one",
@@ -142,9 +142,9 @@ REFUSED = {
 }
 
 
-@pytest.mark.parametrize("case", REFUSED)
+@pytest.mark.parametrize("case", UNUSABLE)
 def test_unusable_certificate_or_key_raises_a_specific_error(made: Path, case: str) -> None:
-    command, sentence = REFUSED[case]
+    command, sentence = UNUSABLE[case]
     shutil.copy(made / "root.key", made / "r.key")
     openssl(made, command)
     config: dict[str, Any] = {"ssl_certificate_location": made / "r.pem", "ssl_key_location": made / "r.key"}
@@ -166,9 +166,9 @@ def test_x509_v1_certificate_is_still_verified(made: Path, mutual: sl.Cluster) -
             client.admin().list_topics()
 
 
-def certificate(folder: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1") -> Path:
+def certificate(directory: Path, name: str, hosts: str = "DNS:localhost,IP:127.0.0.1") -> Path:
     """Make a self-signed certificate, with its key in the same file."""
-    key, path = folder / f"{name}.key", folder / f"{name}.pem"
+    key, path = directory / f"{name}.key", directory / f"{name}.pem"
     subject = ["-subj", f"/CN={name}", "-addext", f"subjectAltName={hosts}"]
     kind = ["-newkey", "rsa:2048", "-nodes", "-days", "2"]
     command = ["openssl", "req", "-x509", *kind, *subject, "-keyout", str(key), "-out", str(path)]
@@ -215,15 +215,15 @@ def test_listener_keystore_can_be_changed_with_alter_configs(tmp_path: Path) -> 
     with sl.Cluster(listeners="SSL://127.0.0.1:0", **keys) as cluster:
         port = int(cluster.bootstrap_servers.rpartition(":")[2])
 
-        def until_it_has(path: Path) -> None:
+        def wait_for_certificate(path: Path) -> None:
             until(f"it has {path}", lambda: ssl.get_server_certificate(("127.0.0.1", port)) in path.read_text())
 
-        until_it_has(first)
+        wait_for_certificate(first)
         config = {"security_protocol": "SSL", "ssl_ca_location": both}
         with sl.connect(cluster.bootstrap_servers, **config) as client:
             admin = client.admin()
             admin.alter_configs(broker=1, set={key: str(second)})
-            until_it_has(second)
+            wait_for_certificate(second)
             with pytest.raises(sl.KafkaError, match=r"none\.pem"):
                 admin.alter_configs(broker=1, set={key: str(tmp_path / "none.pem")})
             with pytest.raises(sl.KafkaError, match="for each broker"):
@@ -233,7 +233,7 @@ def test_listener_keystore_can_be_changed_with_alter_configs(tmp_path: Path) -> 
         first.unlink()
         cluster.brokers[0].stop()
         cluster.brokers[0].start()
-        until_it_has(second)
+        wait_for_certificate(second)
 
 
 def test_required_client_certificate_authenticates_the_client(tmp_path: Path) -> None:

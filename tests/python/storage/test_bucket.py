@@ -45,12 +45,12 @@ def values(place: sl.Cluster | sl.DataDir, topic: str) -> list[bytes]:
     return found
 
 
-def size(folder: Path) -> int:
+def size(directory: Path) -> int:
     """Return the total size of a directory, retrying if files are deleted concurrently."""
     try:
-        return sum(file.stat().st_size for file in folder.rglob("*") if file.is_file())
+        return sum(file.stat().st_size for file in directory.rglob("*") if file.is_file())
     except FileNotFoundError:
-        return size(folder)
+        return size(directory)
 
 
 def test_acknowledged_writes_survive_a_kill(url: str, isolation: Literal["thread", "process"]) -> None:

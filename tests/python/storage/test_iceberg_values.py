@@ -259,11 +259,11 @@ def test_random_json_is_read_back_by_pyiceberg_and_duckdb() -> None:
     with sl.Cluster(iceberg=True) as cluster, cluster.producer(linger_ms=0) as producer:
         tables = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url)
         for seed in seeds(2):
-            dice, topic = (
+            rng, topic = (
                 random.Random(seed),
                 Subject(cluster, producer, iceberg_mode="json", iceberg_target_lag_ms=100),
             )
-            sent = [random_object(dice, 3) for _ in range(30)]
+            sent = [random_object(rng, 3) for _ in range(30)]
             for end in (10, 20, 30):
                 topic.send_json(*sent[end - 10 : end])
                 while (table := tables.load_table(f"topics.{topic.topic}")).properties.get(OFFSETS) != f"0:{end}":

@@ -18,7 +18,7 @@ YEAR = 366 * 86_400
 TESTS = [
     "tests/python/storage/test_released.py",
     "tests/python/backup/test_released_backups.py",
-    "tests/python/storage/test_iceberg_values.py::test_tables_of_a_released_version_are_read_and_written_on",
+    "tests/python/storage/test_iceberg_values.py::test_tables_from_a_released_version_can_be_read_and_appended_to",
 ]
 PRINT_BROKER_TIME = """
 import strandline as sl

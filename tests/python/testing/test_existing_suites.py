@@ -36,11 +36,11 @@ with sl.connect(address) as client, client.producer() as producer:
 """
 
 
-def serve(folder: Path, *arguments: object) -> subprocess.Popen[str]:
+def serve(directory: Path, *arguments: object) -> subprocess.Popen[str]:
     command = [strandline_binary(), "serve", "--listen", "127.0.0.1:0", *map(str, arguments)]
-    variables = {**os.environ, "TMPDIR": str(folder)}
+    variables = {**os.environ, "TMPDIR": str(directory)}
     pipe = subprocess.PIPE
-    return subprocess.Popen(command, cwd=folder, env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+    return subprocess.Popen(command, cwd=directory, env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
 def test_serve_runs_command_against_a_temporary_kafka_like_broker(tmp_path: Path) -> None:

@@ -151,8 +151,8 @@ def test_key_in_several_partitions_resolves_like_latest(cluster: sl.Cluster) -> 
     now = int(time.time() * 1000)
     put(cluster, "orders", {1: order("a", 1)}, partition=0, timestamp=now - 50)
     with stepped(cluster.view("v", TOTALS, key="customer", by="customer")) as view:
-        # The second-to-last record (older than the tombstone that it follows) makes the other partition's record
-        # current again.
+        # The second-to-last record replaces a tombstone with an older value, so the record in the other partition,
+        # which that tombstone had hidden, becomes current again.
         for value, partition, age in [(2, 1, 40), (3, 0, 45), (None, 1, 30), (4, 0, 35), (5, 1, 60), (None, 0, 0)]:
             view.checked_step()
             put(cluster, "orders", {1: value and order("a", value)}, partition=partition, timestamp=now - age)

@@ -97,12 +97,12 @@ def test_duplicate_key_error_suggests_the_group_by_columns(cluster: sl.Cluster) 
         cluster.view("w", f"SELECT 'x' AS label, code, count(*) {ORDERS} GROUP BY ALL LIMIT 5").run(until="latest")
 
 
-def send_orders(cluster: sl.Cluster, chance: random.Random, count: int, keys: int) -> None:
+def send_orders(cluster: sl.Cluster, rng: random.Random, count: int, keys: int) -> None:
     columns = {
-        "id": [str(number) for number in chance.sample(range(keys), count)],
-        "customer": chance.choices(range(keys // 4), k=count),
-        "amount": chance.choices(range(100), k=count),
-        "deleted": [chance.random() < 0.1 for _ in range(count)],
+        "id": [str(number) for number in rng.sample(range(keys), count)],
+        "customer": rng.choices(range(keys // 4), k=count),
+        "amount": rng.choices(range(100), k=count),
+        "deleted": [rng.random() < 0.1 for _ in range(count)],
     }
     with cluster.producer() as producer:
         producer.send_table("orders", pa.table(columns), key="id", tombstones="deleted")

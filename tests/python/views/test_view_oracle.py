@@ -51,22 +51,22 @@ QUERIES: list[tuple[str, Any, Any]] = [
 def change(
     cluster: sl.Cluster,
     producer: sl.Producer,
-    chance: random.Random,
+    rng: random.Random,
     *,
     may_abort: bool = True,
     with_customer: bool = True,
 ) -> None:
     with suppress(CrashError), producer.transaction():
-        for _ in range(chance.randrange(1, 12) if may_abort else 30):
-            id = chance.randrange(25)
-            customer = chance.choice([None, *"abcdefg"])
-            order = {"id": id, "customer": customer, "amount": chance.randrange(50)}
-            producer.send("orders", None if chance.random() < 0.25 else order, key=str(id))
+        for _ in range(rng.randrange(1, 12) if may_abort else 30):
+            id = rng.randrange(25)
+            customer = rng.choice([None, *"abcdefg"])
+            order = {"id": id, "customer": customer, "amount": rng.randrange(50)}
+            producer.send("orders", None if rng.random() < 0.25 else order, key=str(id))
         if with_customer:
-            customer = chance.choice("abcdefgh")
-            producer.send("customers", {"customer": customer, "region": chance.choice("NS")}, key=customer)
+            customer = rng.choice("abcdefgh")
+            producer.send("customers", {"customer": customer, "region": rng.choice("NS")}, key=customer)
         producer.flush()
-        if may_abort and chance.random() < 0.2:
+        if may_abort and rng.random() < 0.2:
             raise CrashError
     # This transaction is a barrier: it can start only after the previous transaction's markers are written.
     with producer.transaction():
@@ -78,7 +78,7 @@ def change(
 def test_view_matches_sql_under_random_changes_aborts_and_crashes(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     query, key, by = QUERIES[seed % len(QUERIES)]
     view = cluster.view("v", query, key=key, by=by)
     cluster.create_topic("orders", num_partitions=3)
@@ -86,19 +86,19 @@ def test_view_matches_sql_under_random_changes_aborts_and_crashes(
 
     def crashing(log: StateLog[Any], *arguments: Any, **options: Any) -> None:
         send(log, *arguments, **options)
-        if chance.random() < 0.15:
+        if rng.random() < 0.15:
             raise CrashError
 
     with cluster.producer(transactional_id="shop", linger_ms=0) as producer, monkeypatch.context() as patch:
         patch.setattr(StateLog, "send", crashing)
-        change(cluster, producer, chance, may_abort=False)
+        change(cluster, producer, rng, may_abort=False)
         steps = 0
         while steps < STEPS:
             with suppress(CrashError), stepped(view) as run:
                 while steps < STEPS:
                     run.checked_step()
                     steps += 1
-                    change(cluster, producer, chance)
+                    change(cluster, producer, rng)
     settle(cluster, "shop")
     view.run(until="latest")
     assert rows(cluster, "FROM views.v") == rows(cluster, query)
@@ -141,22 +141,22 @@ OBSTACLES = [(part, text) for part, (_, texts) in PARTS.items() for text in text
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(2 * len(OBSTACLES) * TIMES))
 def test_generated_queries_have_the_expected_mode_and_result(cluster: sl.Cluster, seed: int) -> None:
-    chance = random.Random(seed)
-    parts = {part: chance.choice(allowed) for part, (allowed, _) in PARTS.items()}
+    rng = random.Random(seed)
+    parts = {part: rng.choice(allowed) for part, (allowed, _) in PARTS.items()}
     is_incremental = seed % 2 == 0
     if not is_incremental:
         part, text = OBSTACLES[seed // 2 % len(OBSTACLES)]
         parts[part] = text
-    group_by = "o.id" if "unnest" in parts["group"] else chance.choice(["ALL", "1", "k"])
+    group_by = "o.id" if "unnest" in parts["group"] else rng.choice(["ALL", "1", "k"])
     source = parts["source"] + (" WHERE o.id IS NOT NULL" if group_by == "o.id" else "")
     query = parts["shape"].format(f"{parts['group']} AS k, {parts['value']} AS v FROM {source} GROUP BY {group_by}")
     cluster.create_topic("orders", num_partitions=2)
     with cluster.producer(transactional_id="shop", linger_ms=0) as producer:
-        change(cluster, producer, chance, may_abort=False)
+        change(cluster, producer, rng, may_abort=False)
         with stepped(cluster.view("v", query, key="k")) as view:
             view.step()
             for with_customer in (True, False) * TIMES:
-                change(cluster, producer, chance, with_customer=with_customer)
+                change(cluster, producer, rng, with_customer=with_customer)
                 view.checked_step()
             assert view.status.mode == ("incremental" if is_incremental else "full"), query
             assert (view.status.incremental_refreshes >= TIMES) == is_incremental, query
@@ -176,10 +176,10 @@ JOINS = {
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(len(JOINS) * TIMES))
 def test_joins_grouped_by_the_dimension_key_report_their_true_mode(cluster: sl.Cluster, seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     source, is_incremental = list(JOINS.items())[seed % len(JOINS)]
-    group = chance.choice(["c.customer", "upper(c.customer)"])
-    query = f"SELECT {group} AS k, c.region, {chance.choice(PARTS['value'][0])} AS v FROM {source} GROUP BY ALL"
+    group = rng.choice(["c.customer", "upper(c.customer)"])
+    query = f"SELECT {group} AS k, c.region, {rng.choice(PARTS['value'][0])} AS v FROM {source} GROUP BY ALL"
     put(cluster, "customers", {name: {"customer": name, "region": "N"} for name in "abcde"})
     # The orders start as the smaller input.
     put(cluster, "orders", {0: {"id": 0, "customer": "a", "amount": 9}})
@@ -188,12 +188,12 @@ def test_joins_grouped_by_the_dimension_key_report_their_true_mode(cluster: sl.C
         stepped(cluster.view("v", query, key="k")) as view,
     ):
         view.step()
-        change(cluster, producer, chance, may_abort=False)
+        change(cluster, producer, rng, may_abort=False)
         view.checked_step()
         view.step()
         full_refreshes = view.status.full_refreshes
         for with_customer in (True, False):
-            change(cluster, producer, chance, may_abort=False, with_customer=with_customer)
+            change(cluster, producer, rng, may_abort=False, with_customer=with_customer)
             view.checked_step()
         assert view.status.mode == ("incremental" if is_incremental else "full"), query
         assert (view.status.full_refreshes == full_refreshes) == is_incremental, query
@@ -244,14 +244,14 @@ def test_tpch_views_match_sql_under_inserts_and_deletes(cluster: sl.Cluster, tmp
     tables = {file.stem: parquet.read_table(file) for file in tmp_path.glob("*.parquet")}
     for name, table in tables.items():
         tables[name] = table.select([column for column in table.column_names if column.encode() in printed.stdout])
-    chance = random.Random(1)
+    rng = random.Random(1)
 
     def send(share: float, deleted_share: float) -> None:
         with cluster.producer() as producer:
             for name, table in tables.items():
                 is_small = table.num_rows <= 25
-                numbers = [row_number for row_number in range(table.num_rows) if is_small or chance.random() < share]
-                deleted = [not is_small and chance.random() < deleted_share for _ in numbers]
+                numbers = [row_number for row_number in range(table.num_rows) if is_small or rng.random() < share]
+                deleted = [not is_small and rng.random() < deleted_share for _ in numbers]
                 part = table.take(numbers).append_column("row", pa.array(map(str, numbers)))
                 producer.send_table(
                     name, part.append_column("deleted", pa.array(deleted)), key="row", tombstones="deleted"

@@ -290,12 +290,12 @@ def test_model_detects_a_key_that_continues_after_a_failure(
 ) -> None:
     after_failure = pool.Pool._after_failure
 
-    async def frees_the_lane(self: Any, task: Any, error: BaseException) -> bool | None:
+    async def unblocks_the_key(self: Any, task: Any, error: BaseException) -> bool | None:
         with contextlib.suppress(FailureError):
             return await after_failure(self, task, error)
         return False
 
-    monkeypatch.setattr(pool.Pool, "_after_failure", frees_the_lane)
+    monkeypatch.setattr(pool.Pool, "_after_failure", unblocks_the_key)
     with pytest.raises(AssertionError, match="a key is out of order"):
         explore(cluster, "process", 100, shrinks=False)
 

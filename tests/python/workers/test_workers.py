@@ -33,18 +33,18 @@ def reader(cluster: sl.Cluster, topic: sl.Topic, group: str = "workers") -> sl.C
     )
 
 
-@pytest.mark.parametrize(("order", "most"), [("key", 5), ("partition", 2), ("none", 8)])
+@pytest.mark.parametrize(("order", "max_in_flight"), [("key", 5), ("partition", 2), ("none", 8)])
 def test_only_messages_with_the_same_ordering_key_run_sequentially(
     cluster: sl.Cluster,
     new_topic: Callable[..., sl.Topic],
     order: Literal["key", "partition", "none"],
-    most: int,
+    max_in_flight: int,
 ) -> None:
     topic = new_topic(partitions=2)
     fill(cluster, topic)
     seen: dict[object, list[int]] = defaultdict(list)
     # The barrier opens only when the maximum possible number of messages is in flight.
-    together = threading.Barrier(most, timeout=30)
+    together = threading.Barrier(max_in_flight, timeout=30)
     lock = threading.Lock()
     met = 0
 
@@ -54,7 +54,7 @@ def test_only_messages_with_the_same_ordering_key_run_sequentially(
         with lock:
             seen[ordering_key].append(message.offset)
             met += 1
-            waits = met <= most
+            waits = met <= max_in_flight
         if waits:
             together.wait()
 
