@@ -79,8 +79,8 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
     finally:
         if isinstance(cluster, KafkaCluster):
             later = item.session.items[item.session.items.index(item) + 1 :]
-            peers = (it for it in later if it.path.parent == item.path.parent)
-            if not any("three" in getattr(it, "fixturenames", ()) for it in peers):
+            peers = (later_item for later_item in later if later_item.path.parent == item.path.parent)
+            if not any("three" in getattr(later_item, "fixturenames", ()) for later_item in peers):
                 cluster.stop()
 
 

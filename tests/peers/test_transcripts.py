@@ -18,7 +18,7 @@ VOLATILE = {
 }
 
 
-def test_each_scenario_has_a_transcript_and_each_transcript_a_scenario() -> None:
+def test_scenarios_and_transcripts_match_one_to_one() -> None:
     scenario = re.compile(r"^@side_by_side\w*\ndef (\w+)", re.MULTILINE)
     expected = [
         transcript_path(file, name)
@@ -28,7 +28,7 @@ def test_each_scenario_has_a_transcript_and_each_transcript_a_scenario() -> None
     assert sorted(path for path in TRANSCRIPTS.rglob("*") if path.is_file()) == sorted(expected)
 
 
-def test_no_transcript_holds_what_changes_between_runs() -> None:
+def test_transcripts_contain_no_volatile_values() -> None:
     found = [
         f"{path.relative_to(TRANSCRIPTS)} has {what}: {match[0]}"
         for path in TRANSCRIPTS.rglob("*.json")
@@ -51,7 +51,7 @@ def test_only_apache_kafka_writes_a_transcript(tmp_path: Path, monkeypatch: pyte
     assert json.loads(path.read_text()) == [1]
 
 
-def test_the_digest_of_a_large_list_covers_each_item(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_list_digest_detects_a_single_changed_item(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, rows = tmp_path / "stored.json", [f"row {number}" for number in range(1000)]
     monkeypatch.setenv(WRITE, "write")
     check({"rows": rows}, "kafka", path, tmp_path)

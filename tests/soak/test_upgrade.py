@@ -44,13 +44,13 @@ class Released(Ours):
 @contextmanager
 def working(nodes: Nodes) -> Iterator[tuple[set[tuple[int, int]], set[tuple[int, int]]]]:
     """Run a worker of a queue and a member of a KIP-848 group. Yield the partitions and offsets that each has seen."""
-    client, ending = sl.connect(nodes.bootstrap), threading.Event()
+    client, stopping = sl.connect(nodes.bootstrap), threading.Event()
     jobs: set[tuple[int, int]] = set()
     messages: set[tuple[int, int]] = set()
 
     def work() -> None:
         with client.queue(LOAD, group_id="workers") as queue:
-            while not ending.is_set():
+            while not stopping.is_set():
                 if (job := queue.next(0.2)) is not None:
                     jobs.add((job.partition, job.offset))
                     job.accept()
@@ -58,7 +58,7 @@ def working(nodes: Nodes) -> Iterator[tuple[set[tuple[int, int]], set[tuple[int,
     def consume() -> None:
         options = {"group_id": "members", "group_protocol": "consumer", "auto_offset_reset": "earliest"}
         with client.consumer(LOAD, **options) as consumer:
-            while not ending.is_set():
+            while not stopping.is_set():
                 messages.update((message.partition, message.offset) for message in consumer.poll(timeout=0.2))
 
     threads = [threading.Thread(target=target, daemon=True) for target in (work, consume)]
@@ -67,31 +67,34 @@ def working(nodes: Nodes) -> Iterator[tuple[set[tuple[int, int]], set[tuple[int,
     try:
         yield jobs, messages
     finally:
-        ending.set()
+        stopping.set()
         for thread in threads:
             thread.join(60)
 
 
-def test_an_upgrade_node_by_node_loses_nothing_and_causes_no_client_errors(tmp_path: Path) -> None:
-    dice = random.Random(chaos.SEED)
+def test_rolling_upgrade_causes_no_loss_or_client_errors(tmp_path: Path) -> None:
+    rng = random.Random(chaos.SEED)
     with chaos.running(tmp_path, Released, {"broker.session.timeout.ms": "6000"}) as nodes:
         chaos.create(nodes)
         with working(nodes) as (jobs, messages):
-            with traffic(nodes, tmp_path, dice, copies=True) as going:
+            with traffic(nodes, tmp_path, rng, copies=True) as workload:
                 for number, is_upgraded, kills in LONG if IS_SOAK else SHORT:
                     node = nodes.all[number]
                     node.stop()
                     node.is_upgraded = is_upgraded
-                    going.until_more(300)
+                    workload.until_more(300)
                     nodes.start(node)
-                    going.until(f"all are in sync after {number} was restarted", lambda: chaos.are_in_sync(nodes))
+                    workload.until(f"all are in sync after {number} was restarted", lambda: chaos.are_in_sync(nodes))
                     if kills:
-                        chaos.play(nodes, going, {"kill": chaos.killed}, 1, dice, [chaos.active_controller(nodes)])
+                        chaos.play(nodes, workload, {"kill": chaos.killed}, 1, rng, [chaos.active_controller(nodes)])
             expected = {
-                (part, at) for (topic, part), found in going.reader.found.items() if topic == LOAD for at in found
+                (partition, offset)
+                for (topic, partition), found in workload.reader.found.items()
+                if topic == LOAD
+                for offset in found
             }
             until("all records were jobs and messages", lambda: jobs == expected == messages)
-        chaos.check(nodes, going)
+        chaos.check(nodes, workload)
 
 
 @pytest.mark.parametrize(

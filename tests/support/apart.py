@@ -45,12 +45,12 @@ def run(*command: str) -> None:
 def way_in() -> list[str]:
     """Return the command that enters such namespaces, or raise `Missing`."""
     reasons = [f"there is no {name}" for name in ("ip", "unshare", "nsenter") if shutil.which(name) is None]
-    for way in [] if reasons else [UNSHARE, [*UNSHARE, *AS_ROOT]]:
+    for unshare in [] if reasons else [UNSHARE, [*UNSHARE, *AS_ROOT]]:
         probe = "ip link add strand type bridge && ip link add v0 type veth peer name v1 && mount -t tmpfs none /run"
-        ran = subprocess.run([*way, "sh", "-c", probe], capture_output=True, text=True, check=False)
+        ran = subprocess.run([*unshare, "sh", "-c", probe], capture_output=True, text=True, check=False)
         if ran.returncode == 0:
-            return way
-        reasons.append(f"`{' '.join(way)}`: {ran.stderr.strip()}")
+            return unshare
+        reasons.append(f"`{' '.join(unshare)}`: {ran.stderr.strip()}")
     who = "root cannot" if os.geteuid() == 0 else f"{NOT_PERMITTED} to"
     raise Missing(f"{who} create namespaces (Debian: iproute2, util-linux): {'; '.join(reasons)}")
 

@@ -65,7 +65,9 @@ class Case:
     @property
     def rows(self) -> dict[Any, Any]:
         """The other columns of each row, by its `id`."""
-        return {row["id"]: {name: it for name, it in row.items() if name != "id"} for row in self.replay.copy.values()}
+        return {
+            row["id"]: {name: value for name, value in row.items() if name != "id"} for row in self.replay.copy.values()
+        }
 
     def capture(self, tables: Any = ("t",)) -> sl.Capture:
         return self.cluster.capture(self.name, self.url, tables=tables, publication=self.publication)

@@ -122,8 +122,8 @@ def seen_by(node: Node) -> dict[str, TopicMetadata] | None:
     except KafkaException:
         return None
     found = {topic: metadata.topics[topic] for topic in TOPICS if topic in metadata.topics}
-    whole = all(topic.error is None and len(topic.partitions) == PARTITIONS for topic in found.values())
-    return found if whole and len(found) == len(TOPICS) else None
+    is_complete = all(topic.error is None and len(topic.partitions) == PARTITIONS for topic in found.values())
+    return found if is_complete and len(found) == len(TOPICS) else None
 
 
 def all_see(nodes: Sequence[Node], holds: Callable[[Any], bool]) -> bool:
@@ -155,7 +155,7 @@ def until_in_sync(nodes: Nodes) -> None:
     until("all replicas are in sync", lambda: are_in_sync(nodes))
 
 
-def are_led_as_preferred(nodes: Nodes) -> bool:
+def has_preferred_leaders(nodes: Nodes) -> bool:
     """Return whether the first replica leads each partition. Request elections for the other partitions."""
     client = admin(nodes.bootstrap)
     try:
@@ -167,10 +167,13 @@ def are_led_as_preferred(nodes: Nodes) -> bool:
 
 def create(nodes: Nodes, replicas: Sequence[int] | None = None) -> None:
     """Create topics with a replica on each broker and min.insync.replicas 2. Each broker leads a partition."""
-    placed = replicas or [node.number for node in nodes.all]
-    turned = [[placed[(first + n) % len(placed)] for n in range(len(placed))] for first in range(PARTITIONS)]
+    broker_ids = replicas or [node.number for node in nodes.all]
+    assignment = [
+        [broker_ids[(first + n) % len(broker_ids)] for n in range(len(broker_ids))] for first in range(PARTITIONS)
+    ]
     new = [
-        NewTopic(topic, PARTITIONS, replica_assignment=turned, config={"min.insync.replicas": "2"}) for topic in TOPICS
+        NewTopic(topic, PARTITIONS, replica_assignment=assignment, config={"min.insync.replicas": "2"})
+        for topic in TOPICS
     ]
     # The client is closed with its pending requests.
     client = admin(nodes.bootstrap)
@@ -207,16 +210,16 @@ def play(
         # Every fault happens once before any of them is repeated.
         if not deck:
             deck = dice.sample(sorted(faults), len(faults))
-        node, how = dice.choice(victims or nodes.all), deck.pop()
-        traffic.until("preferred leaders lead", lambda: are_led_as_preferred(nodes))
+        node, fault = dice.choice(victims or nodes.all), deck.pop()
+        traffic.until("preferred leaders lead", lambda: has_preferred_leaders(nodes))
         traffic.load.begin_gaps()
-        print(f"{time.strftime('%H:%M:%S')} {how}, broker {node.number}; {traffic.progress()}", flush=True)
-        with faults[how](nodes, node, traffic):
+        print(f"{time.strftime('%H:%M:%S')} {fault}, broker {node.number}; {traffic.progress()}", flush=True)
+        with faults[fault](nodes, node, traffic):
             traffic.until_more(300)
-        traffic.until(f"all are in sync after {how}", lambda: are_in_sync(nodes))
+        traffic.until(f"all are in sync after {fault}", lambda: are_in_sync(nodes))
         traffic.until_more(150)
         traffic.until_read()
-        print(f"{how}, broker {node.number}: felt for {traffic.load.gap:.2f} s", flush=True)
+        print(f"{fault}, broker {node.number}: felt for {traffic.load.gap:.2f} s", flush=True)
 
 
 def check(nodes: Nodes, traffic: Traffic, holders: Sequence[Node] | None = None) -> None:
@@ -231,9 +234,9 @@ def check(nodes: Nodes, traffic: Traffic, holders: Sequence[Node] | None = None)
     until_in_sync(nodes)
     nodes.kill()
     for topic, acknowledged in traffic.acknowledged.items():
-        held = []
+        tables = []
         for node in holders or nodes.all:
             table = sl.open_log(node.data_dir).topic(topic).scan().to_pyarrow().select(["partition", "offset", "value"])
-            held.append(table.sort_by([("partition", "ascending"), ("offset", "ascending")]))
-        assert [table.num_rows for table in held] == [sum(map(len, acknowledged))] * len(held), topic
-        assert all(table.equals(held[0]) for table in held), f"{topic} differs from broker to broker"
+            tables.append(table.sort_by([("partition", "ascending"), ("offset", "ascending")]))
+        assert [table.num_rows for table in tables] == [sum(map(len, acknowledged))] * len(tables), topic
+        assert all(table.equals(tables[0]) for table in tables), f"{topic} differs from broker to broker"

@@ -36,12 +36,12 @@ def main() -> None:
         folder = Path(name)
         use(folder)
         found = {line for path in folder.glob("*.classes") for line in path.read_text().splitlines()}
-        every = folder / "every.classes"
-        every.write_text("\n".join(sorted(found)))
-        made = CLASSES.with_suffix(f".{os.getpid()}")
-        dump = ["-Xshare:dump", f"-XX:SharedClassListFile={every}", f"-XX:SharedArchiveFile={made}"]
+        class_list = folder / "every.classes"
+        class_list.write_text("\n".join(sorted(found)))
+        temporary_archive = CLASSES.with_suffix(f".{os.getpid()}")
+        dump = ["-Xshare:dump", f"-XX:SharedClassListFile={class_list}", f"-XX:SharedArchiveFile={temporary_archive}"]
         subprocess.run(["java", "-XX:+UseSerialGC", *dump, "-cp", f"{JARS}/*"], check=True, capture_output=True)
-        made.replace(CLASSES)
+        temporary_archive.replace(CLASSES)
 
 
 if __name__ == "__main__":

@@ -82,8 +82,8 @@ def difference(left: Transcript, right: Transcript, left_name: str, right_name: 
 def check(transcript: Transcript, side: str, path: Path, scratch: Path) -> None:
     """Fail unless a transcript equals the one stored at `path`. Apache Kafka's is stored first if that is requested."""
     # The conversion turns tuples into lists, and the keys of objects into strings.
-    whole = json.loads(json.dumps(transcript, default=_hex))
-    found = shortened(whole)
+    full = json.loads(json.dumps(transcript, default=_hex))
+    found = shortened(full)
     if side == "kafka" and os.environ.get(WRITE) == "write":
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(as_text(found) + "\n", encoding="utf-8")
@@ -92,9 +92,11 @@ def check(transcript: Transcript, side: str, path: Path, scratch: Path) -> None:
     stored = json.loads(path.read_text(encoding="utf-8"))
     # In Python `True == 1`, so the texts are compared.
     if json.dumps(stored, sort_keys=True) != json.dumps(found, sort_keys=True):
-        kept = scratch / "transcript.json"
-        kept.write_text(as_text(whole) + "\n", encoding="utf-8")
-        pytest.fail(f"{difference(stored, found, str(path), side)}\nThe whole transcript is in {kept}", pytrace=False)
+        saved_path = scratch / "transcript.json"
+        saved_path.write_text(as_text(full) + "\n", encoding="utf-8")
+        pytest.fail(
+            f"{difference(stored, found, str(path), side)}\nThe whole transcript is in {saved_path}", pytrace=False
+        )
 
 
 def _as_tests(scenario: Scenario, *kafka_marks: pytest.MarkDecorator) -> Callable[..., None]:

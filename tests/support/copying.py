@@ -72,7 +72,7 @@ class Copier:
                 if self.is_reassigned:
                     self._rewind()
                 elif messages:
-                    producer = self._copy_some(producer, messages)
+                    producer = self._copy_batch(producer, messages)
         except Exception as error:
             self.failed.append(f"the copy ended: {error!r}")
 
@@ -83,7 +83,7 @@ class Copier:
         self._until_done(lambda: producer.init_transactions(10))
         return producer
 
-    def _copy_some(self, producer: Producer, messages: Sequence[Message]) -> Producer:
+    def _copy_batch(self, producer: Producer, messages: Sequence[Message]) -> Producer:
         """Copy messages in one transaction. Return the producer for the next one."""
         chance = self.dice.randrange(100)
         try:
@@ -95,8 +95,8 @@ class Copier:
                 source = message.topic(), message.partition(), message.offset()
                 producer.produce(COPY, "{} {} {}".format(*source), partition=source[1])
                 offsets[source[:2]] = source[2] + 1
-            places = [TopicPartition(*place, offset) for place, offset in offsets.items()]
-            if not self._sends_offsets(producer, places):
+            positions = [TopicPartition(*topic_partition, offset) for topic_partition, offset in offsets.items()]
+            if not self._try_send_offsets(producer, positions):
                 return self._replaced(producer, "failed")
             if chance < REPLACED:
                 producer.flush(1)
@@ -115,7 +115,7 @@ class Copier:
             self._abort(producer, "failed")
         return producer
 
-    def _sends_offsets(self, producer: Producer, places: list[TopicPartition]) -> bool:
+    def _try_send_offsets(self, producer: Producer, positions: list[TopicPartition]) -> bool:
         """Commit offsets in the transaction. Return whether the producer has done so in time.
 
         librdkafka may wait for ever for a group coordinator that has stopped, whatever time-out it is given. Its call
@@ -126,7 +126,7 @@ class Copier:
 
         def send() -> None:
             try:
-                self._until_done(lambda: producer.send_offsets_to_transaction(places, group, 10))
+                self._until_done(lambda: producer.send_offsets_to_transaction(positions, group, 10))
                 results.put(None)
             except KafkaException as error:
                 results.put(error)

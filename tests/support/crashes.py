@@ -75,13 +75,13 @@ def create(broker: Serving, topic: str) -> None:
 
 def check_kills(folder: Path, kills: int, settings: dict[str, str] | None = None) -> None:
     """Kill a broker under load again and again, and check its records."""
-    dice = random.Random(SEED)
+    rng = random.Random(SEED)
     broker = Serving(folder, 0, settings)
     try:
         create(broker, "tide")
-        load = Load(broker.bootstrap, "tide", dice)
+        load = Load(broker.bootstrap, "tide", rng)
         for _ in range(kills * TIMES):
-            load.run_until(load.count + dice.choice([1, 10, 100, 1000, 3000]) + dice.randrange(50))
+            load.run_until(load.count + rng.choice([1, 10, 100, 1000, 3000]) + rng.randrange(50))
             broker.kill()
             broker = Serving(folder, broker.port, settings)
         assert load.producer.flush(PATIENCE) == 0

@@ -42,11 +42,11 @@ def run_strandline(bootstrap: str, topic: str) -> None:
 
     def scan() -> None:
         client = sl.connect(bootstrap)
-        most_rows = 0
+        max_rows = 0
         while True:
             rows = client.topic(topic).scan().to_pyarrow().num_rows
-            if rows > most_rows:
-                most_rows = rows
+            if rows > max_rows:
+                max_rows = rows
                 report("scan", rows)
             time.sleep(2 * PACE)
 

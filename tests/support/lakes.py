@@ -59,4 +59,4 @@ class Lake:
 
     def column(self, name: str = "n") -> list[Any]:
         """Return the sorted values of a column; none if nothing is written."""
-        return sorted(self.rows()[name].to_pylist(), key=lambda it: (it is None, it)) if self.paths() else []
+        return sorted(self.rows()[name].to_pylist(), key=lambda value: (value is None, value)) if self.paths() else []

@@ -155,16 +155,20 @@ class Reader:
                 self.is_committing = True
                 self.consumer.commit(asynchronous=True)
 
-    def _take(self, place: tuple[str, int], offset: int, number: int) -> None:
-        expected = self.expected[place]
-        least = self.committed[place] if place in self.reassigned else expected
-        self.reassigned.discard(place)
-        if not least <= offset <= expected:
-            self.failed.append(f"{place}: the reader was given {offset}, and has read until {expected}, from {least}")
-        if self.found[place].setdefault(offset, number) != number:
-            self.failed.append(f"{place}: record {number} lies where {self.found[place][offset]} was read: at {offset}")
+    def _take(self, topic_partition: tuple[str, int], offset: int, number: int) -> None:
+        expected = self.expected[topic_partition]
+        min_offset = self.committed[topic_partition] if topic_partition in self.reassigned else expected
+        self.reassigned.discard(topic_partition)
+        if not min_offset <= offset <= expected:
+            self.failed.append(
+                f"{topic_partition}: the reader was given {offset}, and has read until {expected}, from {min_offset}"
+            )
+        if self.found[topic_partition].setdefault(offset, number) != number:
+            self.failed.append(
+                f"{topic_partition}: record {number} lies where {self.found[topic_partition][offset]} was read: at {offset}"
+            )
         self.read_again += max(0, expected - offset)
-        self.expected[place] = offset + 1
+        self.expected[topic_partition] = offset + 1
 
     @property
     def count(self) -> int:
@@ -173,8 +177,11 @@ class Reader:
 
     def place(self) -> str:
         """Return its position, for the message of a timeout."""
-        places = self.consumer.position(self.consumer.assignment())
-        return ", ".join(f"{at.topic}-{at.partition} at {at.offset}" for at in places) or "it has no partitions"
+        positions = self.consumer.position(self.consumer.assignment())
+        return (
+            ", ".join(f"{position.topic}-{position.partition} at {position.offset}" for position in positions)
+            or "it has no partitions"
+        )
 
     def end(self, acknowledged: dict[str, Acknowledged]) -> None:
         """Wait until it has read all acknowledged records, and nothing else."""
@@ -211,13 +218,13 @@ def assert_same(partition: str, acknowledged: dict[int, int | None], found: Iter
     batch as acknowledged when the next leader accepts the following one. Such a record must still exist exactly once.
     """
     read = set(found)
-    where = {number: offset for offset, number in read}
+    offsets = {number: offset for offset, number in read}
     acknowledged_at = {
-        (where.get(number) if offset is None else offset, number) for number, offset in acknowledged.items()
+        (offsets.get(number) if offset is None else offset, number) for number, offset in acknowledged.items()
     }
-    missed, more = sorted(acknowledged_at - read, key=str), sorted(read - acknowledged_at)
-    counts = f"{len(missed)} acknowledged that were not found so, {len(more)} found that were not acknowledged so"
-    assert missed == more == [], f"{partition}: {counts}: {missed[:5]}, {more[:5]}"
+    missed, unexpected = sorted(acknowledged_at - read, key=str), sorted(read - acknowledged_at)
+    counts = f"{len(missed)} acknowledged that were not found so, {len(unexpected)} found that were not acknowledged so"
+    assert missed == unexpected == [], f"{partition}: {counts}: {missed[:5]}, {unexpected[:5]}"
 
 
 def read_all(bootstrap: str, topic: str) -> list[list[tuple[int, int]]]:

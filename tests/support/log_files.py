@@ -21,11 +21,11 @@ def dump(tools: Tools, *files: Path, options: tuple[str, ...] = ()) -> list[str]
     """Return the output of the dump tool without paths. It must report no errors."""
     ran = tools.java("dump-log", "--files", ",".join(map(str, files)), *options).ok()
     output = ran.out + ran.err
-    wrong = [line for line in output.splitlines() if reports_error(line)]
-    assert not wrong, "\n".join(wrong)
-    folders = {str(file.parent) for file in files}
-    for folder in folders:
-        output = output.replace(folder, "DIR")
+    errors = [line for line in output.splitlines() if reports_error(line)]
+    assert not errors, "\n".join(errors)
+    directories = {str(file.parent) for file in files}
+    for directory in directories:
+        output = output.replace(directory, "DIR")
     return output.splitlines()
 
 

@@ -217,7 +217,7 @@ def java(logins: Sequence[Login], tools: Tools) -> list[str]:
     return tools.java("Logins", *map(str, files)).ok().lines
 
 
-def at_once(use: Callable[[Login], str]) -> Client:
+def concurrent_client(use: Callable[[Login], str]) -> Client:
     """Let a client of Python use several logins at the same time."""
 
     def use_all(logins: Sequence[Login], _tools: Tools) -> list[str]:
@@ -230,8 +230,8 @@ def at_once(use: Callable[[Login], str]) -> Client:
 # Each returns the outcomes of these logins.
 CLIENTS: dict[str, Client] = {
     "java": java,
-    "librdkafka": at_once(librdkafka),
-    "aiokafka": at_once(aiokafka_client),
-    "kafka-python": at_once(kafka_python),
-    "strandline": at_once(strandline),
+    "librdkafka": concurrent_client(librdkafka),
+    "aiokafka": concurrent_client(aiokafka_client),
+    "kafka-python": concurrent_client(kafka_python),
+    "strandline": concurrent_client(strandline),
 }

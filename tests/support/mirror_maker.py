@@ -22,9 +22,9 @@ def mirror_maker(
     [guide] = [
         block.text for block in blocks(DOCS / "deployment/migrating-from-kafka.md") if block.title == "back.properties"
     ]
-    own = {"here.bootstrap.servers": source, "kafka.bootstrap.servers": target, "here->kafka.topics": topics}
+    overrides = {"here.bootstrap.servers": source, "kafka.bootstrap.servers": target, "here->kafka.topics": topics}
     (file := folder / "back.properties").write_text(
-        guide + properties(own | _ONE_REPLICA | {"replication.factor": "1"})
+        guide + properties(overrides | _ONE_REPLICA | {"replication.factor": "1"})
     )
     log = folder / "mirror-maker.log"
     if not (_JARS / ".complete").exists():

@@ -76,14 +76,14 @@ class Node:
         self.log = self.home / "broker.log"
         self.config = self.home / "server.properties"
         self.process: subprocess.Popen[bytes] | None = None
-        own = {
+        node_settings = {
             "node.id": str(number),
             "listeners": ",".join(self.listeners(votes)),
             "controller.listener.names": "CONTROLLER",
             "log.dirs": str(self.data_dir),
             **({} if votes else {"process.roles": "broker"}),
         }
-        self.config.write_text(properties({**self.defaults(), **own, **settings}))
+        self.config.write_text(properties({**self.defaults(), **node_settings, **settings}))
 
     def defaults(self) -> dict[str, str]:
         """Return the settings that a test may override."""
@@ -185,8 +185,8 @@ class Kafka(Node):
 
     def defaults(self) -> dict[str, str]:
         """Return the settings of a single broker in these tests, but with replicated internal topics."""
-        three = {key: "3" for key in KAFKA_SETTINGS if key.endswith("replication.factor")}
-        return {**KAFKA_SETTINGS, **three, "offsets.topic.num.partitions": "3"}
+        replication_factors = {key: "3" for key in KAFKA_SETTINGS if key.endswith("replication.factor")}
+        return {**KAFKA_SETTINGS, **replication_factors, "offsets.topic.num.partitions": "3"}
 
     def listeners(self, votes: bool) -> list[str]:
         """Return its listeners. A node without a vote must not have a controller listener."""
@@ -238,11 +238,13 @@ class Nodes:
         places = places or on_loopback(COUNT)
         numbers = numbers or range(len(places))
         voters = numbers if voters is None else voters
-        where = dict(zip(numbers, places, strict=True))
-        quorum = ",".join(f"{number}@{where[number].host}:{where[number].controller_port}" for number in voters)
+        place_by_number = dict(zip(numbers, places, strict=True))
+        quorum = ",".join(
+            f"{number}@{place_by_number[number].host}:{place_by_number[number].controller_port}" for number in voters
+        )
         quorum_settings = {"controller.quorum.voters": quorum, **(settings or {})}
         self.all: list[Node] = []
-        for number, place in where.items():
+        for number, place in place_by_number.items():
             data_dir = (data_dirs or {}).get(number)
             self.all.append(kind(number, place, folder, quorum_settings, votes=number in voters, data_dir=data_dir))
         formatting = [subprocess.Popen(node.format_command(), stdout=subprocess.DEVNULL) for node in self.all]

@@ -55,7 +55,7 @@ def faults(network: Network, dice: random.Random) -> dict[str, Fault]:
     @contextmanager
     def pair(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
         other = dice.choice(others(nodes, node))
-        third = next(seer for seer in nodes.all if seer.number not in (node.number, other))
+        third = next(observer for observer in nodes.all if observer.number not in (node.number, other))
         two = {node.number, other}
 
         def settled() -> bool:

@@ -26,10 +26,10 @@ _NUMBERS = itertools.count()
 
 
 def _programs() -> Path:
-    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), key=lambda it: float(it.parts[-3]))
-    if not (folder := os.environ.get("PG_BIN") or (installed and installed[-1].parent)):
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/pg_ctl"), key=lambda path: float(path.parts[-3]))
+    if not (directory := os.environ.get("PG_BIN") or (installed and installed[-1].parent)):
         raise Missing("PostgreSQL is not installed: `make setup` installs it")
-    return Path(folder)
+    return Path(directory)
 
 
 class Database:

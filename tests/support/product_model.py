@@ -103,8 +103,8 @@ def registry(cluster: sl.Cluster, path: str, body: object = None, method: str | 
     """Send a request to the schema registry."""
     content = None if body is None else json.dumps(body).encode()
     request = Request(cluster.schema_registry_url + path, content, {"content-type": "application/json"}, method=method)
-    with urlopen(request) as answer:
-        return json.load(answer)
+    with urlopen(request) as response:
+        return json.load(response)
 
 
 class World:
@@ -187,7 +187,7 @@ class World:
                 assert timestamp < now - WEEK or not any(warning.category is UserWarning for warning in caught)
                 sent.append((name, delivery, timestamp, key, value))
         done = [(name, delivery.result(), rest) for name, delivery, *rest in sent]
-        return [(name, Record(at.partition, at.offset, *rest)) for name, at, rest in done]
+        return [(name, Record(metadata.partition, metadata.offset, *rest)) for name, metadata, rest in done]
 
     @staticmethod
     def keep(life: Life, records: list[tuple[str, Record]]) -> None:
@@ -240,7 +240,9 @@ class World:
         expected = sorted(model.records)
         if name == "accounts":
             assert set(found) <= set(expected)
-            assert {it.key: it for it in found} == {it.key: it for it in expected}, "the last values of accounts"
+            assert {record.key: record for record in found} == {record.key: record for record in expected}, (
+                "the last values of accounts"
+            )
             return
         if name == "sales":
             expired = itertools.takewhile(lambda record: self.now - record.timestamp > WEEK, expected)
@@ -255,7 +257,10 @@ class World:
         name = self.chance.choice(list(CONFIGS))
         options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
         with cluster.consumer(name, **options) as consumer:
-            consumed = sorted(Record(it.partition, it.offset, it.timestamp, it.key, it.value) for it in consumer)
+            consumed = sorted(
+                Record(message.partition, message.offset, message.timestamp, message.key, message.value)
+                for message in consumer
+            )
         self.check_records(name, consumed, life.topics[name])
         expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
         assert {tuple(key): at.offset for key, at in cluster.admin().committed_offsets("readers").items()} == expected

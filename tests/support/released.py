@@ -7,7 +7,7 @@ from pathlib import Path
 from support import ROOT
 
 RELEASED = ROOT / "tests" / "released"
-EXPECTED = {folder.name: json.loads((folder / "expected.json").read_text()) for folder in RELEASED.iterdir()}
+EXPECTED = {directory.name: json.loads((directory / "expected.json").read_text()) for directory in RELEASED.iterdir()}
 #: Broker configs for opening the data, whose records and group offsets keep aging.
 NO_EXPIRY = {"log_retention_ms": -1, "offsets_retention_minutes": 2**31 - 1}
 

@@ -108,10 +108,10 @@ class JavaHost:
         with self._lock:
             self._process.stdin.write(b" ".join(fields) + b"\n")
             self._process.stdin.flush()
-            answer = self._process.stdout.readline()
-        if not answer:
+            response = self._process.stdout.readline()
+        if not response:
             raise RuntimeError(f"the JVM of the tools ended during {main} {args}")
-        code, out, err = answer.decode().rstrip("\n").split(" ")
+        code, out, err = response.decode().rstrip("\n").split(" ")
         return Ran(int(code), base64.b64decode(out).decode(), base64.b64decode(err).decode())
 
     def close(self) -> None:

@@ -117,7 +117,9 @@ class Traffic:
         self.reader.end(self.acknowledged)
         if self.copier is not None:
             found = self.reader.found.items()
-            sources: set[Source] = {(*place, offset) for place, offsets in found for offset in offsets}
+            sources: set[Source] = {
+                (*topic_partition, offset) for topic_partition, offsets in found for offset in offsets
+            }
             self.copier.end(sources)
 
     def kill(self) -> None:
@@ -136,12 +138,12 @@ def traffic(
     nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
 ) -> Iterator[Traffic]:
     """Run the traffic for the duration of a block, after it has certainly begun."""
-    going = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
+    workload = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
     try:
-        going.until_more(300)
-        going.until("the reader has begun", lambda: all(going.reader.found.values()))
-        yield going
-        going.end()
-        print(going.progress(), flush=True)
+        workload.until_more(300)
+        workload.until("the reader has begun", lambda: all(workload.reader.found.values()))
+        yield workload
+        workload.end()
+        print(workload.progress(), flush=True)
     finally:
-        going.kill()
+        workload.kill()

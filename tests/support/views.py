@@ -40,8 +40,8 @@ class Stepped:
         scan = self.view._client.topic(self.view.name).scan(self._read, columns=["key", "value"])
         self._read = scan.positions[0]
         if self.view._spec.value_format != "json":
-            return [(json.loads(it["key"]), it["value"]) for it in scan.to_pyarrow().to_pylist()]
-        return [(json.loads(it["key"]), json.loads(it["value"] or "null")) for it in scan.to_pyarrow().to_pylist()]
+            return [(json.loads(row["key"]), row["value"]) for row in scan.to_pyarrow().to_pylist()]
+        return [(json.loads(row["key"]), json.loads(row["value"] or "null")) for row in scan.to_pyarrow().to_pylist()]
 
     def checked_step(self) -> list[tuple[Any, Any]]:
         """Take a step, and compare the result with `sql` of the same query."""

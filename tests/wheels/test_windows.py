@@ -56,7 +56,7 @@ def served(*arguments: str | Path) -> Iterator[tuple[str, int]]:
             serve.kill()
 
 
-def test_the_first_example_of_readme_prints_its_row(capsys: pytest.CaptureFixture[str]) -> None:
+def test_first_readme_example_prints_its_row(capsys: pytest.CaptureFixture[str]) -> None:
     readme = (Path(__file__).parents[2] / "README.md").read_text("utf-8")
     exec(re.findall(r"```python\n(.*?)```", readme, re.DOTALL)[0], {})
     assert re.search(r"UA +2\.5", capsys.readouterr().out)
@@ -87,7 +87,7 @@ def test_compaction_replaces_segments_while_a_table_is_held() -> None:
         assert held["value"].to_pylist() == [b"1", b"2", b"3"]
 
 
-def test_the_name_of_a_deleted_topic_is_used_again() -> None:
+def test_deleted_topic_can_be_recreated_while_a_table_is_held() -> None:
     with sl.Cluster(clock="manual") as cluster:
         send(cluster, "flights", "first")
         held = cluster.topic("flights").scan().to_pyarrow()
@@ -96,7 +96,7 @@ def test_the_name_of_a_deleted_topic_is_used_again() -> None:
         send(cluster, "flights", "second")
         cluster.clock.advance("61s")
         assert values(cluster, "flights") == ["second"]
-        assert [folder.name for folder in cluster.data_dir.glob("flights*")] == ["flights-0"]
+        assert [directory.name for directory in cluster.data_dir.glob("flights*")] == ["flights-0"]
         assert held["value"].to_pylist() == [b"first"]
 
 
@@ -109,7 +109,7 @@ def test_records_survive_a_restart(tmp_path: Path) -> None:
     assert sl.open_log(data).topic("flights").scan().count() == 2
 
 
-def test_a_second_broker_is_refused_until_the_first_is_killed(tmp_path: Path) -> None:
+def test_data_dir_is_locked_until_the_first_broker_is_killed(tmp_path: Path) -> None:
     arguments = ("--data-dir", tmp_path, "--listen", "127.0.0.1:0")
     with served(*arguments) as (address, pid):
         assert run("produce", "flights", "--bootstrap-server", address, stdin="UA\nZürich\n").returncode == 0
@@ -123,7 +123,7 @@ def test_a_second_broker_is_refused_until_the_first_is_killed(tmp_path: Path) ->
         assert values(client, "flights") == ["UA", "Zürich", "AA"]
 
 
-def test_a_fork_goes_its_own_way() -> None:
+def test_fork_is_independent_of_the_original_cluster() -> None:
     with sl.Cluster() as cluster:
         send(cluster, "orders", "both")
         with cluster.fork() as fork:
@@ -134,7 +134,7 @@ def test_a_fork_goes_its_own_way() -> None:
         assert values(cluster, "orders") == ["both", "original"]
 
 
-def test_copies_that_share_files_are_deleted_in_any_order(tmp_path: Path) -> None:
+def test_closing_copies_that_share_files_leaves_the_original_intact(tmp_path: Path) -> None:
     large = ["x" * 10_000] * 250
     with sl.Cluster() as cluster:
         cluster.create_topic("orders", segment_bytes=1 << 20)
@@ -147,15 +147,15 @@ def test_copies_that_share_files_are_deleted_in_any_order(tmp_path: Path) -> Non
             copy.write_bytes(file.read_bytes())
             copy.chmod(stat.S_IREAD)
         copies.append(sl.Cluster(from_snapshot=tmp_path / "read-only"))
-        assert all(values(one, "orders") == large for one in (cluster, *copies))
-        for one in copies:
-            one.close()
-            assert not one.data_dir.exists()
+        assert all(values(instance, "orders") == large for instance in (cluster, *copies))
+        for instance in copies:
+            instance.close()
+            assert not instance.data_dir.exists()
         assert values(cluster, "orders") == large
 
 
 @pytest.mark.parametrize("name", ["backup", "backup.tar.zst"])
-def test_a_snapshot_is_replaced_and_started(tmp_path: Path, name: str) -> None:
+def test_snapshot_can_be_overwritten_and_restored(tmp_path: Path, name: str) -> None:
     with sl.Cluster() as cluster:
         for value in ("1", "2"):
             send(cluster, "orders", value)
@@ -166,7 +166,7 @@ def test_a_snapshot_is_replaced_and_started(tmp_path: Path, name: str) -> None:
         assert values(restored, "orders") == ["1", "2"]
 
 
-def test_a_folder_is_a_store_by_its_url(tmp_path: Path) -> None:
+def test_file_url_works_as_an_object_store(tmp_path: Path) -> None:
     url = f"file:///{tmp_path.as_posix()}"
     with sl.Cluster(clock="manual", remote_log_storage_system_enable=True, object_store_url=url) as cluster:
         cluster.create_topic("flights", remote_storage_enable=True, segment_ms=60_000, local_retention_ms=1)
@@ -193,7 +193,7 @@ def test_a_queue_gives_each_job_to_one_worker() -> None:
         assert sorted(done) == list(range(20))
 
 
-def test_asyncio_is_woken_on_its_default_loop() -> None:
+def test_async_clients_work_on_the_default_event_loop() -> None:
     async def main() -> list[bytes | None]:
         assert sys.platform != "win32" or isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
         async with sl.Cluster() as cluster:
@@ -205,7 +205,7 @@ def test_asyncio_is_woken_on_its_default_loop() -> None:
     assert asyncio.run(main()) == [b"%d" % number for number in range(100)]
 
 
-def test_three_brokers_lose_nothing_with_their_leader() -> None:
+def test_killing_the_leader_of_three_brokers_loses_no_records() -> None:
     with sl.Cluster(brokers=3) as cluster:
         cluster.create_topic("flights", replication_factor=3)
         send(cluster, "flights", "before")
@@ -218,12 +218,14 @@ def test_three_brokers_lose_nothing_with_their_leader() -> None:
         assert values(cluster, "flights") == ["before", "after"]
 
 
-def test_the_fixtures_have_a_topic(kafka_producer: sl.Producer, kafka_topic: str, kafka_consumer: sl.Consumer) -> None:
+def test_pytest_fixtures_round_trip_a_record(
+    kafka_producer: sl.Producer, kafka_topic: str, kafka_consumer: sl.Consumer
+) -> None:
     kafka_producer.send(kafka_topic, "119.00").result()
     assert next(iter(kafka_consumer)).value == b"119.00"
 
 
-def test_test_processes_share_a_seeded_cluster(tmp_path: Path) -> None:
+def test_shared_cluster_is_seeded_only_once(tmp_path: Path) -> None:
     seeded: list[str] = []
 
     def seed(cluster: sl.Cluster) -> None:
@@ -237,7 +239,7 @@ def test_test_processes_share_a_seeded_cluster(tmp_path: Path) -> None:
 
 
 @on_windows
-def test_names_that_the_disk_confuses_are_refused() -> None:
+def test_case_colliding_and_device_topic_names_are_rejected() -> None:
     with sl.Cluster() as cluster:
         send(cluster, "Orders", "upper")
         with pytest.raises(sl.errors.InvalidTopicError, match="Orders"):
@@ -247,7 +249,7 @@ def test_names_that_the_disk_confuses_are_refused() -> None:
         assert values(cluster, "Orders") == ["upper"]
 
 
-def test_a_used_port_is_an_os_error_with_its_number() -> None:
+def test_port_in_use_raises_os_error_with_eaddrinuse() -> None:
     with socket.create_server(("127.0.0.1", 0)) as used, pytest.raises(OSError, match=r"127\.0\.0\.1") as raised:
         sl.Cluster(listen=f"127.0.0.1:{used.getsockname()[1]}")
     assert raised.value.errno == errno.EADDRINUSE
@@ -263,7 +265,7 @@ def test_init_writes_a_cluster_that_starts(tmp_path: Path) -> None:
 
 
 @on_windows
-def test_what_needs_unix_is_refused() -> None:
+def test_unix_only_features_are_rejected_on_windows() -> None:
     with pytest.raises(sl.errors.InvalidRequestError, match="isolation='process' does not work on Windows"):
         sl.Cluster(isolation="process")
     with pytest.raises(ExplorationError, match="do not work on Windows"):
@@ -271,7 +273,7 @@ def test_what_needs_unix_is_refused() -> None:
 
 
 @on_windows
-def test_a_login_by_kerberos_is_refused(tmp_path: Path) -> None:
+def test_kerberos_login_is_rejected_on_windows(tmp_path: Path) -> None:
     keytab = tmp_path / "keytab"
     keytab.write_bytes(b"\x05\x02")
     module = f'com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="{keytab.as_posix()}";'

@@ -43,8 +43,8 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
                 consumer = AIOKafkaConsumer(topic, bootstrap_servers=bootstrap, auto_offset_reset="earliest")
                 async with consumer:
                     messages = [await asyncio.wait_for(consumer.getone(), 60) for _ in range(50)]
-                whole = all(m.value == b"value %d " % n * 20 and m.key == b"%d" % n for n, m in enumerate(messages))
-                found[topic] = [offsets == list(range(50)), [m.offset for m in messages] == offsets, whole]
+                is_intact = all(m.value == b"value %d " % n * 20 and m.key == b"%d" % n for n, m in enumerate(messages))
+                found[topic] = [offsets == list(range(50)), [m.offset for m in messages] == offsets, is_intact]
         return found
 
     return run(play)

@@ -36,7 +36,7 @@ def test_concurrent_sends_keep_their_order(bootstrap: str) -> Transcript:
                         producer.send(topic, f"value {n}" * 20, key=str(n), partition=n % 2, headers={"h": b"%d" % n})
                         for n in range(400)
                     ]
-                    sent = [(known.partition, known.offset) for known in await asyncio.gather(*sends)]
+                    sent = [(metadata.partition, metadata.offset) for metadata in await asyncio.gather(*sends)]
                 options = {"auto_offset_reset": "earliest", "stop_at_end": True}
                 async with client.async_consumer(topic, **options) as consumer:  # type: ignore[arg-type]
                     read = [(m.partition, m.offset, m.key, m.headers) async for m in consumer]
@@ -51,7 +51,7 @@ def test_a_missing_topic_is_created_by_the_first_sends(bootstrap: str) -> Transc
     async def play(loop: str) -> Transcript:
         async with sl.connect(bootstrap) as client, client.async_producer() as producer:
             sent = [producer.send(f"async-new-{loop}", str(n)) for n in range(100)]
-            offsets = [known.offset for known in await asyncio.gather(*sent)]
+            offsets = [metadata.offset for metadata in await asyncio.gather(*sent)]
             table = pa.table({"key": ["a", "b"], "value": [1, 2]})
             rows = await producer.send_table(f"async-new-{loop}", table, key="key", value="value")
             return [offsets, [rows.rows, rows.partitions], await producer.partitions_for(f"async-new-{loop}")]
@@ -92,7 +92,7 @@ def test_a_group_shares_commits_and_leaves(bootstrap: str) -> Transcript:
                     [described] = await admin.describe_groups([group])
                     shares = sorted(len(member.assignment) for member in described.members)
                 refused = await outcome(admin.delete_groups([group]))
-            committed = {p.partition: known.offset for p, known in (await admin.committed_offsets(group)).items()}
+            committed = {p.partition: commit.offset for p, commit in (await admin.committed_offsets(group)).items()}
             await admin.delete_groups([group])
             return [events[:2], shares, refused, committed, sorted(int(m.value or b"") for m in seen)]
 

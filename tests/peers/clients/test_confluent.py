@@ -72,12 +72,12 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
                 producer.produce(topic, key=f"key {n}", value=f"value {n} " * 20, on_delivery=on_delivery)
             producer.flush(60)
             messages = read(bootstrap, topic, 200, **{"check.crcs": True})
-            whole = [m.value() == (f"value {n} " * 20).encode() for n, m in enumerate(messages)]
+            is_intact = [m.value() == (f"value {n} " * 20).encode() for n, m in enumerate(messages)]
             found[topic] = [
                 delivered[0],
                 delivered[-1],
                 len(delivered),
-                all(whole),
+                all(is_intact),
                 len(messages),
                 fields(messages[-1]),
             ]
@@ -149,14 +149,14 @@ def test_metadata_answers(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "cf-metadata", 3)
     producer = Producer({**at(bootstrap), "allow.auto.create.topics": False})
     metadata = producer.list_topics(timeout=60)
-    one = producer.list_topics(topic, timeout=60).topics[topic]
+    topic_metadata = producer.list_topics(topic, timeout=60).topics[topic]
     unknown = producer.list_topics("cf-no-such-topic", timeout=60).topics["cf-no-such-topic"]
     return {
         "brokers": len(metadata.brokers),
         "controller": metadata.controller_id in metadata.brokers,
         "cluster id": len(metadata.cluster_id),
         "listed": topic in metadata.topics,
-        "partitions": [[p.id, p.leader, p.replicas, p.isrs, str(p.error)] for p in one.partitions.values()],
+        "partitions": [[p.id, p.leader, p.replicas, p.isrs, str(p.error)] for p in topic_metadata.partitions.values()],
         "unknown": [str(unknown.error), len(unknown.partitions)],
     }
 

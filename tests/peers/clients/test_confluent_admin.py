@@ -256,16 +256,16 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
             changed = outcome(lambda requested=requested: admin.incremental_alter_configs([requested]))
             if changed == {str(requested): None}:
                 holds = without_blanks(value)
-            found_now = settled(
+            current = settled(
                 "the config has changed",
                 lambda: described(admin, resource),
                 lambda entries, key=key, holds=holds: without_blanks(entries[key].value) == holds,
             )[key]
             found[f"{side} {value!r}"] = [
                 changed,
-                without_blanks(found_now.value),
-                found_now.source,
-                found_now.is_default,
+                without_blanks(current.value),
+                current.source,
+                current.is_default,
             ]
     return found
 

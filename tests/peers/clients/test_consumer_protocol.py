@@ -73,8 +73,10 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
     read: set[tuple[int, int]] = set()
 
     def start(protocol: str) -> Consumer:
-        own = {"heartbeat.interval.ms": 300} if protocol == "classic" else {}
-        consumer = member(bootstrap, "new-change", **{"group.protocol": protocol, "enable.auto.commit": True, **own})
+        protocol_settings = {"heartbeat.interval.ms": 300} if protocol == "classic" else {}
+        consumer = member(
+            bootstrap, "new-change", **{"group.protocol": protocol, "enable.auto.commit": True, **protocol_settings}
+        )
         consumer.subscribe([topic])
         return consumer
 

@@ -41,14 +41,14 @@ class Group:
         """Wait until these members have as many partitions, each another, and `records` records have been read."""
         while True:
             assigned = [self.assigned.get(index, set()) for index in shares]
-            each_once = len(set().union(*assigned)) == sum(map(len, assigned)) == PARTITIONS
-            if each_once and list(map(len, assigned)) == list(shares.values()) and len(self.read) >= records:
+            is_disjoint = len(set().union(*assigned)) == sum(map(len, assigned)) == PARTITIONS
+            if is_disjoint and list(map(len, assigned)) == list(shares.values()) and len(self.read) >= records:
                 return
             try:
-                index, (what, *numbers) = self._lines.get(timeout=60)
+                index, (event, *numbers) = self._lines.get(timeout=60)
             except queue.Empty:
                 pytest.fail(f"the group did not reach {shares}: {self.assigned}, {len(self.read)} records read")
-            if what == "has":
+            if event == "has":
                 self.assigned[index] = set(map(int, numbers))
             else:
                 partition, offset = map(int, numbers)
@@ -65,8 +65,8 @@ class Group:
 def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go: Path) -> Transcript:
     topic = create(bootstrap, "franz", PARTITIONS)
     configs = "consumer.session.timeout.ms=2000,consumer.heartbeat.interval.ms=200"
-    to = ("--bootstrap-server", bootstrap, "--entity-type", "groups", "--entity-name", "franz")
-    tools.java("configs", *to, "--alter", "--add-config", configs).ok()
+    target = ("--bootstrap-server", bootstrap, "--entity-type", "groups", "--entity-name", "franz")
+    tools.java("configs", *target, "--alter", "--add-config", configs).ok()
     group = Group(franz_go, bootstrap, "franz", topic)
     written = 0
 
@@ -92,9 +92,9 @@ def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go
         # What it reads last is the end of each partition, so its commit leaves nothing.
         group.until({1: 6}, write())
         group.members[1].terminate()
-        ended = [group.members[index].wait(60) for index in (2, 1)]
+        exit_codes = [group.members[index].wait(60) for index in (2, 1)]
     finally:
         group.stop()
     groups = tools.java("groups", "--bootstrap-server", bootstrap, "--describe", "--group", "franz").ok()
     lag = sorted((row[2], row[3], row[5]) for row in map(str.split, groups.lines) if row[:2] == ["franz", topic])
-    return {"read": len(group.read), "ended": ended, "lag": lag}
+    return {"read": len(group.read), "ended": exit_codes, "lag": lag}

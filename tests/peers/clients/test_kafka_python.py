@@ -59,10 +59,10 @@ def test_every_codec_there_and_back(bootstrap: str) -> Transcript:
             consumer = KafkaConsumer(topic, bootstrap_servers=bootstrap, auto_offset_reset="earliest", check_crcs=True)
             messages = [next(consumer) for _ in range(50)]
             consumer.close()
-            whole = all(
+            is_intact = all(
                 m.value == b"value %d " % n * 20 and m.headers[0][1] == b"%d" % n for n, m in enumerate(messages)
             )
-            found[topic] = [offsets == list(range(50)), [m.offset for m in messages] == offsets, whole]
+            found[topic] = [offsets == list(range(50)), [m.offset for m in messages] == offsets, is_intact]
     return found
 
 

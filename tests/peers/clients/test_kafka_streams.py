@@ -36,7 +36,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     create(bootstrap, "streams-lines", 2)
     for name in COUNTS:
         create(bootstrap, f"{name}-counts", 2)
-    folder = tools.scratch(f"streams-{bootstrap.rpartition(':')[2]}")
+    state_dir = tools.scratch(f"streams-{bootstrap.rpartition(':')[2]}")
     producer = Producer(at(bootstrap))
     settings = {"group.id": "streams-reader", "auto.offset.reset": "earliest", "isolation.level": "read_committed"}
     reader = Consumer({**at(bootstrap), **settings})
@@ -57,8 +57,8 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
 
     applications = [argument for name, options in COUNTS.items() for argument in (name, *options)]
     for number in range(ROUNDS):
-        command = tools.program("WordCount", bootstrap, str(folder), *applications)
-        with folder.with_suffix(f".{number}.log").open("wb") as log:
+        command = tools.program("WordCount", bootstrap, str(state_dir), *applications)
+        with state_dir.with_suffix(f".{number}.log").open("wb") as log:
             process = subprocess.Popen(command, stdout=log, stderr=log)
         try:
             for line in range(LINES):
@@ -89,10 +89,10 @@ def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools:
 
     listed = tools.java("streams-groups", "--bootstrap-server", bootstrap, "--list").ok().lines
     until("the group is empty", lambda: "Empty" in " ".join(groups("--describe", "--group", GROUP, "--state")[1]))
-    every = list(range(1, ROUNDS * LINES + 1))
+    expected_counts = list(range(1, ROUNDS * LINES + 1))
     return {
-        "each word once": {name: [counts[name][word] == every for word in WORDS] for name in (ONCE, GROUP)},
-        "no word missed": [max(counts[LEAST][word]) >= every[-1] for word in WORDS],
+        "each word once": {name: [counts[name][word] == expected_counts for word in WORDS] for name in (ONCE, GROUP)},
+        "no word missed": [max(counts[LEAST][word]) >= expected_counts[-1] for word in WORDS],
         "listed": GROUP in listed,
         "internal topics": sorted(topic for topic in AdminClient(at(bootstrap)).list_topics().topics if GROUP in topic),
         "state": groups("--describe", "--group", GROUP, "--state"),

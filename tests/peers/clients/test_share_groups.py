@@ -36,7 +36,7 @@ def member(bootstrap: str, tools: Tools, name: str, *steps: str, **configs: obje
 def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
     explicit = {"share_acknowledgement_mode": "explicit"}
     implicit = begin(bootstrap, "share-implicit")
-    decides = begin(bootstrap, "share-explicit")
+    explicit_topic = begin(bootstrap, "share-explicit")
     limited = begin(bootstrap, "share-limit", 0)
     with sl.connect(bootstrap).producer(linger_ms=20_000) as producer:
         for number in range(10):
@@ -46,13 +46,13 @@ def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
         "explicit": member(
             bootstrap,
             tools,
-            decides,
+            explicit_topic,
             *("read=6", "accept=v0,v5", "release=v1,v2", "reject=v3", "renew=v4", "commit="),
             # Java's client returns renewed records again, and nothing else with them.
             *("read=1", "accept=v4", "commit=", "read=2", "accept=v1,v2", "commit="),
             **explicit,
         ),
-        "what is left": [member(bootstrap, tools, name, "poll=700", **explicit) for name in (implicit, decides)],
+        "what is left": [member(bootstrap, tools, name, "poll=700", **explicit) for name in (implicit, explicit_topic)],
         "a strict limit": member(
             bootstrap, tools, limited, "read=3", "commit=", share_acquire_mode="record_limit", max_poll_records=3
         ),

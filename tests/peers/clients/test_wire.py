@@ -301,9 +301,9 @@ def test_fetch_at_its_edges(bootstrap: str) -> Transcript:
         max_bytes: int = 1 << 20,
         isolation: int = 0,
     ) -> object:
-        one = i32(partition) + i32(epoch) + i64(offset) + i64(-1) + i32(1 << 20)
+        partition_data = i32(partition) + i32(epoch) + i64(offset) + i64(-1) + i32(1 << 20)
         head = i32(-1) + i32(100) + i32(1) + i32(max_bytes) + i8(isolation) + i32(session) + i32(session_epoch)
-        body = head + array([string(name) + array([one])]) + array([]) + string("")
+        body = head + array([string(name) + array([partition_data])]) + array([]) + string("")
         reply = ask(bootstrap, request(wire.FETCH, 11, body))
         if isinstance(reply, str):
             return reply
@@ -348,8 +348,8 @@ def test_list_offsets_at_its_edges(bootstrap: str) -> Transcript:
     fill(bootstrap, topic, 10)
 
     def offsets(timestamp: int, *, name: str = topic, partition: int = 0, epoch: int = -1, version: int = 5) -> object:
-        one = i32(partition) + i32(epoch) + i64(timestamp)
-        body = i32(-1) + i8(0) + array([string(name) + array([one])])
+        partition_data = i32(partition) + i32(epoch) + i64(timestamp)
+        body = i32(-1) + i8(0) + array([string(name) + array([partition_data])])
         reply = ask(bootstrap, request(wire.LIST_OFFSETS, version, body))
         if isinstance(reply, str):
             return reply

@@ -15,7 +15,7 @@ from support.nodes import Kafka, Node, Ours
 from support.traffic import traffic
 
 
-def test_the_check_accepts_a_missing_offset_and_nothing_else() -> None:
+def test_assert_same_tolerates_only_an_unknown_offset() -> None:
     assert_same("load-0", {1: 0, 2: None, 3: 2}, [(0, 1), (1, 2), (2, 3)])
     for wrong in (
         [(0, 1), (2, 3)],
@@ -39,10 +39,10 @@ def test_the_check_accepts_a_missing_offset_and_nothing_else() -> None:
 def test_restarts_and_failures_lose_nothing_and_cause_no_client_errors(
     tmp_path: Path, kind: type[Node], java: bool
 ) -> None:
-    dice = random.Random(chaos.SEED)
+    rng = random.Random(chaos.SEED)
     with chaos.running(tmp_path, kind) as nodes:
         chaos.create(nodes)
-        with traffic(nodes, tmp_path, dice, copies=True, java=java) as going:
-            chaos.roll(nodes, going, chaos.rounds(kind))
-            chaos.play(nodes, going, chaos.PROCESS, len(chaos.PROCESS) * chaos.rounds(kind), dice)
-        chaos.check(nodes, going)
+        with traffic(nodes, tmp_path, rng, copies=True, java=java) as workload:
+            chaos.roll(nodes, workload, chaos.rounds(kind))
+            chaos.play(nodes, workload, chaos.PROCESS, len(chaos.PROCESS) * chaos.rounds(kind), rng)
+        chaos.check(nodes, workload)

@@ -57,14 +57,12 @@ class Stand:
 
     def create(self, topic: str, *replicas: str) -> None:
         """Create a topic with these replicas of its partitions, given by the names of the brokers."""
-        assignment = ",".join(":".join(map(str, self.nodes(places))) for places in replicas)
+        assignment = ",".join(":".join(map(str, self.nodes(names))) for names in replicas)
         code, output = self.topics("--create", "--topic", topic, "--replica-assignment", assignment)
         assert code == 0, output
         until(
             "each partition has its first replica as leader",
-            lambda: (
-                [part.leader for part in self.parts(topic)] == [places[0] for places in replicas] * len(self.running)
-            ),
+            lambda: [part.leader for part in self.parts(topic)] == [names[0] for names in replicas] * len(self.running),
         )
 
     def rows(self, topic: str) -> list[str]:
@@ -96,8 +94,7 @@ class Stand:
     def plan(self, topic: str, *replicas: str) -> str:
         """Write a file with the target replicas for the reassignment tool."""
         partitions = [
-            {"topic": topic, "partition": index, "replicas": self.nodes(places)}
-            for index, places in enumerate(replicas)
+            {"topic": topic, "partition": index, "replicas": self.nodes(names)} for index, names in enumerate(replicas)
         ]
         path = self.tools.scratch(f"{topic}-{'-'.join(replicas)}-{self.three.nodes[0]}.json")
         path.write_text(json.dumps({"version": 1, "partitions": partitions}))
@@ -135,10 +132,10 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     stand.create("eligible-alone", "b")
     stand.create("stuck", "ac")
     stand.create("led", "ba")
-    least = ("--entity-type", "topics", "--add-config", "min.insync.replicas=2", "--entity-name")
+    min_isr = ("--entity-type", "topics", "--add-config", "min.insync.replicas=2", "--entity-name")
     preferred = ("--election-type", "preferred", "--topic", "led", "--partition", "0")
     found = {
-        "configs": [stand.run("configs", "--alter", *least, topic) for topic in ("away", "eligible")],
+        "configs": [stand.run("configs", "--alter", *min_isr, topic) for topic in ("away", "eligible")],
         "before": stand.topics("--describe", "--topic", "away"),
         "election that is not needed": stand.run("leader-election", *preferred),
     }
@@ -169,11 +166,13 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
         re.findall(r"Elr: .*", row) for topic in ("eligible", "eligible-alone") for row in stand.rows(topic)
     ]
     # This config is the same for all brokers: it can be neither removed nor set for a single broker.
-    one = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[0]))
-    alter = ("configs", "--alter", *one, "--add-config", "min.insync.replicas=2")
+    one_broker = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[0]))
+    alter = ("configs", "--alter", *one_broker, "--add-config", "min.insync.replicas=2")
     found["one broker"] = [line for line in stand.run(*alter)[1] if "ELR" in line]
-    every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
-    found["none"] = [line for line in stand.run(*every, "--delete-config", "min.insync.replicas")[1] if "ELR" in line]
+    all_brokers = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
+    found["none"] = [
+        line for line in stand.run(*all_brokers, "--delete-config", "min.insync.replicas")[1] if "ELR" in line
+    ]
     return found
 
 
@@ -184,11 +183,11 @@ def stuck(stand: Stand) -> Transcript:
         "topics", "reassign", "stuck", "--replicas", ",".join(map(str, stand.nodes("ab"))), "--json"
     )
     plan = stand.plan("stuck", "ab")
-    found_configs = json.loads(moving)
+    reassignment = json.loads(moving)
     return {
         "ours": [
-            found_configs[name] == stand.nodes(places)
-            for name, places in (("replicas", "abc"), ("adding", "b"), ("removing", "c"))
+            reassignment[name] == stand.nodes(names)
+            for name, names in (("replicas", "abc"), ("adding", "b"), ("removing", "c"))
         ],
         "list": stand.reassign("--list"),
         # No broker runs whose throttle could be changed.
@@ -233,8 +232,8 @@ def test_features_are_raised_and_lowered(stand: Stand) -> Transcript:
     found["off"] = change("disable", "--feature", name)
     found["is off"] = level(0)
     found["the minimum stays"] = minimum()
-    every = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
-    found["the minimum goes"] = stand.run(*every, "--delete-config", "min.insync.replicas")
+    all_brokers = ("configs", "--alter", "--entity-type", "brokers", "--entity-default")
+    found["the minimum goes"] = stand.run(*all_brokers, "--delete-config", "min.insync.replicas")
     until("the minimum is gone", lambda: not minimum())
     found["no downgrade"] = change("downgrade", "--feature", f"{name}=1")
     found["tried to raise"] = change("upgrade", "--feature", f"{name}=1", "--dry-run")
@@ -368,17 +367,17 @@ def test_configs_and_versions_of_brokers_are_described(stand: Stand) -> Transcri
     broker = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[1]))
     everyone = ("--entity-type", "brokers", "--entity-default")
 
-    def found_configs(key: str, of: tuple[str, ...], there: bool = True) -> object:
+    def found_configs(key: str, entity_args: tuple[str, ...], there: bool = True) -> object:
         # Apache Kafka answers before all of its brokers have applied a change, so the next answer may be older, or
         # have the new synonyms with the old value.
-        answers: list[object] = []
+        outputs: list[object] = []
 
         def is_applied() -> bool:
-            answers.append(stand.run("configs", "--describe", *of))
-            return (key in str(answers[-1])) == there
+            outputs.append(stand.run("configs", "--describe", *entity_args))
+            return (key in str(outputs[-1])) == there
 
         until("the config has changed", is_applied)
-        return answers[-1]
+        return outputs[-1]
 
     found = {
         "alter": stand.run("configs", "--alter", *broker, "--add-config", "log.cleaner.threads=2"),
@@ -414,7 +413,7 @@ def test_replicas_are_verified(stand: Stand) -> Transcript:
         return next(report for report in reports if report)
 
 
-def test_a_broker_that_is_killed_is_seen_by_kafkas_tools(ours: Ours, tools: Tools) -> None:
+def test_kafka_tools_report_a_killed_broker(ours: Ours, tools: Tools) -> None:
     stand = Stand(ours, tools)
     stand.create("killed", "abc", "cab")
     ours.kill(2)

@@ -27,18 +27,18 @@ def active_controller(cluster: sl.Cluster) -> int:
     return int(status["controller"])
 
 
-def of_another(cluster: sl.Cluster, active: int) -> str:
+def other_broker_address(cluster: sl.Cluster, active: int) -> str:
     """Return the address of a broker that is not the active controller."""
     servers = cluster.bootstrap_servers.split(",")
     return servers[(active + 1) % len(servers)]
 
 
-def of_itself(cluster: sl.Cluster, active: int) -> str:
+def controller_address(cluster: sl.Cluster, active: int) -> str:
     """Return the address of the active controller."""
     return cluster.bootstrap_servers.split(",")[active]
 
 
-def created_after_a_kill(admin: AdminClient, topic: str) -> None:
+def create_topic_after_kill(admin: AdminClient, topic: str) -> None:
     """Create a topic with a client that may not have noticed the end of its connection to the killed broker."""
     for _ in range(2):
         try:
@@ -52,8 +52,8 @@ def created_after_a_kill(admin: AdminClient, topic: str) -> None:
 
 
 @pytest.mark.parametrize("isolation", ["thread", "process"])
-@pytest.mark.parametrize("broker_to_use", [of_another, of_itself])
-def test_an_admin_client_goes_on_when_the_active_controller_was_killed(
+@pytest.mark.parametrize("broker_to_use", [other_broker_address, controller_address])
+def test_admin_client_survives_killing_the_active_controller(
     isolation: Isolation, broker_to_use: Callable[[sl.Cluster, int], str]
 ) -> None:
     with sl.Cluster(brokers=3, isolation=isolation) as cluster:
@@ -68,7 +68,7 @@ def test_an_admin_client_goes_on_when_the_active_controller_was_killed(
         admin.create_topics([NewTopic("before", 3, 3)])["before"].result(60)
 
         cluster.brokers[active].kill()
-        created_after_a_kill(admin, "after")
+        create_topic_after_kill(admin, "after")
         described = admin.describe_cluster().result(60)
         assert described.controller.id in ids - {active}
         assert active_controller(cluster) in ids - {active}

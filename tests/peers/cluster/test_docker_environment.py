@@ -24,7 +24,7 @@ def settings(*arguments: str | Path, variables: dict[str, str]) -> dict[str, str
     return {key: config.value for key, config in configs.items() if config.source == "STATIC_BROKER_CONFIG"}
 
 
-def test_variables_give_the_settings_of_kafkas_wrapper(tmp_path: Path) -> None:
+def test_from_env_matches_kafka_docker_wrapper(tmp_path: Path) -> None:
     clients, controllers = free_port(), free_port()
     variables = {
         "CLUSTER_ID": "4L6g3nShT-eMCtK--X86sw",

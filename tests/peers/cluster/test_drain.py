@@ -14,21 +14,21 @@ from support.topics import create, fill
 from support.waiting import until
 
 
-def test_a_broker_of_kafka_is_drained_and_gets_its_share_again(three: KafkaCluster) -> None:
+def test_kafka_broker_is_drained_and_rebalanced(three: KafkaCluster) -> None:
     with sl.connect(three.bootstrap) as client:
         admin = client.admin()
         # Earlier tests are done with their topics. Internal topics stay, with fewer replicas than brokers remain.
         admin.delete_topics(admin.list_topics())
         until("they are deleted", lambda: not admin.list_topics())
         topics = admin.describe_topics(admin.list_topics(internal=True))
-        internal = {(one.name, each.partition): each.replicas for one in topics for each in one.partitions}
+        internal = {(topic.name, info.partition): info.replicas for topic in topics for info in topic.partitions}
         admin.reassign({partition: nodes[:2] for partition, nodes in internal.items()}, timeout=200)
         name = create(three.bootstrap, "drained", 6, replicas=2)
         for partition in range(6):
             fill(three.bootstrap, name, 20, partition)
 
         def replicas() -> Counter[int]:
-            return Counter(node for each in admin.describe_topics([name])[0].partitions for node in each.replicas)
+            return Counter(node for info in admin.describe_topics([name])[0].partitions for node in info.replicas)
 
         drained = admin.drain(3, keep_vote=True, throttle=50_000_000, timeout=200)
         assert drained.before[3].replicas >= 4

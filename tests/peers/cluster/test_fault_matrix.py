@@ -63,5 +63,5 @@ def test_clients_resume_soon_after_the_election(tmp_path: Path, fault: str, fran
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["unplugged", "cut-off"])
 @apart
-def test_our_clients_leave_a_replaced_kafka_broker(tmp_path: Path, fault: str) -> None:
+def test_our_clients_fail_over_from_an_unreachable_kafka_leader(tmp_path: Path, fault: str) -> None:
     check(measure(tmp_path, Kafka, fault, python_clients("strandline")), ours=5)

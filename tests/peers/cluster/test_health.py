@@ -96,11 +96,11 @@ class Site:
         until("the status has no problem", lambda: self.status().get("problems") == [])
         return int(self.status()["controller"])
 
-    def until_all_name(self, node: int, cause: str, code: int, words: str) -> None:
+    def until_reported_everywhere(self, node: int, cause: str, code: int, words: str) -> None:
         """Wait until all five name a problem of a node."""
 
         def has(answer: dict[str, Any]) -> bool:
-            return any((one["node"], one["cause"]) == (node, cause) for one in answer.get("problems", []))
+            return any((problem["node"], problem["cause"]) == (node, cause) for problem in answer.get("problems", []))
 
         until(f"the metrics of {node} have {cause}", lambda: cause in self.causes(node))
         until(f"/readyz says {words}", lambda: (got := self.ask(node, "/readyz"))[0] == code and words in got[1])
@@ -129,38 +129,38 @@ def links(one: int, *others: int) -> list[tuple[int, int]]:
 
 @pytest.mark.parametrize("fault", ["link", "node", "majority", "disk", "voter", "certificate"])
 @apart
-def test_all_that_report_health_name_each_fault(tmp_path: Path, fault: str) -> None:
+def test_every_health_report_names_each_fault(tmp_path: Path, fault: str) -> None:
     with running(tmp_path) as site:
         controller = site.until_healthy()
         one, other = (node for node in IDS if node != controller)
         if fault == "link":
             with site.network.cut(links(one, controller)):
-                site.until_all_name(controller, "voter-silent", 200, f"no response from voter {one}")
-                site.until_all_name(one, "no-quorum", 503, "contact")
+                site.until_reported_everywhere(controller, "voter-silent", 200, f"no response from voter {one}")
+                site.until_reported_everywhere(one, "no-quorum", 503, "contact")
         elif fault == "node":
             with site.network.cut(links(controller, one, other)):
-                site.until_all_name(controller, "no-quorum", 503, "contact")
+                site.until_reported_everywhere(controller, "no-quorum", 503, "contact")
                 assert "kafka_topic_partition_leader{" not in site.ask(controller, "/metrics")[1]
         elif fault == "majority":
             # The console has connected to the first node, and has no metadata yet.
             for node in (1, 2):
                 site.processes[node].send_signal(signal.SIGSTOP)
-            site.until_all_name(3, "no-quorum", 503, "contact")
+            site.until_reported_everywhere(3, "no-quorum", 503, "contact")
             assert site.console()["outdated_seconds"] is not None
             assert site.status().keys() == {"health", "problems"}
             for node in (1, 2):
                 site.processes[node].send_signal(signal.SIGCONT)
         elif fault == "disk":
             with site.disks[one].full(1 << 16):
-                site.until_all_name(one, "disk-full", 503, "is full")
+                site.until_reported_everywhere(one, "disk-full", 503, "is full")
         elif fault == "voter":
             site.kill(one)
-            site.until_all_name(controller, "voter-silent", 200, f"no response from voter {one}")
+            site.until_reported_everywhere(controller, "voter-silent", 200, f"no response from voter {one}")
             assert f'strandline_quorum_voter_silence_seconds{{voter="{one}"}}' in site.ask(controller, "/metrics")[1]
             site.start(one)
         else:
             site.run("init", str(site.folder), "--renew", "--days", "2")
-            site.until_all_name(one, "certificate-expires", 200, "expires in")
+            site.until_reported_everywhere(one, "certificate-expires", 200, "expires in")
             assert "strandline_certificate_expiry_days{" in site.ask(one, "/metrics")[1]
             site.run("init", str(site.folder), "--renew")
         site.until_healthy()
@@ -177,7 +177,7 @@ def reaches_leader(client: sl.Client, topic: str, value: str) -> bool:
 
 
 @apart
-def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
+def test_cluster_recovers_from_full_disks(tmp_path: Path) -> None:
     with running(tmp_path) as site, sl.connect(config=site.folder / "admin.properties") as client:
         site.until_healthy()
         for topic in ("big", "small"):
@@ -210,7 +210,7 @@ def test_a_cluster_outlives_full_disks(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_limited_late", [False, True])
 @apart
-def test_a_limit_below_the_segment_size_keeps_a_small_disk_writable(tmp_path: Path, is_limited_late: bool) -> None:
+def test_retention_below_segment_size_keeps_small_disk_writable(tmp_path: Path, is_limited_late: bool) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     disk = Disk(tmp_path / "data")
     value = os.urandom(250_000)
@@ -234,7 +234,7 @@ def test_a_limit_below_the_segment_size_keeps_a_small_disk_writable(tmp_path: Pa
 
 
 @pytest.mark.peer
-def test_promtool_accepts_the_alert_rules_and_the_page_lists_them() -> None:
+def test_alert_rules_pass_promtool_and_are_documented() -> None:
     promtool = shutil.which("promtool", path=f"{ROOT / '.venv/.prometheus/bin'}:{os.environ['PATH']}")
     if promtool is None:
         raise Missing("promtool is not installed: run `packaging/install.sh peers`")

@@ -20,7 +20,7 @@ from support.waiting import until
 PARTITIONS = 3
 
 
-def test_the_objects_in_the_manifest_fit_together() -> None:
+def test_manifest_objects_are_consistent() -> None:
     objects = manifest()
     service = objects["Service"]["spec"]
     budget = objects["PodDisruptionBudget"]["spec"]

@@ -21,17 +21,18 @@ PAUSES = (1.2, 2.0)
 
 @pytest.mark.parametrize("kind", [chaos.OURS, chaos.KAFKA])
 @apart
-def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_path: Path, kind: type[Node]) -> None:
-    network, dice = Network(3), random.Random(chaos.SEED)
+def test_network_cuts_and_full_disks_cause_no_loss_or_client_errors(tmp_path: Path, kind: type[Node]) -> None:
+    network, rng = Network(3), random.Random(chaos.SEED)
     disks = {number: Disk(tmp_path / f"disk-{number}") for number in range(3)}
 
     @contextmanager
     def full(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-        told = node.log.read_text().count("is full")
-        with disks[node.number].full(dice.randrange(1 << 20)):
+        warnings_before = node.log.read_text().count("is full")
+        with disks[node.number].full(rng.randrange(1 << 20)):
             if kind is Ours:
                 traffic.until(
-                    f"{node.number} notices its full disk", lambda: node.log.read_text().count("is full") > told
+                    f"{node.number} notices its full disk",
+                    lambda: node.log.read_text().count("is full") > warnings_before,
                 )
             else:
                 traffic.until(f"{node.number}, whose disk is full, stops by itself", node.has_ended)
@@ -42,15 +43,15 @@ def test_cut_links_and_full_disks_lose_nothing_and_cause_no_client_errors(tmp_pa
             node.kill()
             nodes.start(node)
 
-    faults = {**partitions.faults(network, dice), "full disk": full}
+    faults = {**partitions.faults(network, rng), "full disk": full}
     data_dirs = {number: disk.at / "data" for number, disk in disks.items()}
     # The default would shrink with the disk, which is how these disks are filled.
     reserve = {"log.dir.reserve.bytes": str(64 << 20)}
     with chaos.running(tmp_path, kind, reserve, places=network.places, data_dirs=data_dirs) as nodes:
         chaos.create(nodes)
-        with traffic(nodes, tmp_path, dice) as going:
-            chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice)
-        chaos.check(nodes, going)
+        with traffic(nodes, tmp_path, rng) as workload:
+            chaos.play(nodes, workload, faults, len(faults) * chaos.rounds(kind), rng)
+        chaos.check(nodes, workload)
 
 
 def leader_epochs(node: Node) -> dict[str, int]:
@@ -67,9 +68,9 @@ def leader_epochs(node: Node) -> dict[str, int]:
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [chaos.OURS, chaos.KAFKA])
 @apart
-def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path: Path, kind: type[Node]) -> None:
-    network, dice = Network(4), random.Random(chaos.SEED)
-    away = [link for broker in (1, 2, 3) for link in partitions.both_ways(0, broker)]
+def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kind: type[Node]) -> None:
+    network, rng = Network(4), random.Random(chaos.SEED)
+    controller_links = [link for broker in (1, 2, 3) for link in partitions.both_ways(0, broker)]
     with chaos.running(tmp_path, kind, places=network.places, voters=[0]) as nodes:
         controller, *brokers = nodes.all
 
@@ -78,14 +79,14 @@ def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path
 
         @contextmanager
         def gone(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-            with network.cut(away):
+            with network.cut(controller_links):
                 traffic.until("the controller has given all brokers up", has_given_them_up)
                 # The other brokers continue without it.
                 yield
 
         @contextmanager
         def gone_while_one_is_killed(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-            with network.cut(away):
+            with network.cut(controller_links):
                 node.kill()
                 traffic.until("the controller has given all brokers up", has_given_them_up)
             # The last broker that was removed from the ISR may be the killed one. The one before is eligible (KIP-966),
@@ -95,19 +96,19 @@ def test_a_single_controller_that_hangs_or_is_isolated_fences_no_broker(tmp_path
 
         chaos.create(nodes, replicas=[broker.number for broker in brokers])
         faults: dict[str, chaos.Fault] = {"gone": gone, "gone, and one is killed": gone_while_one_is_killed}
-        with traffic(nodes, tmp_path, dice) as going:
+        with traffic(nodes, tmp_path, rng) as workload:
             before = [leader_epochs(broker) for broker in brokers]
-            going.load.begin_gaps()
+            workload.load.begin_gaps()
             for pause in PAUSES * chaos.rounds(kind):
                 controller.pause()
-                going.wait(pause * chaos.SESSION)
+                workload.wait(pause * chaos.SESSION)
                 controller.resume()
-                going.until("the controller serves", lambda: len(alive(controller.place.address)) == len(nodes.all))
+                workload.until("the controller serves", lambda: len(alive(controller.place.address)) == len(nodes.all))
                 # A broker whose session expired when the controller woke would soon lose its leaderships.
-                going.wait(chaos.SESSION / 2)
-                print(f"{pause} sessions: felt for {going.load.gap:.2f} s", flush=True)
+                workload.wait(chaos.SESSION / 2)
+                print(f"{pause} sessions: felt for {workload.load.gap:.2f} s", flush=True)
             # Apache Kafka fences some brokers when it wakes. Clients get no error when others take over then.
             if kind is Ours:
                 assert [leader_epochs(broker) for broker in brokers] == before
-            chaos.play(nodes, going, faults, len(faults) * chaos.rounds(kind), dice, brokers)
-        chaos.check(nodes, going, brokers)
+            chaos.play(nodes, workload, faults, len(faults) * chaos.rounds(kind), rng, brokers)
+        chaos.check(nodes, workload, brokers)

@@ -55,7 +55,7 @@ def commands(heading: str) -> list[str]:
     return re.findall(r"(?m)^\$ (.*)", blocks.replace("\\\n", ""))
 
 
-def on_this_machine(line: str) -> list[str]:
+def to_local_commands(line: str) -> list[str]:
     """Return the commands that do here what a command does on one of the hosts."""
     remote = re.match(r"ssh kafka-(\d) (.*)", line)
     if remote is None:
@@ -74,14 +74,14 @@ class Operator:
         self.folder, self.host = folder, host
         self.variables = {**os.environ, "PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
         (folder / "bin").mkdir()
-        self.ports = dict(zip(range(9092, 9100), self.ports_in_a_row(8), strict=True))
+        self.ports = dict(zip(range(9092, 9100), self.consecutive_ports(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
         # The folder `secure` stands for /srv/kafka, so the place to which a command copies must have the same files.
         self.functions = 'scp() { shift $(($# - 2)); diff -r "$1" "secure${2#*:/srv/kafka}/${1##*/}" || exit; }\n'
 
     @staticmethod
-    def ports_in_a_row(count: int) -> list[int]:
+    def consecutive_ports(count: int) -> list[int]:
         ports = [free_port()]
         while len(ports) < count:
             port = free_port()
@@ -95,7 +95,7 @@ class Operator:
 
     def run(self, *lines: str) -> None:
         """Run commands in their order. A node that is started keeps running."""
-        for line in (local for remote in lines for local in on_this_machine(remote)):
+        for line in (local for remote in lines for local in to_local_commands(remote)):
             command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line)
             command = command.replace("localhost", self.host)
             if command.startswith("strandline serve"):
@@ -173,11 +173,11 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operato
 @contextmanager
 def traffic(operator: Operator, acknowledged: list[int]) -> Iterator[None]:
     """Send numbers as alice during a block. Each of them must be acknowledged."""
-    ending, errors = threading.Event(), list[Exception]()
+    stopping, errors = threading.Event(), list[Exception]()
 
     def send(producer: sl.Producer) -> None:
         try:
-            while not ending.wait(0.05):
+            while not stopping.wait(0.05):
                 numbers = range(len(acknowledged), len(acknowledged) + 4)
                 for delivery in [producer.send("flights", {"n": n}, partition=n % 4) for n in numbers]:
                     delivery.result()
@@ -195,7 +195,7 @@ def traffic(operator: Operator, acknowledged: list[int]) -> Iterator[None]:
             count = len(acknowledged)
             until("more records are acknowledged", lambda: errors or len(acknowledged) > count)
         finally:
-            ending.set()
+            stopping.set()
             thread.join()
     assert errors == []
 
@@ -205,7 +205,7 @@ def stored(operator: Operator) -> list[int]:
         return sorted(row["n"] for row in alice.topic("flights").scan(value_format="json").to_pyarrow().to_pylist())
 
 
-def tabled(operator: Operator) -> list[int]:
+def numbers_in_table(operator: Operator) -> list[int]:
     """Return the numbers in the table of the running cluster."""
     cluster_id = operator.output("sed -n s/^cluster.id=//p secure/node-2/data/meta.properties").strip()
     files = operator.folder.glob(f"store/tables/{cluster_id}/flights-*/metadata/*.metadata.json")
@@ -222,7 +222,7 @@ def until_all_present_their_certificates(operator: Operator) -> None:
     until("the nodes have their new certificates", lambda: all(presents(node) for node in (1, 2, 3)))
 
 
-def test_a_new_ca_keeps_all_acknowledged_records(operator: Operator) -> None:
+def test_ca_rotation_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
     steps, old = commands("Rotate the CA"), (operator.folder / "secure/ca.pem").read_text()
     # Each block has a new client, with the properties of that time.
@@ -231,13 +231,13 @@ def test_a_new_ca_keeps_all_acknowledged_records(operator: Operator) -> None:
             operator.run(*steps[first : first + 2])
             until_all_present_their_certificates(operator)
     with traffic(operator, acknowledged):
-        operator.run(*restart_of(2))
+        operator.run(*restart_commands(2))
     assert stored(operator) == acknowledged
     assert old.strip() not in (operator.folder / "secure/ca.pem").read_text()
     operator.run("openssl verify -x509_strict -CAfile secure/ca.pem secure/node-1/keystore.pem")
 
 
-def restart_of(node: int) -> list[str]:
+def restart_commands(node: int) -> list[str]:
     return [line.replace("kafka-1", f"kafka-{node}") for line in commands("Rolling restarts")]
 
 
@@ -246,12 +246,12 @@ def test_an_upgrade_from_the_last_release_keeps_all_acknowledged_records(operato
     acknowledged: list[int] = []
     with traffic(operator, acknowledged):
         until("records are only in the store", lambda: " 0\n" not in operator.output(LOCAL_STARTS))
-        until("the table has records", lambda: tabled(operator))
+        until("the table has records", lambda: numbers_in_table(operator))
         operator.install(strandline_binary())
         for node in (1, 2, 3):
-            operator.run(*restart_of(node))
+            operator.run(*restart_commands(node))
     assert stored(operator) == acknowledged
-    until("the table has all records", lambda: tabled(operator) == acknowledged)
+    until("the table has all records", lambda: numbers_in_table(operator) == acknowledged)
 
 
 def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> None:
@@ -270,8 +270,8 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     follow(*commands("Free a full disk"))
     follow(*commands("Replace a certificate"))
     until_all_present_their_certificates(operator)
-    follow(*restart_of(2))
-    until("the table has all records", lambda: tabled(operator) == acknowledged)
+    follow(*restart_commands(2))
+    until("the table has all records", lambda: numbers_in_table(operator) == acknowledged)
     before = set(acknowledged)
     follow(*commands("Back up a secured cluster"))
     operator.run(*commands("Restore a secured cluster"))
@@ -281,4 +281,4 @@ def test_each_procedure_keeps_all_acknowledged_records(operator: Operator) -> No
     with traffic(operator, later):
         pass
     assert stored(operator) == restored + later[len(acknowledged) :]
-    until("the new table has all records", lambda: tabled(operator) == restored + later[len(acknowledged) :])
+    until("the new table has all records", lambda: numbers_in_table(operator) == restored + later[len(acknowledged) :])

@@ -47,7 +47,7 @@ class Writer:
 
 
 @contextmanager
-def dying(broker: sl.Broker, after: float) -> Iterator[None]:
+def killed_during(broker: sl.Broker, after: float) -> Iterator[None]:
     """Kill a broker during a block, and start it after it."""
     killing = threading.Timer(after, broker.kill)
     killing.start()
@@ -82,29 +82,29 @@ def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
         assert sorted(offsets) == sorted(expected), partition
 
 
-def test_copies_are_whole_while_a_broker_dies(tmp_path: Path) -> None:
-    dice = random.Random(chaos.SEED)
+def test_fork_and_snapshot_are_consistent_when_a_broker_is_killed(tmp_path: Path) -> None:
+    rng = random.Random(chaos.SEED)
     with sl.Cluster(brokers=3, isolation="process", config=SETTINGS) as cluster:
         cluster.create_topic(LOAD, num_partitions=PARTITIONS, replication_factor=3)
-        writer = Writer(cluster.bootstrap_servers, dice)
+        writer = Writer(cluster.bootstrap_servers, rng)
         copier = Copier(cluster.bootstrap_servers, [LOAD], random.Random(chaos.SEED))
 
         def snapshot() -> sl.Cluster:
             cluster.snapshot(tmp_path / "snapshot")
             return sl.Cluster(from_snapshot=tmp_path / "snapshot")
 
-        makes: list[Callable[[], sl.Cluster]] = [cluster.fork, snapshot]
+        copy_methods: list[Callable[[], sl.Cluster]] = [cluster.fork, snapshot]
         try:
-            for broker, make in zip(cluster.brokers, makes, strict=False):
+            for broker, make_copy in zip(cluster.brokers, copy_methods, strict=False):
                 count = copier.results.count + 100
                 until(
                     "more is copied",
                     lambda count=count: copier.results.count >= count or writer.load.failed + copier.failed,
                 )
                 assert not writer.load.failed + copier.failed
-                with dying(broker, dice.random() / 20):
+                with killed_during(broker, rng.random() / 20):
                     before = writer.acknowledged()
-                    copy = make()
+                    copy = make_copy()
                     sent = writer.load.sent
                 with copy:
                     check(copy, before, sent)

@@ -45,7 +45,7 @@ def numbers(*tables: pa.Table | pa.RecordBatch) -> list[int]:
     return sorted(n for table in tables for n in table["key"].to_pylist())
 
 
-def test_leaders_are_on_all_of_them(client: sl.Client, three: KafkaCluster) -> None:
+def test_partition_leaders_are_spread_across_all_brokers(client: sl.Client, three: KafkaCluster) -> None:
     topic = client.topic(create(three.bootstrap, "three-leaders", PARTITIONS, replicas=2))
     described = topic.describe()
     assert {partition.leader for partition in described.partitions} == {1, 2, 3}
@@ -53,7 +53,7 @@ def test_leaders_are_on_all_of_them(client: sl.Client, three: KafkaCluster) -> N
     assert "6 partitions, 0 records, 0 bytes, replication 2, in sync" in repr(topic)
 
 
-def test_a_topic_takes_records_as_soon_as_it_is_created(client: sl.Client, three: KafkaCluster) -> None:
+def test_new_topic_accepts_records_immediately(client: sl.Client, three: KafkaCluster) -> None:
     addresses = {broker.id: f"{broker.host}:{broker.port}" for broker in client.admin().describe_cluster().brokers}
     records = wire.batch([wire.record(0, None, b"first")])
     for number in range(3):
@@ -64,7 +64,7 @@ def test_a_topic_takes_records_as_soon_as_it_is_created(client: sl.Client, three
             assert wire.produced(wire.ask(addresses[partition.leader], request)) == [[index, 0, 0, False, 0]]
 
 
-def test_a_table_is_sent_scanned_split_and_followed(client: sl.Client, three: KafkaCluster) -> None:
+def test_table_round_trips_through_scan_splits_and_stream(client: sl.Client, three: KafkaCluster) -> None:
     topic = send(client, three, "three-tables", 30_000)
     scan = topic.scan(key_format="int64", value_format="utf8")
     table = scan.to_pyarrow()
@@ -82,8 +82,8 @@ def test_a_table_is_sent_scanned_split_and_followed(client: sl.Client, three: Ka
         stream.commit()
     assert numbers(*batches) == list(range(30_000))
     group = client.group("three")
-    places = {name.partition: (*lag, lag.records) for name, lag in group.lag().items()}
-    assert places == dict.fromkeys(range(PARTITIONS), (5_000, 5_000, 0))
+    lags = {name.partition: (*lag, lag.records) for name, lag in group.lag().items()}
+    assert lags == dict.fromkeys(range(PARTITIONS), (5_000, 5_000, 0))
 
 
 class Restart:
@@ -94,7 +94,7 @@ class Restart:
         self.stop = Barrier(clients, lambda: three.stop_cleanly(node), PATIENCE)
         self.start = Barrier(clients, lambda: three.start(node), PATIENCE)
 
-    async def is_near(self) -> None:
+    async def wait_for_other_clients(self) -> None:
         """Wait until all other clients wait for the stop."""
         barrier = self.stop
         await asyncio.to_thread(
@@ -111,23 +111,27 @@ class Restart:
             raise
 
 
-def test_clients_go_on_while_a_broker_restarts(client: sl.Client, three: KafkaCluster) -> None:
+def test_clients_keep_working_during_a_broker_restart(client: sl.Client, three: KafkaCluster) -> None:
     # More records than are fetched ahead from the first partition.
     scanned = send(client, three, "three-stopped", 60_000, width=1_000)
     last = scanned.describe().partitions[-1].leader
     assert last is not None
-    clients = (partial(scans_and_follows, client, scanned), partial(awaits, three), partial(reads_once, client, three))
+    clients = (
+        partial(scan_and_stream, client, scanned),
+        partial(awaits, three),
+        partial(consume_without_duplicates, client, three),
+    )
     restart = Restart(three, last, len(clients))
     try:
         with ThreadPoolExecutor(len(clients)) as pool:
-            for done in [pool.submit(restart.run, one) for one in clients]:
+            for done in [pool.submit(restart.run, client_task) for client_task in clients]:
                 done.result()
     finally:
         if not three.brokers[last].is_running:
             three.start(last)
 
 
-def scans_and_follows(client: sl.Client, topic: sl.Topic, restart: Restart) -> None:
+def scan_and_stream(client: sl.Client, topic: sl.Topic, restart: Restart) -> None:
     """Read a topic by a scan and by a stream, both of which have begun when the broker stops."""
     batches = topic.scan(key_format="int64", batch_rows=1_000).to_batches()
     read = [next(batches)]
@@ -161,7 +165,7 @@ def awaits(three: KafkaCluster, restart: Restart) -> None:
             ):
                 sends = [producer.send(topic, str(n), partition=n % PARTITIONS) for n in range(3_000)]
                 await asyncio.gather(*sends)
-                await restart.is_near()
+                await restart.wait_for_other_clients()
                 stopping = asyncio.create_task(asyncio.to_thread(restart.stop.wait))
                 sends = [producer.send(topic, str(n), partition=n % PARTITIONS) for n in range(3_000, 6_000)]
                 await asyncio.gather(*sends)
@@ -174,14 +178,14 @@ def awaits(three: KafkaCluster, restart: Restart) -> None:
                 await stopping
                 await asyncio.to_thread(restart.start.wait)
             committed = await admin.committed_offsets("awaited")
-            assert {name.partition: place.offset for name, place in committed.items()} == dict.fromkeys(
+            assert {name.partition: commit.offset for name, commit in committed.items()} == dict.fromkeys(
                 range(PARTITIONS), 1_000
             )
 
     asyncio.run(play())
 
 
-def reads_once(client: sl.Client, three: KafkaCluster, restart: Restart) -> None:
+def consume_without_duplicates(client: sl.Client, three: KafkaCluster, restart: Restart) -> None:
     """Read nothing twice: the client asks the new leaders for the end of the old epoch, and they have all records."""
     topic = create(three.bootstrap, "moving", PARTITIONS, replicas=3)
     options: dict[str, Any] = {"group_id": "moving", "auto_offset_reset": "earliest", "metadata_max_age_ms": 1000}

@@ -38,14 +38,14 @@ TYPES = [
 ]
 
 
-def test_read_and_stream_have_the_same_values_and_a_sink_restores_them(case: Case) -> None:
+def test_types_match_in_read_and_stream_and_round_trip_through_sink(case: Case) -> None:
     case.db("CREATE DOMAIN blob AS bytea")
-    case.db.table("t", ", ".join(f"c{at} {it[0]}" for at, it in enumerate(TYPES)) + ", id int PRIMARY KEY")
-    values = ", ".join(f"'{it[1]}'" for it in TYPES)
+    case.db.table("t", ", ".join(f"c{index} {spec[0]}" for index, spec in enumerate(TYPES)) + ", id int PRIMARY KEY")
+    values = ", ".join(f"'{spec[1]}'" for spec in TYPES)
     assert case.after(f"INSERT INTO t VALUES ({values}, 1); INSERT INTO t (id) VALUES (2)") == "rr"
     assert case.after(f"INSERT INTO t VALUES ({values}, 3); INSERT INTO t (id) VALUES (4)") == "cc"
     assert case.after("CLUSTER t USING t_pkey") == ""
-    row = {f"c{at}": it[2] for at, it in enumerate(TYPES)}
+    row = {f"c{index}": spec[2] for index, spec in enumerate(TYPES)}
     assert case.rows == {1: row, 2: dict.fromkeys(row), 3: row, 4: dict.fromkeys(row)}
     case.db("CREATE TABLE copy (LIKE t INCLUDING ALL)")
     options: dict[str, Any] = {"table": "copy", "key": "id", "value_format": "debezium"}
@@ -53,7 +53,7 @@ def test_read_and_stream_have_the_same_values_and_a_sink_restores_them(case: Cas
     assert case.db("SELECT copy::text FROM copy ORDER BY id") == case.db("SELECT t::text FROM t ORDER BY id")
 
 
-def test_an_unchanged_toasted_value_is_whole(case: Case) -> None:
+def test_update_event_includes_unchanged_toasted_value(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, big text")
     case.after("ALTER TABLE t ALTER big SET STORAGE EXTERNAL; INSERT INTO t VALUES (1, 1, repeat('ab', 9000))")
     assert case.after("UPDATE t SET v = 2; UPDATE t SET id = 2") == "ud-c"
@@ -72,16 +72,16 @@ def test_an_unchanged_toasted_value_is_whole(case: Case) -> None:
         ("VIEW t AS SELECT 1 AS id; CREATE RULE r AS ON UPDATE TO t DO INSTEAD NOTHING", "not a regular table"),
     ],
 )
-def test_a_refusal_leaves_nothing_behind(case: Case, table: str, advice: str) -> None:
+def test_rejected_table_leaves_no_publication_slot_or_topic(case: Case, table: str, advice: str) -> None:
     case.db(f"CREATE {table}")
     case.refuses(advice)
     case.db("UPDATE t SET id = 1")
     assert case.db("SELECT pubname FROM pg_publication") == []
     assert case.db("SELECT 1 FROM pg_replication_slots WHERE database = current_database()") == []
-    assert [it for it in case.cluster.topics() if it.startswith((f"{case.name}.", f"{case.name}-"))] == []
+    assert [topic for topic in case.cluster.topics() if topic.startswith((f"{case.name}.", f"{case.name}-"))] == []
 
 
-def test_a_generated_column_never_stops_the_application(case: Case) -> None:
+def test_generated_column_never_blocks_application_writes(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, twice int GENERATED ALWAYS AS (2 * v) STORED")
     case.after("INSERT INTO t VALUES (1, 1)")
     assert case.after("UPDATE t SET v = 2") == "u"
@@ -93,7 +93,7 @@ def test_a_generated_column_never_stops_the_application(case: Case) -> None:
         case.db("INSERT INTO u VALUES (1); UPDATE u SET id = 2")
 
 
-def test_tables_and_columns_are_chosen_and_added_later(case: Case) -> None:
+def test_tables_and_columns_can_be_selected_and_added_later(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, secret text")
     case.db.table('"Odd name"', "id int PRIMARY KEY")
     case.capture(["Odd name"]).run(until="latest")
@@ -106,7 +106,7 @@ def test_tables_and_columns_are_chosen_and_added_later(case: Case) -> None:
     assert case.after(f"ALTER PUBLICATION {case.name} DROP TABLE t; DELETE FROM t", {"t": ["id", "v"]}) == "d-"
 
 
-def test_a_slot_that_was_dropped_or_created_again_is_an_error(small: Case) -> None:
+def test_dropped_or_recreated_slot_is_an_error(small: Case) -> None:
     small.drop_slot()
     small.db("DELETE FROM t WHERE id = 1")
     small.refuses(r"has no replication slot.*reset\(\)")
@@ -116,7 +116,7 @@ def test_a_slot_that_was_dropped_or_created_again_is_an_error(small: Case) -> No
     assert (small.after(), [*small.rows]) == ("d-", [2])
 
 
-def test_the_slot_of_another_cluster_is_left_alone(small: Case) -> None:
+def test_capture_does_not_touch_another_clusters_slot(small: Case) -> None:
     with sl.Cluster() as other:
         with pytest.raises(sl.PipelineError, match="belong to another cluster"):
             other.capture(small.name, small.db.url, tables=["t"]).run()
@@ -137,7 +137,7 @@ def test_the_slot_advances_while_only_other_tables_are_written(small: Case, monk
         until("it has read the table again", lambda: live.status().written == 2)
 
 
-def test_a_transaction_may_take_longer_than_the_senders_timeout(
+def test_transaction_may_outlast_the_wal_sender_timeout(
     small: Case, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(replication, "SENDER_TIMEOUT", "3s")
@@ -155,7 +155,7 @@ def test_a_transaction_may_take_longer_than_the_senders_timeout(
     assert (len(sizes) > 25, max(sizes) < 1000, caplog.messages) == (True, True, [])
 
 
-def test_a_step_that_outlasts_the_brokers_limit_names_it(
+def test_expired_micro_batch_suggests_raising_transaction_timeout(
     case: Case, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     send = CaptureWriter.send
@@ -172,7 +172,7 @@ def test_a_step_that_outlasts_the_brokers_limit_names_it(
     assert "increase their transaction.max.timeout.ms" in caplog.text
 
 
-def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_capture_stops_after_being_replaced(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     frozen, thawed, send = threading.Event(), threading.Event(), CaptureWriter.send
 
     def freezing(*arguments: Any) -> None:
@@ -197,7 +197,7 @@ def test_a_frozen_capture_that_was_replaced_stops(small: Case, monkeypatch: pyte
     assert small.after() == "cu"
 
 
-def test_a_running_capture_does_not_hold_up_a_shutdown_of_the_server(small: Case) -> None:
+def test_running_capture_does_not_block_server_shutdown(small: Case) -> None:
     with small.capture().start() as live:
         until("it streams", lambda: small.slot("active"))
         small.db.server.control("restart", "-m", "fast")

@@ -48,7 +48,7 @@ def log_in(case: Case, done: threading.Event) -> int:
     return count
 
 
-def test_djangos_migrations_under_writes(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capture_follows_django_migrations_under_concurrent_writes(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session, "CHORES", 0.5)
     command = [sys.executable, "-c", MIGRATOR, case.name, str(case.db.server.port), PASSWORD]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as migrator:
@@ -76,6 +76,6 @@ def test_djangos_migrations_under_writes(case: Case, monkeypatch: pytest.MonkeyP
     users, types = (Replay(case.cluster.topic(f"{case.name}.public.{table}")) for table in TABLES)
     assert "".join(event["op"] for event in users.advance()) == "r" * USERS + "u" * logins.result()
     types.advance()
-    assert sorted(types.rows.values(), key=lambda it: it["id"]) == [
+    assert sorted(types.rows.values(), key=lambda content_type: content_type["id"]) == [
         row for (row,) in case.db("SELECT to_json(t) FROM django_content_type t ORDER BY id")
     ]

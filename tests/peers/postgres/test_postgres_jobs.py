@@ -49,7 +49,7 @@ def test_jobs_are_listed_and_deleted_on_apache_kafka(db: Database, kafka: Broker
     assert db("SELECT count(*) FROM copy") == [(2,)]
 
 
-def test_deleting_a_copy_of_a_job_leaves_the_database_to_the_original(db: Database) -> None:
+def test_deleting_a_job_in_a_fork_does_not_affect_the_original(db: Database) -> None:
     db.table("t", "id int PRIMARY KEY")
     db("CREATE TABLE copy (id int)")
     with sl.Cluster() as cluster:
@@ -71,7 +71,7 @@ def test_deleting_a_copy_of_a_job_leaves_the_database_to_the_original(db: Databa
         capture.delete()
 
 
-def test_a_capture_that_cannot_connect_makes_its_tables_stale(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_sql_warns_of_stale_tables_when_capture_cannot_connect(small: Case, caplog: pytest.LogCaptureFixture) -> None:
     wrong_url = make_conninfo(small.db.url, password="hunter2")
     with pytest.raises(sl.JobError, match="authentication failed"):
         small.cluster.capture(small.name, wrong_url, tables=["t"]).run()
@@ -81,7 +81,9 @@ def test_a_capture_that_cannot_connect_makes_its_tables_stale(small: Case, caplo
 
 
 @pytest.mark.parametrize("obstacle", ["permission", "topic", "view"])
-def test_a_sink_that_cannot_publish_warns_once(db: Database, obstacle: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_warns_once_when_it_cannot_publish_its_status(
+    db: Database, obstacle: str, caplog: pytest.LogCaptureFixture
+) -> None:
     db("CREATE TABLE copy (id int)")
     with sl.Cluster() as cluster:
         cluster.producer().send("events", {"id": 1}).result()

@@ -52,7 +52,7 @@ def lag(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication.Stream, "messages", lagging)
 
 
-def test_only_the_differences_of_a_changed_table_are_written(small: Case) -> None:
+def test_migration_emits_events_only_for_rows_that_differ(small: Case) -> None:
     assert small.after("ALTER TABLE t ADD tier text DEFAULT 'a'; ALTER TABLE t ALTER tier DROP DEFAULT") == "uu"
     assert small.after("UPDATE t SET tier = NULL WHERE id = 1; ALTER TABLE t RENAME tier TO level") == "uu"
     assert small.after("ALTER TABLE t ALTER v TYPE bigint, ALTER id TYPE bigint") == ""
@@ -66,7 +66,7 @@ def test_only_the_differences_of_a_changed_table_are_written(small: Case) -> Non
     small.refuses("table t does not exist")
 
 
-def test_a_longer_varchar_or_an_empty_column_causes_no_read(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wider_type_or_null_column_does_not_trigger_a_table_read(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db.table("t", "id varchar(5) PRIMARY KEY, v numeric(4, 2)")
     case.after("INSERT INTO t VALUES ('a', 1)")
     monkeypatch.setattr(session, "Read", None)
@@ -74,7 +74,7 @@ def test_a_longer_varchar_or_an_empty_column_causes_no_read(case: Case, monkeypa
     assert case.after(f"UPDATE t SET v = v; {migration}; UPDATE t SET empty = 1") == "uu"
 
 
-def test_keys_of_another_spelling_are_deleted_before_their_rows_come_again(small: Case) -> None:
+def test_key_type_change_deletes_old_keys_before_rereading_rows(small: Case) -> None:
     statements = "UPDATE t SET v = 5 WHERE id = 1; ALTER TABLE t ALTER id TYPE text; UPDATE t SET v = 6 WHERE id = '2'"
     assert small.after(statements) == "ud-d-rr"
     assert small.rows == {"1": {"v": 5}, "2": {"v": 6}}
@@ -83,14 +83,14 @@ def test_keys_of_another_spelling_are_deleted_before_their_rows_come_again(small
     assert small.after() == "d-d-rr"
 
 
-def test_a_rewrite_to_the_same_type_is_seen_before_the_next_change(small: Case) -> None:
+def test_same_type_rewrite_is_detected_before_the_next_change(small: Case) -> None:
     with small.capture().start() as live:
         small.db(f"{REWRITE}; UPDATE t SET v = v + 1 WHERE id = 1")
         until("both rows are written", lambda: live.status().written == 2)
     assert (small.new(), small.rows) == ("uu", {1: {"v": 12}, 2: {"v": 12}})
 
 
-def test_a_migration_that_is_not_yet_visible_is_waited_for(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_capture_waits_for_a_migration_to_become_visible(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SLOW", 0)
     with small.capture().start() as live:
         with Invisible(small.db, f"{REWRITE}; UPDATE t SET v = v + 1 WHERE id = 1"):
@@ -99,7 +99,9 @@ def test_a_migration_that_is_not_yet_visible_is_waited_for(small: Case, monkeypa
     assert (small.new(), small.rows) == ("uu", {1: {"v": 12}, 2: {"v": 12}})
 
 
-def test_a_commit_that_is_not_yet_visible_is_not_undone(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_read_does_not_undo_a_commit_that_is_not_yet_visible(
+    small: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(reads, "SLOW", 0)
     small.db(REWRITE)
     with Invisible(small.db, "UPDATE t SET v = 7 WHERE id = 1") as commit, small.capture().start() as live:
@@ -109,7 +111,9 @@ def test_a_commit_that_is_not_yet_visible_is_not_undone(small: Case, monkeypatch
     assert (small.new(), small.rows) == ("uu", {1: {"v": 7}, 2: {"v": 12}})
 
 
-def test_a_new_table_waits_for_its_writers_and_the_others_go_on(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_table_waits_for_its_writers_without_blocking_other_tables(
+    small: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(reads, "SLOW", 0)
     small.db.table("u", "id int PRIMARY KEY")
     with small.db.connect() as writer:
@@ -125,13 +129,13 @@ def test_a_new_table_waits_for_its_writers_and_the_others_go_on(small: Case, mon
 
 
 @pytest.mark.usefixtures("lag")
-def test_an_older_change_does_not_replace_the_row_of_a_piece(small: Case) -> None:
+def test_older_change_does_not_overwrite_a_row_from_the_table_read(small: Case) -> None:
     small.after(f"UPDATE t SET v = 5 WHERE id = 1; {REWRITE}")
     assert small.rows == {1: {"v": 15}, 2: {"v": 12}}
 
 
 @pytest.mark.usefixtures("lag")
-def test_rows_that_change_between_two_pieces_come_from_the_stream(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_changed_during_a_table_read_come_from_the_stream(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, filler char(1000) DEFAULT ''")
     case.after("INSERT INTO t SELECT generate_series(1, 21), 0")
     monkeypatch.setattr(pieces, "FIRST_PAGES", 1)
@@ -145,12 +149,12 @@ def test_rows_that_change_between_two_pieces_come_from_the_stream(case: Case, mo
 
 
 @pytest.mark.usefixtures("lag")
-def test_a_read_does_not_end_ahead_of_the_stream(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_read_finishes_only_after_the_stream_catches_up(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     once(monkeypatch, pieces.Pieces, "read", lambda: small.db("UPDATE t SET v = 7 WHERE id = 1"))
     assert small.after("CLUSTER t USING t_pkey") + small.after() == "u"
 
 
-def test_a_table_that_is_rewritten_before_a_piece_is_read_again(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_read_restarts_when_the_table_is_rewritten(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, filler char(1000) DEFAULT ''")
     monkeypatch.setattr(pieces, "FIRST_PAGES", 1)
     once(monkeypatch, pieces.Pieces, "read", lambda: case.db(REWRITE), call=2)
@@ -159,7 +163,7 @@ def test_a_table_that_is_rewritten_before_a_piece_is_read_again(case: Case, monk
     assert {row["w"] for row in case.rows.values()} == {10}
 
 
-def test_a_short_lived_row_during_a_load_has_its_events(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_row_inserted_and_deleted_during_a_load_emits_both_events(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     # Each turn has one batch of one record, so the load outlasts some steps, in which the other table goes on.
     small.db.table("u", "id int PRIMARY KEY")
     small.after(tables=["t", "u"])
@@ -176,7 +180,7 @@ def test_a_short_lived_row_during_a_load_has_its_events(small: Case, monkeypatch
     assert len(small.cluster.topic(f"{small.name}.public.u").scan().to_pyarrow()) == 1
 
 
-def test_a_kill_within_the_differences_repeats_no_event(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crash_while_emitting_differences_duplicates_no_event(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int")
     monkeypatch.setattr(events, "BATCH_VALUES", 4)
     once(monkeypatch, rowfile.RowFile, "take_part", lambda: 1 / 0, call=2)
@@ -186,14 +190,14 @@ def test_a_kill_within_the_differences_repeats_no_event(case: Case, monkeypatch:
     assert case.rows == {1: {"v": 1}, 3: {"v": 0}, 5: {"v": 1}}
 
 
-def test_changes_without_the_whole_old_row_are_mended(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_changes_without_replica_identity_full_are_repaired(small: Case, caplog: pytest.LogCaptureFixture) -> None:
     changes = "UPDATE t SET v = 5 WHERE id = 1; DELETE FROM t WHERE id = 2"
     statements = f"ALTER TABLE t REPLICA IDENTITY DEFAULT; {changes}; ALTER TABLE t REPLICA IDENTITY FULL"
     assert (small.after(statements), small.rows) == ("d-u", {1: {"v": 5}})
     assert "without REPLICA IDENTITY FULL" in caplog.text
 
 
-def test_a_frozen_read_holds_no_lock(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_table_read_does_not_block_migrations(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     # The piece is larger than the buffers of the connection.
     case.db.table("t", "id int PRIMARY KEY, v text")
     case.db("INSERT INTO t SELECT generate_series(1, 20), repeat('x', 500000)")
@@ -229,7 +233,7 @@ def test_a_frozen_read_holds_no_lock(case: Case, monkeypatch: pytest.MonkeyPatch
     assert case.db("SELECT count(empty) FROM t") == [(0,)]
 
 
-def test_a_piece_of_toasted_values_shrinks_below_a_page(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_read_shrinks_chunks_below_a_page_for_toasted_values(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db.table("t", "id int PRIMARY KEY, v text")
     case.db("INSERT INTO t SELECT generate_series(1, 8), repeat('x', 900000)")
     monkeypatch.setattr(pieces, "TIMEOUT", "1ms")
@@ -245,17 +249,17 @@ def test_a_piece_of_toasted_values_shrinks_below_a_page(case: Case, monkeypatch:
     assert counts[0] < 8
 
 
-def test_a_read_goes_out_in_full_batches(case: Case) -> None:
+def test_table_read_is_produced_in_full_batches(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v text")
     case.db("INSERT INTO t SELECT generate_series(1, 2000), repeat('x', 1000)")
     with sl.Cluster() as cluster:
         cluster.brokers[0].record_requests()
         cluster.capture(case.name, case.url, tables=["t"]).run(until="latest")
         requests = cluster.brokers[0].requests().to_pyarrow().to_pylist()
-    assert sum(it["api"] == "Produce" and it["topic"] == case.topic for it in requests) < 30
+    assert sum(request["api"] == "Produce" and request["topic"] == case.topic for request in requests) < 30
 
 
-def test_a_compacted_topic_with_records_of_another_program_is_mended(case: Case) -> None:
+def test_table_read_repairs_a_compacted_topic_with_foreign_records(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int")
     with sl.Cluster(clock="manual") as cluster:
         compact = {"cleanup.policy": "compact", "segment.ms": 1000, "min.cleanable.dirty.ratio": 0.01}
@@ -273,11 +277,11 @@ def test_a_compacted_topic_with_records_of_another_program_is_mended(case: Case)
         case.db("CLUSTER t USING t_pkey")
         other.capture().run(until="latest")
         records = topic.scan(end).to_pyarrow().to_pylist()
-    found = [(it["key"], it["value"] and json.loads(it["value"])["op"]) for it in records]
+    found = [(record["key"], record["value"] and json.loads(record["value"])["op"]) for record in records]
     assert found == [(b"\xff", None), (b'{"id":3}', "r")]
 
 
-def test_a_state_of_the_format_capture_1_continues(small: Case) -> None:
+def test_capture_resumes_from_a_capture_1_format_checkpoint(small: Case) -> None:
     saved = small.saved()
     columns = {"id": [1, 23, -1], "v": [2, 23, -1], "vanished": None}
     table = {"oid": saved["oid"], "entry": 1, "key": ["id"], "columns": columns, "topic_id": saved["topic_id"]}
@@ -299,7 +303,7 @@ def test_a_state_of_the_format_capture_1_continues(small: Case) -> None:
         ("failover", "-state", "ud-r"),
     ],
 )
-def test_a_capture_goes_on_after_a_move(
+def test_capture_resumes_after_mirror_promotion_or_failover(
     case: Case, move: str, ahead: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int")
@@ -326,7 +330,7 @@ def test_a_capture_goes_on_after_a_move(
         assert new.sql(f"FROM {case.name}.t").fetchall() == [(4, 4)]
 
 
-def test_the_lag_is_measured_while_a_step_is_stuck(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lag_is_updated_while_a_micro_batch_is_stuck(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     thawed = threading.Event()
     once(monkeypatch, source, "free_slot", lambda: thawed.wait(60), call=2)
     with small.capture().start() as live:

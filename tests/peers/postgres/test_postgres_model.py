@@ -23,20 +23,20 @@ ROWS = 3000
 
 def change(db: Database, seed: int, done: threading.Event) -> None:
     """Change the table in transactions that overlap with those of other threads. Each adds a row to `log`."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     while not done.is_set():
         with suppress(psycopg.Error), db.connect(autocommit=True) as connection:
             while not done.wait(0.05):
-                with connection.transaction(force_rollback=chance.random() < 0.2):
+                with connection.transaction(force_rollback=rng.random() < 0.2):
                     connection.execute("INSERT INTO log DEFAULT VALUES")
-                    for key in chance.sample(range(50), 3):
+                    for key in rng.sample(range(50), 3):
                         statements = [
                             f"INSERT INTO t VALUES ({key}, 0) ON CONFLICT DO NOTHING",
-                            f"UPDATE t SET v = v + 1 WHERE id IN ({key}, {chance.randrange(ROWS)})",
+                            f"UPDATE t SET v = v + 1 WHERE id IN ({key}, {rng.randrange(ROWS)})",
                             f"UPDATE t SET id = nextval('ids') WHERE id = {key}",
                             f"DELETE FROM t WHERE id = {key}",
                         ]
-                        connection.execute(chance.choice(statements))
+                        connection.execute(rng.choice(statements))
 
 
 @pytest.mark.soak
@@ -74,12 +74,12 @@ def test_source_topics_and_copy_agree_after_kills(db: Database, tmp_path: Path, 
 
         def advances() -> None:
             [(last,)] = db("SELECT last_value FROM log_id_seq")
-            has_ended = lambda: [part for part, it in processes.items() if it.poll() is not None]  # noqa: E731
+            has_ended = lambda: [part for part, process in processes.items() if process.poll() is not None]  # noqa: E731
             until("a new row is in the copy", lambda: has_ended() or db(f"SELECT 1 FROM log_copy WHERE id > {last}"))
             assert not has_ended()
 
         done = threading.Event()
-        writers = [threading.Thread(target=change, args=(db, 3 * seed + at, done)) for at in range(3)]
+        writers = [threading.Thread(target=change, args=(db, 3 * seed + index, done)) for index in range(3)]
         stack.callback(done.set)
         for writer in writers:
             writer.start()

@@ -184,7 +184,7 @@ def interleave(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(soak.TIMES if soak.TIMES == 1 else 4 * soak.TIMES))
-def test_events_add_up_and_each_state_has_whole_transactions(
+def test_events_reproduce_tables_and_checkpoints_are_consistent(
     case: Case, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     case.db(SCHEMA.format(partitions=PARTITIONS if case.db.version >= 15 else ""))
@@ -213,8 +213,11 @@ def test_events_add_up_and_each_state_has_whole_transactions(
                 if tables and not any(saved["reading"] for saved in tables.values()):
                     for table, replay in replays.items():
                         added = replay.advance(tables[f"public.{table}"]["ends"].get("0", 0))
-                        created.update(it["after"]["id"] for it in added if it["op"] == "c")
-                    assert sum(row["balance"] for it in replays.values() for row in it.rows.values()) == 0, state
+                        created.update(event["after"]["id"] for event in added if event["op"] == "c")
+                    assert (
+                        sum(row["balance"] for table_replay in replays.values() for row in table_replay.rows.values())
+                        == 0
+                    ), state
             seen = len(records)
             for table, replay in replays.items():
                 assert replay.advance() == []

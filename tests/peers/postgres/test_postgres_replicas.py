@@ -74,10 +74,10 @@ def random_migration(chance: random.Random, columns: list[str], new: str) -> str
 
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(TIMES))
-def test_random_writes_migrations_and_crashes(
+def test_replicas_survive_random_writes_migrations_and_crashes(
     small: Case, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     methods = [(StateLog, "commit"), (DeltaStore, "merge"), (DeltaStore, "replace")]
     crashes = Crashes(monkeypatch, seed, *methods, (Replica, "upsert_staged"), (Claim, "note_committed"))
     db = small.db
@@ -96,11 +96,11 @@ def test_random_writes_migrations_and_crashes(
         pytest.fail("the advice did not help")
 
     for turn in range(14):
-        if chance.random() < 0.5:
-            db(random_migration(chance, columns, f"c{turn}"))
-        rows = ", ".join(f"({id}, {turn})" for id in chance.sample(range(8), 3))
+        if rng.random() < 0.5:
+            db(random_migration(rng, columns, f"c{turn}"))
+        rows = ", ".join(f"({id}, {turn})" for id in rng.sample(range(8), 3))
         db(f"INSERT INTO t (id, v) VALUES {rows} ON CONFLICT (id) DO UPDATE SET v = excluded.v")
-        small.after(f"DELETE FROM t WHERE id = {chance.randrange(8)}")
+        small.after(f"DELETE FROM t WHERE id = {rng.randrange(8)}")
         before = exported(tmp_path)
         expected = bag_of(db, "TABLE t")
         allowed = [expected] if crashes.survives(export) else [expected, before]
@@ -133,7 +133,7 @@ VALUES = {
 }
 
 
-def test_captured_types_survive_as_values_and_as_keys(case: Case, tmp_path: Path) -> None:
+def test_captured_types_round_trip_as_values_and_keys(case: Case, tmp_path: Path) -> None:
     case.db("CREATE TYPE mood AS ENUM ('glad')")
     columns = ", ".join(f'"{kind}" {kind}' for kind in VALUES)
     key = ", ".join(f'"{kind}"' for kind in VALUES)
@@ -151,7 +151,7 @@ def test_captured_types_survive_as_values_and_as_keys(case: Case, tmp_path: Path
         assert case.db("SELECT copy::text FROM copy ORDER BY id") == case.db("SELECT t::text FROM t ORDER BY id")
 
 
-def test_view_types_survive_as_values_and_as_keys(case: Case) -> None:
+def test_view_types_round_trip_as_values_and_keys(case: Case) -> None:
     select = select_list(SCALARS | {"id": "id", "nested": "{'a': [n, NULL]}", "tags": r"""['a"\', NULL, ''][2 - n:]"""})
     sink = refresh(case, select, list(SCALARS), {1: 1, 2: 2, 3: 3})
     case.db(statement_in(failure(sink, "CREATE TABLE")).replace('"tags" jsonb', '"tags" text[]'))
@@ -171,7 +171,7 @@ def test_view_types_survive_as_values_and_as_keys(case: Case) -> None:
         ("numeric", "0.33333333333333333333", r"DECIMAL\(38,18\)"),
     ],
 )
-def test_a_value_that_delta_lacks_can_be_excluded_or_changed(
+def test_value_unsupported_by_delta_can_be_excluded_or_changed(
     small: Case, tmp_path: Path, kind: str, value: str, limit: str
 ) -> None:
     export = export_of(small, tmp_path)
@@ -192,7 +192,7 @@ def test_a_value_that_delta_lacks_can_be_excluded_or_changed(
     assert exported(tmp_path) == bag_of(small.db, "TABLE t")
 
 
-def test_a_key_that_delta_lacks_can_only_be_changed(case: Case, tmp_path: Path) -> None:
+def test_key_unsupported_by_delta_must_be_changed_at_the_source(case: Case, tmp_path: Path) -> None:
     case.db.table("t", "id timestamp PRIMARY KEY")
     case.after("INSERT INTO t VALUES ('2026-01-01')")
     export_of(case, tmp_path).run(until="latest")
@@ -248,7 +248,7 @@ def test_changing_the_table_or_the_source_row_lets_the_sink_resume(small: Case) 
         assert small.db("TABLE copy ORDER BY id") == small.db("TABLE t ORDER BY id")
 
 
-def test_the_recommended_update_adopts_a_copied_table(small: Case) -> None:
+def test_suggested_update_lets_the_sink_adopt_a_copied_table(small: Case) -> None:
     follow(small, sink_of(small), "CREATE TABLE")
     small.after("ALTER TABLE copy RENAME TO old; CREATE TABLE copy AS TABLE old; DELETE FROM t WHERE id = 1")
     small.db(statement_in(failure(sink_of(small), "is not the one")).removesuffix(" instead"))
@@ -307,7 +307,7 @@ def test_each_recommended_statement_lets_the_sink_resume(small: Case) -> None:
         assert small.db("TABLE copy ORDER BY id") == small.db("SELECT id, NULL, w FROM t ORDER BY id")
 
 
-def test_advice_for_renames_type_drift_and_inconvertible_values(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_suggests_fixes_for_renames_and_type_changes(small: Case, caplog: pytest.LogCaptureFixture) -> None:
     small.db("CREATE TABLE copy (id int PRIMARY KEY, v int NOT NULL DEFAULT 0); INSERT INTO copy VALUES (9)")
     sink = sink_of(small)
     for migration, warning in [("SELECT", "TRUNCATE"), ("ALTER TABLE t ALTER v TYPE bigint", "bigint in the source")]:
@@ -323,7 +323,7 @@ def test_advice_for_renames_type_drift_and_inconvertible_values(small: Case, cap
         assert small.db("TABLE copy ORDER BY id") == small.db("TABLE t ORDER BY id")
 
 
-def test_one_statement_follows_a_key_that_gains_a_column(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_suggested_statement_handles_a_column_added_to_the_key(case: Case, caplog: pytest.LogCaptureFixture) -> None:
     follow(case, refresh(case, "n", "n", {1: 5, 2: 5}), "CREATE TABLE")
     follow(case, refresh(case, "n, id", ["n", "id"], {}), "ADD UNIQUE")
     assert case.db("TABLE copy ORDER BY id") == [(5, 1), (5, 2)]
@@ -346,7 +346,7 @@ def test_a_sink_follows_a_change_of_key(case: Case, caplog: pytest.LogCaptureFix
     assert case.db("TABLE copy ORDER BY n") == [(0,), (7,)]
 
 
-def test_an_emptied_or_replaced_table_is_filled_again(small: Case) -> None:
+def test_sink_refills_a_truncated_or_replaced_table(small: Case) -> None:
     sink = sink_of(small, columns={"number": "id"})
     follow(small, sink, "CREATE TABLE")
     for statement in ("TRUNCATE copy", "DROP TABLE copy; CREATE TABLE copy (number int)"):
@@ -358,7 +358,7 @@ def test_an_emptied_or_replaced_table_is_filled_again(small: Case) -> None:
     assert small.db("TABLE copy ORDER BY 1") == [(1,), (2,)]
 
 
-def test_a_second_role_is_told_its_grants(small: Case) -> None:
+def test_error_lists_the_grants_that_a_second_role_needs(small: Case) -> None:
     failure(sink_of(small, errors="reject"), "remove errors=")
     follow(small, sink_of(small), "CREATE TABLE")
     small.db.server.admin(f"CREATE ROLE {small.name} LOGIN PASSWORD '{PASSWORD}'")
@@ -367,7 +367,7 @@ def test_a_second_role_is_told_its_grants(small: Case) -> None:
     assert small.db("TABLE copy ORDER BY id") == [(1, 1), (2, 2)]
 
 
-def test_running_replicas_never_show_half_a_transaction(small: Case, tmp_path: Path) -> None:
+def test_running_replicas_never_expose_a_partial_transaction(small: Case, tmp_path: Path) -> None:
     sink = sink_of(small, batch_rows=1)
     export = export_of(small, tmp_path, every="10ms")
     follow(small, sink, "CREATE TABLE")

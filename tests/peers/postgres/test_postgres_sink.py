@@ -45,7 +45,7 @@ def test_json_is_written_as_it_was_sent(case: Case) -> None:
     assert case.cluster.admin().list_offsets(case.name)[sl.TopicPartition(case.name, 0)].offset == 3
 
 
-def test_columns_choose_fields_and_parts_of_the_record(case: Case) -> None:
+def test_columns_option_maps_value_fields_and_record_metadata(case: Case) -> None:
     case.db("CREATE TABLE t (id serial, user_id int, at timestamptz, k text, place bigint, tier text DEFAULT 'basic')")
     case.cluster.create_topic(case.name, retention_ms=-1)
     with case.cluster.producer() as producer:
@@ -55,7 +55,7 @@ def test_columns_choose_fields_and_parts_of_the_record(case: Case) -> None:
     assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.timezone.utc), "é", 0, "basic")]
 
 
-def test_keys_with_a_schema_need_no_option(case: Case) -> None:
+def test_schema_encoded_keys_are_decoded_without_key_format(case: Case) -> None:
     case.db("CREATE TABLE t (id bigint PRIMARY KEY, n bigint)")
     rows = pa.table({"id": [1, 2, 1], "n": [5, 6, None], "gone": [False, False, True]})
     formats: dict[str, Any] = {"key_format": "avro", "key_schema": {"id": pa.int64()}, "value_format": "avro"}
@@ -80,7 +80,7 @@ def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
     assert case.rows() == [tuple(row.values())]
 
 
-def test_the_last_record_of_a_key_decides(case: Case) -> None:
+def test_upsert_keeps_the_last_record_per_key(case: Case) -> None:
     case.db("CREATE DOMAIN named AS text NOT NULL; CREATE TABLE t (id int GENERATED ALWAYS AS IDENTITY, v named)")
     case.send({"id": 1, "v": "a"}, {"id": 2, "v": "a"}, {"id": 3, "v": "a"})
     case.db(statement_in(failure(case.sink(key="id"), "CREATE UNIQUE INDEX")))
@@ -103,14 +103,14 @@ def test_a_table_may_have_only_key_columns(case: Case) -> None:
     assert case.rows() == [(1, "x")]
 
 
-def test_rows_swap_a_unique_value_by_way_of_a_third(case: Case) -> None:
+def test_rows_can_swap_a_unique_value_through_a_temporary_value(case: Case) -> None:
     case.db("CREATE TABLE t (id int PRIMARY KEY, seat int UNIQUE); INSERT INTO t VALUES (1, 1), (2, 2)")
     case.send({"id": 1, "seat": 0}, {"id": 2, "seat": 1}, {"id": 1, "seat": 2})
     assert case.run(key="id").rejected == 0
     assert case.rows() == [(1, 2), (2, 1)]
 
 
-def test_the_operation_of_a_change_is_written_unless_the_row_has_such_a_field(case: Case) -> None:
+def test_debezium_op_is_written_unless_the_row_has_an_op_field(case: Case) -> None:
     case.db("CREATE TABLE t (id int, op text, source_time timestamptz)")
     case.send({"before": {"id": 1}, "after": None, "op": "d", "source": {"ts_ms": 0}}, None)
     case.refuses('value_format="debezium"')
@@ -122,7 +122,7 @@ def test_the_operation_of_a_change_is_written_unless_the_row_has_such_a_field(ca
     case.refuses('ADD COLUMN "new"', value_format="debezium")
 
 
-def test_only_the_records_that_do_not_fit_are_rejected(case: Case) -> None:
+def test_errors_reject_skips_only_the_invalid_records(case: Case) -> None:
     case.db("CREATE TABLE t (id int UNIQUE DEFERRABLE INITIALLY DEFERRED, v varchar(3), at timestamp, list int[])")
     bad = [
         '{"v": "a\\u0000"}',
@@ -133,23 +133,23 @@ def test_only_the_records_that_do_not_fit_are_rejected(case: Case) -> None:
         '{"list": [1]}',
         "\0",
     ]
-    case.send(*(value for at, it in enumerate(bad) for value in ({"id": at}, it)))
+    case.send(*(value for index, bad_value in enumerate(bad) for value in ({"id": index}, bad_value)))
     case.refuses(f"offset 1 of {case.name}-0 to table t: .*0x00")
     assert case.run(errors="reject")[:3] == (14, 7, 7)
     rejected = case.db('SELECT "offset", value, reason FROM strandline_rejected ORDER BY 1')
-    assert [it[:2] for it in rejected] == [(2 * at + 1, it.encode()) for at, it in enumerate(bad)]
+    assert [entry[:2] for entry in rejected] == [(2 * index + 1, entry.encode()) for index, entry in enumerate(bad)]
     assert "jsonb" in rejected[5][2]
-    assert [it[0] for it in case.rows()] == list(range(7))
+    assert [row[0] for row in case.rows()] == list(range(7))
 
 
-def test_a_new_field_in_one_record_of_many_stops_it(case: Case) -> None:
+def test_unknown_field_in_a_single_record_stops_the_sink(case: Case) -> None:
     case.db("CREATE TABLE t (id int)")
-    case.send(*({"id": it} | ({"coupon": "x"} if it == 3456 else {}) for it in range(9000)))
+    case.send(*({"id": number} | ({"coupon": "x"} if number == 3456 else {}) for number in range(9000)))
     case.refuses('ADD COLUMN "coupon".*columns=', errors="reject")
     assert case.rows() == []
 
 
-def test_a_step_that_ends_early_skips_nothing(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_micro_batch_cut_short_by_byte_limit_skips_no_records(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "MICRO_BATCH_BYTES", 1)
     monkeypatch.setattr(rows, "_SCANNED_ROWS", 7)
     case.db("CREATE TABLE t (id int)")
@@ -157,10 +157,10 @@ def test_a_step_that_ends_early_skips_nothing(case: Case, monkeypatch: pytest.Mo
     with case.cluster.producer() as producer:
         producer.send_table(case.name, pa.table({"id": range(40)}), key="id", keep_key=True)
     case.run()
-    assert case.rows() == [(it,) for it in range(40)]
+    assert case.rows() == [(number,) for number in range(40)]
 
 
-def test_a_state_that_cannot_be_continued_asks_for_a_reset(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresumable_checkpoint_error_suggests_a_reset(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     create = "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY)"
     case.db(create)
     case.send({"id": 1})
@@ -219,7 +219,7 @@ def test_the_recommended_reset_switches_to_another_topic(case: Case, argument: s
     assert case.rows() == ([] if argument else [(1, [1])])
 
 
-def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frozen_sink_stops_after_being_replaced(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
     frozen, thawed, write = threading.Event(), threading.Event(), target.try_to_write
@@ -245,7 +245,7 @@ def test_a_frozen_sink_that_was_replaced_stops(case: Case, monkeypatch: pytest.M
     assert case.rows() == [(1,), (2,)]
 
 
-def test_a_commit_without_an_answer_counts_once(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_with_a_lost_response_is_counted_once(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
     count = Claim.note_committed
@@ -272,14 +272,14 @@ def test_a_sink_that_waits_for_a_lock_can_be_stopped(case: Case, monkeypatch: py
 
 
 @pytest.mark.parametrize("url", ["postgresql://app:{}x@HOST/x", "postgresql://app:x@{}@HOST/x", "postgres:/app:{}@x"])
-def test_a_first_connection_that_fails_is_an_error_without_the_password(case: Case, url: str) -> None:
+def test_initial_connection_error_omits_the_password(case: Case, url: str) -> None:
     url = url.format(PASSWORD).replace("HOST", f"127.0.0.1:{case.db.server.port}")
     with pytest.raises(sl.PipelineError, match=r"authentication failed|malformed") as raised:
         case.cluster.sink("out", case.name, url, table="t").run()
     assert PASSWORD not in f"{raised.value} {raised.value.__cause__} {raised.value.__context__}"
 
 
-def test_a_sink_goes_on_after_a_dump_and_restore(case: Case) -> None:
+def test_sink_resumes_after_a_dump_and_restore(case: Case) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
     case.run()
@@ -293,7 +293,7 @@ def test_a_sink_goes_on_after_a_dump_and_restore(case: Case) -> None:
     case.refuses("is not the one")
 
 
-def test_a_state_without_a_place_continues_and_names_the_statement_for_a_restore(case: Case) -> None:
+def test_legacy_checkpoint_resumes_and_suggests_a_fix_after_restore(case: Case) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
     case.run()
@@ -310,7 +310,9 @@ def test_a_state_without_a_place_continues_and_names_the_statement_for_a_restore
     assert case.rows() == [(1,), (2,)]
 
 
-def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_warns_at_startup_about_foreign_keys_and_child_tables(
+    case: Case, caplog: pytest.LogCaptureFixture
+) -> None:
     case.db("CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE t (id int PRIMARY KEY, of int REFERENCES parent)")
     case.cluster.create_topic(case.name)
     case.run(key="id")
@@ -326,7 +328,7 @@ def test_a_foreign_key_and_a_child_table_are_named_at_the_start(case: Case, capl
     assert case.rows() == [(1, 1)]
 
 
-def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_missing_permission_error_includes_the_grant_statement(case: Case, caplog: pytest.LogCaptureFixture) -> None:
     role = f"{case.name}_writer"
     case.db.server.admin(f"CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'")
     case.db("CREATE TABLE t (id int PRIMARY KEY)")
@@ -348,7 +350,7 @@ def test_a_missing_permission_is_named_with_its_statement(case: Case, caplog: py
     assert case.rows() == [(1,), (2,)]
 
 
-def test_a_misspelt_field_is_named(case: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_warns_about_a_misspelled_field(case: Case, caplog: pytest.LogCaptureFixture) -> None:
     case.db("CREATE TABLE t (id int, email text)")
     case.send({"id": 1, "email": "a"})
     case.run(columns={"id": "id", "email": "emial"})
@@ -358,7 +360,7 @@ def test_a_misspelt_field_is_named(case: Case, caplog: pytest.LogCaptureFixture)
     assert case.rows() == [(1, None), (2, "b")]
 
 
-def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> None:
+def test_sink_tracks_the_captured_tables_current_columns(case: Case) -> None:
     case.db.table("source", "id int PRIMARY KEY, email text, old int")
     capture = case.cluster.capture(case.name, case.db.url, tables=["source"])
     for statement in ("INSERT INTO source VALUES (1, 'a', 1)", "ALTER TABLE source DROP old"):
@@ -383,9 +385,9 @@ def test_a_copy_follows_the_columns_that_the_captured_table_has(case: Case) -> N
     capture.reset()
 
 
-def test_a_rejected_row_takes_few_writes(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_isolating_rejected_rows_needs_few_write_attempts(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int PRIMARY KEY, v int CHECK (v > 0))")
-    case.send(*({"id": it, "v": it % 16} for it in range(1, 641)))
+    case.send(*({"id": number, "v": number % 16} for number in range(1, 641)))
     write, sizes = target.try_to_write, []
 
     def counted(db: Any, table: Any, part: pa.Table, **options: Any) -> Any:
@@ -398,7 +400,7 @@ def test_a_rejected_row_takes_few_writes(case: Case, monkeypatch: pytest.MonkeyP
     assert len(sizes) < 7 * 40
 
 
-def test_a_sink_loads_only_the_libraries_that_it_uses(case: Case) -> None:
+def test_sink_imports_only_the_libraries_it_uses(case: Case) -> None:
     case.db("CREATE TABLE t (id int PRIMARY KEY, at timestamptz)")
     case.send({"id": 1, "at": "2026-01-01T00:00Z"})
     program = f"""

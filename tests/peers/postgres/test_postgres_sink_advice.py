@@ -21,7 +21,7 @@ def case(cluster: sl.Cluster, db: Database) -> Case:
     return case
 
 
-def test_invalid_arguments(case: Case) -> None:
+def test_advice_for_invalid_arguments(case: Case) -> None:
     valid: dict[str, Any] = {"name": case.name, "topic": case.name, "url": case.db.url, "table": "t", "key": "id"}
     for option, invalid, advice, corrected in [
         ("name", "a b", "must be a valid topic name", case.name),
@@ -51,7 +51,9 @@ def test_invalid_arguments(case: Case) -> None:
         ("not JSON", None, "errors", [(1,)]),
     ],
 )
-def test_a_record_that_no_table_accepts(case: Case, value: Any, key: Any, option: str, expected: list[Any]) -> None:
+def test_advice_for_a_record_that_no_table_could_accept(
+    case: Case, value: Any, key: Any, option: str, expected: list[Any]
+) -> None:
     case.run(key="id")
     case.send(value, key=key)
     message = failure(case.sink(key="id"), "offset 1")
@@ -60,7 +62,7 @@ def test_a_record_that_no_table_accepts(case: Case, value: Any, key: Any, option
     assert case.rows() == expected
 
 
-def test_a_wrong_value_format(case: Case) -> None:
+def test_advice_for_a_wrong_value_format(case: Case) -> None:
     case.run()
     with case.cluster.producer() as producer:
         producer.send(case.name, {"id": 2}, value_format="avro", schema={"id": pa.int32()})
@@ -77,7 +79,7 @@ def test_a_wrong_value_format(case: Case) -> None:
         ("int REFERENCES parent", "insert the referenced row", "INSERT INTO parent VALUES (1700000101)"),
     ],
 )
-def test_a_record_that_the_table_rejects(case: Case, column: str, advice: str, remedy: str) -> None:
+def test_advice_for_a_record_rejected_by_the_table(case: Case, column: str, advice: str, remedy: str) -> None:
     case.db(f"CREATE TABLE parent (id int PRIMARY KEY); ALTER TABLE t ADD v {column}")
     case.send({"id": 2, "v": 1700000101})
     failure(case.sink(), advice)
@@ -86,7 +88,7 @@ def test_a_record_that_the_table_rejects(case: Case, column: str, advice: str, r
     assert case.rows() == [(1, None), (2, 1700000101)]
 
 
-def test_a_field_without_a_column(case: Case) -> None:
+def test_advice_for_a_field_without_a_column(case: Case) -> None:
     case.send({"id": 2, "v": 2})
     failure(case.sink(), "choose fields with columns=")
     case.run(columns=["id"])
@@ -97,7 +99,7 @@ def test_a_field_without_a_column(case: Case) -> None:
     assert case.rows() == [(1, None), (2, None), (3, 3)]
 
 
-def test_a_missing_schema_an_unescaped_password_and_missing_grants(case: Case) -> None:
+def test_advice_for_unescaped_password_missing_schema_and_grants(case: Case) -> None:
     def sink(password: str) -> sl.Sink:
         url = case.db.url.replace(f"app:{PASSWORD}", f"{case.name}:{password}")
         return case.cluster.sink(case.name, case.name, url, table="bi.t", key="id")
@@ -114,7 +116,7 @@ def test_a_missing_schema_an_unescaped_password_and_missing_grants(case: Case) -
 
 
 @pytest.mark.parametrize(("argument", "kept"), [("", [(0,)]), ("clear", [])])
-def test_a_table_that_is_recreated_during_a_run(case: Case, argument: str, kept: list[Any]) -> None:
+def test_advice_for_a_table_recreated_during_a_run(case: Case, argument: str, kept: list[Any]) -> None:
     run = case.sink().start()
     run.catch_up(timeout=60)
     case.db("DROP TABLE t; CREATE TABLE t AS SELECT 0 AS id")
@@ -125,7 +127,7 @@ def test_a_table_that_is_recreated_during_a_run(case: Case, argument: str, kept:
     assert case.rows() == [*kept, (1,), (2,)]
 
 
-def test_a_table_that_is_recreated_between_runs(case: Case) -> None:
+def test_advice_for_a_table_recreated_between_runs(case: Case) -> None:
     case.run()
     case.db("DROP TABLE t; CREATE TABLE t (id int)")
     follow_reset(case.sink(), failure(case.sink(), "is not the one"), "")
@@ -133,7 +135,7 @@ def test_a_table_that_is_recreated_between_runs(case: Case) -> None:
 
 
 @pytest.mark.parametrize(("argument", "expected"), [("start", [(1,), (2,), (3,)]), ("clear", [(1,), (3,)])])
-def test_a_table_that_is_ahead_of_a_fork(case: Case, argument: str, expected: list[Any]) -> None:
+def test_advice_for_a_table_that_is_ahead_of_a_forked_cluster(case: Case, argument: str, expected: list[Any]) -> None:
     with sl.Cluster() as case.cluster:
         case.send({"id": 1})
         with case.cluster.fork() as fork:
@@ -147,7 +149,7 @@ def test_a_table_that_is_ahead_of_a_fork(case: Case, argument: str, expected: li
 
 
 @pytest.mark.parametrize("obstacle", ["group", "topic"])
-def test_a_name_that_is_in_use(case: Case, caplog: pytest.LogCaptureFixture, obstacle: str) -> None:
+def test_advice_for_a_job_name_already_in_use(case: Case, caplog: pytest.LogCaptureFixture, obstacle: str) -> None:
     admin = case.cluster.admin()
     if obstacle == "group":
         admin.alter_offsets(case.name, {(case.name, 0): 0})

@@ -11,7 +11,7 @@ from support.postgres import PASSWORD
 PARTITION = "CREATE TABLE {0} PARTITION OF t FOR VALUES {1}; ALTER TABLE {0} REPLICA IDENTITY FULL"
 
 
-def test_a_given_publication_needs_only_replication_and_select(case: Case) -> None:
+def test_existing_publication_needs_only_replication_and_select(case: Case) -> None:
     role = f"{case.name}_reader"
     case.db.server.admin(f"CREATE ROLE {role} LOGIN REPLICATION PASSWORD '{PASSWORD}'")
     case.url = case.url.replace("app:", f"{role}:")
@@ -44,7 +44,7 @@ def test_a_given_publication_needs_only_replication_and_select(case: Case) -> No
     assert case.db("SELECT count(*) FROM pg_publication") == [(2,)]
 
 
-def test_a_publication_of_all_tables_may_have_the_name_of_the_capture(case: Case) -> None:
+def test_all_tables_publication_may_share_the_captures_name(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int")
     case.db.server.admin(f"CREATE PUBLICATION {case.name} FOR ALL TABLES", database=case.name)
     case.refuses(f"pass publication='{case.name}'")
@@ -52,7 +52,7 @@ def test_a_publication_of_all_tables_may_have_the_name_of_the_capture(case: Case
     assert case.after("INSERT INTO t VALUES (1, 1)") + case.after("DELETE FROM t") == "rd-"
 
 
-def test_a_partitioned_table_is_captured_under_the_name_of_its_root(case: Case) -> None:
+def test_partitioned_table_is_captured_under_its_root_name(case: Case) -> None:
     case.db("CREATE TABLE t (id int PRIMARY KEY, v int) PARTITION BY RANGE (id)")
     case.db("CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (10)")
     if case.db.version < 15:
@@ -81,7 +81,9 @@ def test_a_partitioned_table_is_captured_under_the_name_of_its_root(case: Case) 
     assert case.rows == {21: {"v": 23, "tier": 7}}
 
 
-def test_child_tables_and_a_chosen_column_that_is_gone_are_named(small: Case, caplog: pytest.LogCaptureFixture) -> None:
+def test_capture_reports_child_tables_and_missing_selected_columns(
+    small: Case, caplog: pytest.LogCaptureFixture
+) -> None:
     assert small.after("CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (3)", {"t": ["id", "v"]}) == ""
     assert "omits the rows of child" in caplog.text
     small.db("ALTER TABLE t RENAME v TO w; UPDATE t SET w = 5")
@@ -89,7 +91,7 @@ def test_child_tables_and_a_chosen_column_that_is_gone_are_named(small: Case, ca
     assert small.new() == ""
 
 
-def test_a_file_whose_sink_stops_names_the_slot(
+def test_job_file_warns_about_the_slot_when_its_sink_fails(
     small: Case, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "jobs.py").write_text(
@@ -105,7 +107,7 @@ def test_a_file_whose_sink_stops_names_the_slot(
     assert "table missing of sink 'copy' does not exist" in printed
 
 
-def test_the_timeouts_for_applications_do_not_apply_to_a_job(case: Case) -> None:
+def test_job_overrides_database_level_timeouts(case: Case) -> None:
     timeouts = ["statement_timeout", "idle_session_timeout", *["transaction_timeout"] * (case.db.version >= 17)]
     for name in timeouts:
         case.db(f"ALTER DATABASE {case.name} SET {name} = '1min'")

@@ -41,17 +41,20 @@ TYPES = [
 ]
 
 
-def test_a_captured_table_has_the_types_of_the_database_in_sql(case: Case) -> None:
+def test_captured_table_keeps_its_postgres_types_in_sql(case: Case) -> None:
     case.db("CREATE DOMAIN flag AS bool; CREATE DOMAIN price AS numeric(9, 2)")
-    columns = ", ".join(f"c{at} {it[0]}" for at, it in enumerate(TYPES))
+    columns = ", ".join(f"c{index} {spec[0]}" for index, spec in enumerate(TYPES))
     case.db.table("t", f'{columns}, id int PRIMARY KEY, op text, "key" int, "a.b" int, "timestamp" timestamptz')
-    values = ", ".join(f"'{it[1]}'" for it in TYPES)
+    values = ", ".join(f"'{spec[1]}'" for spec in TYPES)
     case.after(f"INSERT INTO t VALUES ({values}, 1, 'own', 2, 3, '2026-03-01 05:00+05'); INSERT INTO t (id) VALUES (5)")
     case.after("INSERT INTO t (id, timestamp) VALUES (2, 'infinity'), (3, '0044-03-15 00:00+00 BC'), (4, NULL)")
     case.after("DELETE FROM t WHERE id = 5")
     found = case.cluster.sql(f"SELECT * EXCLUDE (timestamp) FROM {case.name}.t WHERE id IN (1, 4) ORDER BY id")
-    assert [str(it) for it in found.types][: len(TYPES)] == [it[2] for it in TYPES]
-    assert found.fetchall() == [(*(it[3] for it in TYPES), 1, "own", 2, 3), (*[None] * len(TYPES), 4, None, None, None)]
+    assert [str(column) for column in found.types][: len(TYPES)] == [column[2] for column in TYPES]
+    assert found.fetchall() == [
+        (*(spec[3] for spec in TYPES), 1, "own", 2, 3),
+        (*[None] * len(TYPES), 4, None, None, None),
+    ]
     times = case.cluster.sql(f"SELECT timestamp::text FROM {case.name}.public.t ORDER BY timestamp").fetchall()
     assert times == [("0044-03-15 (BC) 00:00:00+00",), ("2026-03-01 00:00:00+00",), ("infinity",), (None,)]
     case.after("UPDATE t SET c7 = 1 / 3.0 WHERE id = 4")
@@ -60,7 +63,7 @@ def test_a_captured_table_has_the_types_of_the_database_in_sql(case: Case) -> No
         case.cluster.sql(f"SELECT max(c7) FROM {case.name}.t").fetchall()
 
 
-def test_a_plain_numeric_needs_a_cast_for_a_product_and_a_scale_for_a_long_fraction(case: Case) -> None:
+def test_unscaled_numeric_needs_a_cast_or_scale_to_avoid_overflow(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, price numeric, rate numeric")
     case.after("INSERT INTO t VALUES (1, 200, 1.5)")
     with pytest.raises(duckdb.OutOfRangeException, match="Overflow"):
@@ -74,7 +77,7 @@ def test_a_plain_numeric_needs_a_cast_for_a_product_and_a_scale_for_a_long_fract
     assert case.cluster.sql(f"FROM {case.name}.t").fetchall() == [(1, 200, Decimal("0.333333"))]
 
 
-def test_sql_and_views_say_that_a_reset_capture_has_no_tables(small: Case) -> None:
+def test_sql_and_views_report_that_a_reset_capture_has_no_tables(small: Case) -> None:
     query = f"SELECT sum(v) AS total FROM {small.name}.t"
     reason = f"capture '{small.name}' has no tables until it runs"
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match=r"topic .* not found"):
@@ -89,7 +92,7 @@ def test_sql_and_views_say_that_a_reset_capture_has_no_tables(small: Case) -> No
         until("the view goes on", lambda: live.to_polars()["total"].item() == 7)
 
 
-def test_sql_names_a_table_that_is_being_read(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sql_fails_while_the_capture_is_rereading_the_table(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_tables, "PATIENCE", 0)
     with monkeypatch.context() as patch:
         patch.setattr(rowfile.RowFile, "take_part", None)
@@ -101,7 +104,7 @@ def test_sql_names_a_table_that_is_being_read(small: Case, monkeypatch: pytest.M
     assert small.cluster.sql(f"FROM {small.name}.T ORDER BY id").fetchall() == [(1, "1"), (2, "2")]
 
 
-def test_all_tables_of_a_query_are_those_of_one_state(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_reads_all_tables_at_the_same_checkpoint(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     small.db("CREATE SCHEMA sales")
     small.db.table("sales.u", "id int PRIMARY KEY, v int")
     tables = ["t", "sales.u"]
@@ -131,7 +134,7 @@ def test_a_view_of_a_captured_table_follows_its_changes_and_migrations(small: Ca
         assert small.cluster.sql(f"FROM views.{name}").fetchall() == small.db("SELECT sum(v) FROM t")
 
 
-def test_a_running_view_never_sees_half_a_transfer(small: Case) -> None:
+def test_running_view_never_sees_a_partial_transaction(small: Case) -> None:
     small.db.table("u", "id int PRIMARY KEY, v int")
     small.after("INSERT INTO u VALUES (1, 0)", ["t", "u"])
     sums = [f"(SELECT sum(v) FROM {small.name}.{table})" for table in "tu"]

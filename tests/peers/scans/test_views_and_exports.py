@@ -12,7 +12,7 @@ from support.topics import create, wake_groups
 from support.waiting import until
 
 
-def test_a_running_view_and_its_exports(kafka: Broker, tmp_path: Path) -> None:
+def test_running_view_and_its_exports_stay_current_on_kafka(kafka: Broker, tmp_path: Path) -> None:
     orders = create(kafka.bootstrap, "viewed-orders", 2)
     wake_groups(kafka.bootstrap)
     name = f"{orders}-revenue"

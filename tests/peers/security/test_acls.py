@@ -16,7 +16,7 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def test_kafkas_tool_creates_lists_and_deletes_entries(cluster: sl.Cluster, tools: Tools) -> None:
+def test_kafka_acls_tool_creates_lists_and_deletes_acls(cluster: sl.Cluster, tools: Tools) -> None:
     def acls(*args: str) -> Ran:
         return tools.java("acls", "--bootstrap-server", cluster.bootstrap_servers, *args)
 
@@ -37,7 +37,7 @@ def test_kafkas_tool_creates_lists_and_deletes_entries(cluster: sl.Cluster, tool
     assert {entry.resource_type for entry in cluster.admin().describe_acls(principal="User:alice")} == {"GROUP"}
 
 
-def test_kafkas_tool_sets_and_lists_quotas(cluster: sl.Cluster, tools: Tools) -> None:
+def test_kafka_configs_tool_sets_and_lists_quotas(cluster: sl.Cluster, tools: Tools) -> None:
     def configs(*args: str) -> Ran:
         return tools.java("configs", "--bootstrap-server", cluster.bootstrap_servers, *args)
 

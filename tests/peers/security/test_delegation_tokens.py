@@ -144,7 +144,7 @@ def test_our_client_manages_tokens(secure: Secure) -> None:
         plain.create_delegation_token()
 
 
-def test_the_metadata_has_kafkas_records(secure: Secure) -> None:
+def test_metadata_log_stores_tokens_in_kafka_format_without_secrets(secure: Secure) -> None:
     app = secure.admin(secure.config("app"))
     token = app.create_delegation_token(["User:other"])
     secure.until_applied(token.hmac, exists=True)

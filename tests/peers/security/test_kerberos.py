@@ -62,7 +62,7 @@ def test_records_are_written_and_read_with_a_keytab(broker: SecureBroker, realm:
             assert [message.value for message in consumer] == [b"hello"]
 
 
-def test_the_settings_of_each_client_log_in(
+def test_login_accepts_librdkafka_jaas_and_ticket_cache_settings(
     broker: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at, cache = broker.at("KERBEROS"), realm.kinit("alice", tmp_path / "tickets")
@@ -80,16 +80,18 @@ def test_the_settings_of_each_client_log_in(
     assert user(at) == "User:alice"
 
 
-def test_rules_name_the_user(broker: SecureBroker, realm: Realm) -> None:
+def test_principal_mapping_rules_determine_the_user(broker: SecureBroker, realm: Realm) -> None:
     assert user(broker.at("KERBEROS"), sasl_jaas_config=realm.jaas("etl/host")) == "User:ETL-JOB"
 
 
-def test_a_principal_without_a_user_is_refused(secure_strandline: SecureBroker, realm: Realm) -> None:
+def test_principal_without_a_matching_rule_is_rejected(secure_strandline: SecureBroker, realm: Realm) -> None:
     refused = refusal(secure_strandline.at("KERBEROS"), sasl_jaas_config=realm.jaas("stranger"))
     assert f"no rule of sasl.kerberos.principal.to.local.rules has a user for stranger@{NAME}" in refused
 
 
-def test_a_keytab_replaces_tickets_that_expire(secure_strandline: SecureBroker, realm: Realm, tmp_path: Path) -> None:
+def test_expired_tickets_are_renewed_from_the_keytab(
+    secure_strandline: SecureBroker, realm: Realm, tmp_path: Path
+) -> None:
     with sl.connect(secure_strandline.at("RENEWING"), **SASL, sasl_kerberos_keytab=realm.keytab("brief")) as client:
         admin = client.admin()
         admin.list_topics()
@@ -115,7 +117,7 @@ def test_a_keytab_replaces_tickets_that_expire(secure_strandline: SecureBroker, 
         ("useTicketCache=false", "useTicketCache=false and uses no keytab"),
     ],
 )
-def test_the_ticket_cache_does_not_replace_a_keytab(options: str, problem: str) -> None:
+def test_invalid_keytab_options_do_not_fall_back_to_ticket_cache(options: str, problem: str) -> None:
     with pytest.raises(sl.KafkaError, match=problem):
         sl.connect(f"localhost:{free_port()}", **SASL, sasl_jaas_config=f"Krb5LoginModule required {options};")
 
@@ -137,7 +139,7 @@ def test_a_ticket_for_a_rotated_key_is_replaced(realm: Realm, tmp_path: Path) ->
         assert "flights" in client.admin().list_topics()
 
 
-def test_keys_are_not_blamed_for_other_causes(
+def test_unrelated_login_errors_do_not_blame_the_keytab(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at, keytab = secure_strandline.at("KERBEROS"), tmp_path / "locked.keytab"
@@ -150,7 +152,7 @@ def test_keys_are_not_blamed_for_other_causes(
         assert client.admin().create_delegation_token().owner == "User:alice"
 
 
-def test_a_wrong_host_name_is_named(broker: SecureBroker, realm: Realm) -> None:
+def test_login_error_reports_a_wrong_host_name(broker: SecureBroker, realm: Realm) -> None:
     keytab, by_address = realm.keytab("alice"), broker.at("KERBEROS").replace("localhost", "127.0.0.1")
     refused = refusal(by_address, sasl_kerberos_keytab=keytab)
     assert "the KDC does not know the service kafka/127.0.0.1" in refused
@@ -162,7 +164,7 @@ def test_a_wrong_host_name_is_named(broker: SecureBroker, realm: Realm) -> None:
     assert broker.broker.name != "strandline" or "the ticket is for another service or host name" in refused
 
 
-def test_a_skewed_clock_is_named(
+def test_login_error_reports_clock_skew(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at, cache = secure_strandline.at("KERBEROS"), tmp_path / "tickets"
@@ -176,7 +178,7 @@ def test_a_skewed_clock_is_named(
     assert "the clocks of the client and the broker differ too much" in refusal(at)
 
 
-def test_missing_credentials_are_named(secure_strandline: SecureBroker, realm: Realm, tmp_path: Path) -> None:
+def test_login_error_reports_missing_credentials(secure_strandline: SecureBroker, realm: Realm, tmp_path: Path) -> None:
     at = secure_strandline.at("KERBEROS")
     assert "there is no Kerberos ticket" in refusal(at)
     refused = refusal(at, sasl_kerberos_keytab=realm.keytab("alice"), sasl_kerberos_principal="stranger")
@@ -188,7 +190,7 @@ def test_missing_credentials_are_named(secure_strandline: SecureBroker, realm: R
         sl.Cluster(listeners="SASL_PLAINTEXT://127.0.0.1:0", inter_broker_listener_name="SASL_PLAINTEXT")
 
 
-def test_a_kdc_that_is_down_is_named(
+def test_login_error_reports_an_unreachable_kdc(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = (realm.folder / "krb5.conf").read_text().splitlines()
@@ -206,7 +208,7 @@ def status(broker: SecureBroker, realm: Realm) -> subprocess.CompletedProcess[st
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_a_missing_library_is_named(
+def test_login_error_reports_a_missing_gssapi_library(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert status(secure_strandline, realm).returncode == 0
@@ -217,7 +219,9 @@ def test_a_missing_library_is_named(
     assert "install MIT Kerberos" in ran.stderr
 
 
-def test_javas_client_logs_in(secure_strandline: SecureBroker, realm: Realm, tools: Tools, tmp_path: Path) -> None:
+def test_java_client_logs_in_with_kerberos(
+    secure_strandline: SecureBroker, realm: Realm, tools: Tools, tmp_path: Path
+) -> None:
     files = []
     for principal in ("alice", "stranger"):
         config = {"bootstrap.servers": secure_strandline.at("KERBEROS"), "security.protocol": "SASL_PLAINTEXT"}
@@ -255,7 +259,7 @@ def test_nodes_log_in_to_each_other(realm: Realm) -> None:
     assert realm.tickets_issued("kafka/127.0.0.2") >= 2
 
 
-def test_a_principal_that_the_keytab_lacks_is_named_at_the_start(realm: Realm, tmp_path: Path) -> None:
+def test_startup_warns_when_principal_is_missing_from_keytab(realm: Realm, tmp_path: Path) -> None:
     jaas = realm.jaas("kafka/localhost").replace('principal="kafka/localhost', 'principal="kafka/other')
     settings = {
         "listeners": "SASL_PLAINTEXT://127.0.0.1:0",
@@ -307,7 +311,7 @@ sys.exit(3)
 
 
 @pytest.mark.long
-def test_a_login_that_waits_for_its_kdc_does_not_abort_the_exit(
+def test_process_exits_cleanly_while_a_login_waits_for_the_kdc(
     secure_strandline: SecureBroker, realm: Realm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command = [sys.executable, "-c", SLOW_EXIT, secure_strandline.at("KERBEROS"), str(realm.keytab("alice"))]

@@ -16,7 +16,7 @@ from support.waiting import until
 TOPIC, GROUP = "mirrored-orders", "mirrored-billing"
 
 
-def test_a_java_group_moves_without_a_skipped_or_repeated_record(
+def test_java_group_migrates_without_skipping_or_repeating_records(
     secure_kafka: SecureBroker, tools: Tools, tmp_path: Path
 ) -> None:
     def consume(address: str, count: int) -> list[str]:
@@ -59,7 +59,7 @@ def test_a_java_group_moves_without_a_skipped_or_repeated_record(
 
 
 @pytest.mark.long
-def test_the_way_back_of_the_guide_returns_a_promoted_topic(kafka: Broker, tmp_path: Path) -> None:
+def test_documented_rollback_copies_a_promoted_topic_back_to_kafka(kafka: Broker, tmp_path: Path) -> None:
     topic = "returning-orders"
     with sl.connect(kafka.bootstrap) as old, sl.Cluster() as new:
         old.create_topic(topic, 1)

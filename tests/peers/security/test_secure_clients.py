@@ -39,7 +39,7 @@ def test_librdkafka_logs_in(secure: sl.Cluster, mechanism: str) -> None:
     assert mechanism.encode() in values(secure, "librdkafka")
 
 
-def test_librdkafka_learns_that_its_password_is_wrong(secure: sl.Cluster) -> None:
+def test_librdkafka_reports_an_authentication_error_for_wrong_password(secure: sl.Cluster) -> None:
     errors: list[confluent_kafka.KafkaError] = []
     config = {**secure.client_config(style="librdkafka"), "sasl.password": "wrong", "error_cb": errors.append}
     client = confluent_kafka.Producer(config)
@@ -67,22 +67,22 @@ def test_kafka_python_logs_in(secure: sl.Cluster, mechanism: str) -> None:
     assert mechanism.encode() in values(secure, "kafka-python")
 
 
-def test_javas_tools_log_in_and_manage_users(secure: sl.Cluster, tools: Tools, tmp_path: Path) -> None:
+def test_java_tools_log_in_and_manage_scram_users(secure: sl.Cluster, tools: Tools, tmp_path: Path) -> None:
     def file(name: str, config: dict[str, str]) -> str:
         escaped = [f"{key}={value}".replace("\\", "\\\\").replace("\n", "\\n") for key, value in config.items()]
         (tmp_path / name).write_text("\n".join(escaped))
         return str(tmp_path / name)
 
     config = secure.client_config(style="java")
-    own = file("app.properties", config)
-    to = ("--bootstrap-server", secure.bootstrap_servers, "--command-config")
-    assert "java" in tools.java("topics", *to, own, "--list").ok().lines
+    app_config = file("app.properties", config)
+    server_args = ("--bootstrap-server", secure.bootstrap_servers, "--command-config")
+    assert "java" in tools.java("topics", *server_args, app_config, "--list").ok().lines
     user = ("--entity-type", "users", "--entity-name", "alice")
     secret = "SCRAM-SHA-256=[iterations=8192,password=alice-secret]"
-    tools.java("configs", *to, own, "--alter", "--add-config", secret, *user).ok()
+    tools.java("configs", *server_args, app_config, "--alter", "--add-config", secret, *user).ok()
     admin = confluent_kafka.admin.AdminClient(secure.client_config(style="librdkafka"))
     described = admin.describe_user_scram_credentials(["alice"])["alice"].result(60)
     assert [info.iterations for info in described.scram_credential_infos] == [8192]
     login = 'org.apache.kafka.common.security.scram.ScramLoginModule required username="alice" password="alice-secret";'
     alice = file("alice.properties", {**config, "sasl.mechanism": "SCRAM-SHA-256", "sasl.jaas.config": login})
-    assert "java" in tools.java("topics", *to, alice, "--list").ok().lines
+    assert "java" in tools.java("topics", *server_args, alice, "--list").ok().lines

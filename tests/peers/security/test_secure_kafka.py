@@ -43,7 +43,7 @@ def login(mechanism: str = "PLAIN", user: str = "app", password: str = "secret")
     return {"sasl_mechanism": mechanism, "sasl_username": user, "sasl_password": password}
 
 
-def test_certificates_are_read_in_every_format(kafka: SecureBroker) -> None:
+def test_trusted_certificates_load_from_every_format(kafka: SecureBroker) -> None:
     keys = kafka.keys
     pem = keys.pem("server")
     stores = [{"ssl_truststore_location": keys.trust("jks", "server", kind="JKS"), "ssl_truststore_password": STORE}]
@@ -53,13 +53,13 @@ def test_certificates_are_read_in_every_format(kafka: SecureBroker) -> None:
         passes(kafka, "SSL", security_protocol="SSL", **store)
 
 
-def test_a_client_certificate_is_sent_from_every_format(kafka: SecureBroker) -> None:
+def test_client_certificate_loads_from_every_format(kafka: SecureBroker) -> None:
     keys = kafka.keys
     tls = {"security_protocol": "SSL", "ssl_ca_location": keys.pem("server")}
     jks = keys.folder / "client.jks"
     run("keytool", "-importkeystore", "-srckeystore", keys.folder / "client.pkcs12", "-destkeystore", jks,
         "-srcstorepass", STORE, "-deststorepass", STORE, "-deststoretype", "JKS", "-noprompt")  # fmt: skip
-    own: list[dict[str, object]] = [
+    identities: list[dict[str, object]] = [
         {"ssl_keystore_location": keys.folder / "client.pkcs12", "ssl_keystore_password": STORE},
         {"ssl_keystore_location": jks, "ssl_keystore_password": STORE},
         {"ssl_certificate_location": keys.pem("client"), "ssl_key_location": keys.key("client")},
@@ -69,13 +69,13 @@ def test_a_client_certificate_is_sent_from_every_format(kafka: SecureBroker) -> 
             "ssl_key_password": "locked",
         },
     ]
-    for identity in own:
+    for identity in identities:
         passes(kafka, "MUTUAL", **tls, **identity)
     assert "requires a client certificate" in refused(kafka, "MUTUAL", **tls)
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
-def test_passwords_log_in(kafka: SecureBroker, mechanism: str) -> None:
+def test_password_login_succeeds_only_with_the_right_password(kafka: SecureBroker, mechanism: str) -> None:
     tls = {"ssl_ca_location": kafka.keys.pem("server")}
     passes(kafka, "SASL_SSL", security_protocol="SASL_SSL", **tls, **login(mechanism))
     plain = {"security_protocol": "sasl_plaintext"}
@@ -85,7 +85,7 @@ def test_passwords_log_in(kafka: SecureBroker, mechanism: str) -> None:
     assert "wrong" not in error
 
 
-def test_a_function_provides_tokens(kafka: SecureBroker) -> None:
+def test_oauth_token_provider_callback_supplies_tokens(kafka: SecureBroker) -> None:
     import base64
     import json
 
@@ -109,7 +109,7 @@ def test_a_function_provides_tokens(kafka: SecureBroker) -> None:
     assert "no network" in error
 
 
-def test_a_session_with_an_end_is_renewed_on_the_same_connection(kafka: SecureBroker) -> None:
+def test_expiring_session_reauthenticates_on_the_same_connection(kafka: SecureBroker) -> None:
     with sl.connect(kafka.at("SHORT"), security_protocol="SASL_PLAINTEXT", **login()) as client:
         client.create_topic("renewed")
         with client.producer(linger_ms=0, retries=0, enable_idempotence=False) as producer:
@@ -120,7 +120,7 @@ def test_a_session_with_an_end_is_renewed_on_the_same_connection(kafka: SecureBr
             until("two sessions are over", lambda: producer.send("renewed", "x").result(60) and time.monotonic() > end)
 
 
-def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
+def test_tls_and_sasl_errors_explain_the_misconfiguration(kafka: SecureBroker) -> None:
     trusted = {"ssl_ca_location": kafka.keys.pem("server")}
     cases = {
         "did not respond with TLS|may not use TLS": ("PLAINTEXT", {"security_protocol": "SSL", **trusted}),
@@ -146,7 +146,7 @@ def test_errors_say_what_is_wrong(kafka: SecureBroker) -> None:
     passes(kafka, "OTHERNAME", security_protocol="SSL", **other)
 
 
-def test_a_client_without_tls_learns_that_the_port_has_it(kafka: SecureBroker) -> None:
+def test_plaintext_client_on_a_tls_port_gets_an_error_about_tls(kafka: SecureBroker) -> None:
     admin = sl.Admin(kafka.at("SSL"))
     with pytest.raises(sl.KafkaError) as error:
         admin.list_topics()

@@ -27,9 +27,9 @@ def prepare(broker: SecureBroker) -> None:
     create(plain, "secret")
     wake_groups(plain)
     admin = AdminClient(at(plain))
-    own = ("User:boss", "*", AclOperation.ALL, AclPermissionType.ALLOW)
+    boss_access = ("User:boss", "*", AclOperation.ALL, AclPermissionType.ALLOW)
     kinds = (ResourceType.TOPIC, ResourceType.GROUP)
-    entries = [AclBinding(kind, "secret", ResourcePatternType.LITERAL, *own) for kind in kinds]
+    entries = [AclBinding(kind, "secret", ResourcePatternType.LITERAL, *boss_access) for kind in kinds]
     for future in admin.create_acls(entries).values():
         future.result(60)
     until_applied(plain)
@@ -45,7 +45,7 @@ def pair(secure_kafka: SecureBroker, secure_strandline: SecureBroker) -> list[Se
 
 
 @pytest.mark.parametrize("name", CLIENTS)
-def test_each_client_logs_in_and_is_refused(pair: list[SecureBroker], tools: Tools, name: str) -> None:
+def test_client_logins_succeed_and_fail_as_on_kafka(pair: list[SecureBroker], tools: Tools, name: str) -> None:
     kinds = [("SSL", None), *((kind, way) for kind in ("SASL_SSL", "SASL_PLAINTEXT") for way in MECHANISMS)]
 
     def right(broker: SecureBroker) -> dict[str, Login]:

@@ -49,7 +49,7 @@ def problems(cluster: sl.Cluster) -> set[str]:
 
 
 @pytest.mark.soak
-def test_records_survive_lost_machines_and_lost_answers(
+def test_records_survive_machine_loss_and_lost_store_responses(
     s3: Seaweed, proxy: StoreProxy, url: str, tmp_path: Path
 ) -> None:
     faults = itertools.cycle([Fault.RESPONSE_LOST, *[Fault.NONE] * 4, Fault.REFUSED, Fault.CUT, *[Fault.NONE] * 4])
@@ -59,9 +59,7 @@ def test_records_survive_lost_machines_and_lost_answers(
 
 
 @pytest.mark.soak
-def test_while_the_store_hangs_clients_wait_and_groups_keep_their_members(
-    s3: Seaweed, proxy: StoreProxy, url: str
-) -> None:
+def test_store_hang_blocks_clients_but_keeps_group_membership(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
     # The store hangs for longer than the sessions of the broker and of the member.
     short: dict[str, Any] = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 500}
     with sl.Cluster(url, object_store_options=keys(s3, proxy), **short) as cluster, ThreadPoolExecutor(3) as pool:
@@ -94,7 +92,7 @@ def test_while_the_store_hangs_clients_wait_and_groups_keep_their_members(
     assert sl.open_log(url, **s3.options()).topic("orders").record_count == 2
 
 
-def test_a_broker_ends_after_its_timeout_and_a_start_fails_soon(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
+def test_store_outage_times_out_shutdown_and_bad_keys_fail_startup(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
     cluster = sl.Cluster(url, object_store_options=keys(s3, proxy), bucket_timeout_ms=1000)
     cluster.producer().send("orders", "kept").result()
     proxy.fail(Fault.REFUSED)
@@ -108,7 +106,7 @@ def test_a_broker_ends_after_its_timeout_and_a_start_fails_soon(s3: Seaweed, pro
     assert sl.open_log(url, **s3.options()).topic("orders").record_count == 1
 
 
-def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
+def test_data_dir_uses_startup_credentials_instead_of_stored_ones(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
     with sl.Cluster(url, object_store_options=keys(s3, proxy)) as cluster:
         cluster.admin().alter_configs(all_brokers=True, set={"object.store.options": keys(s3, proxy)})
     proxy.expired.add(FIRST_KEY)
@@ -118,7 +116,7 @@ def test_the_data_dir_uses_the_keys_of_the_start_and_not_stored_ones(s3: Seaweed
 
 @pytest.mark.soak
 @pytest.mark.parametrize(("size", "max_uploads"), [(MIB, 1), (10_000, 2)])
-def test_a_slow_uplink_carries_a_table_without_repeating_a_request(
+def test_slow_uplink_uploads_a_table_without_repeating_requests(
     s3: Seaweed, proxy: StoreProxy, url: str, size: int, max_uploads: int
 ) -> None:
     # However the rounds fall, a record of 1 MiB goes straight into a chunk. Smaller ones may pass through the journal.
@@ -154,14 +152,14 @@ def bytes_in(folder: Path) -> int:
     return size
 
 
-def own_memory(pid: int | None) -> int:
+def anonymous_rss(pid: int | None) -> int:
     """Return the resident bytes of a process, without the pages of files."""
     status = Path(f"/proc/{pid}/status").read_text()
     return 1024 * int(status.partition("RssAnon:")[2].split()[0])
 
 
 @pytest.mark.long
-def test_a_gigabyte_is_compacted_beside_a_producer_and_scanned_with_a_small_cache(
+def test_compacting_and_scanning_a_gigabyte_bounds_memory_and_cache(
     s3: Seaweed, proxy: StoreProxy, url: str, tmp_path: Path
 ) -> None:
     cache = tmp_path / "cache"
@@ -176,7 +174,7 @@ def test_a_gigabyte_is_compacted_beside_a_producer_and_scanned_with_a_small_cach
         producer = cluster.producer()
 
         def check_bounds() -> None:
-            assert own_memory(cluster.brokers[0].pid) < 512 * MIB
+            assert anonymous_rss(cluster.brokers[0].pid) < 512 * MIB
             assert bytes_in(cache) < 256 * MIB
 
         for step in range(100):

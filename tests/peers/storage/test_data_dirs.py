@@ -30,12 +30,12 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
     found = {}
     for path in sorted(folder.rglob("*")):
         stat = path.lstat()
-        held = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
-        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, held)
+        digest = hashlib.sha256(path.read_bytes()).hexdigest() if path.is_file() else "folder"
+        found[str(path.relative_to(folder))] = (stat.st_size, stat.st_mtime_ns, digest)
     return found
 
 
-def furnish(kafka: Broker) -> list[str]:
+def populate_broker(kafka: Broker) -> list[str]:
     """Create topics with every codec, several segments and transactions, one without its first records, and a group."""
     topics = []
     for codec in CODECS:
@@ -114,7 +114,7 @@ def kept(folder: Path, tools: Tools) -> Kept:
     kafka = start_kafka(folder / "data-dirs", SMALL_INDEXES)
     killed = folder / "data-dirs" / "killed"
     try:
-        topics = furnish(kafka)
+        topics = populate_broker(kafka)
         with sl.connect(kafka.bootstrap) as client:
             given = {name: tables(client.topic(name)) for name in topics}
         before = answers(kafka.bootstrap, tools)
@@ -133,13 +133,13 @@ def kept(folder: Path, tools: Tools) -> Kept:
 
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
-def test_a_data_dir_of_kafka_is_read_like_its_broker(end: str, kept: Kept) -> None:
-    folder = kept.dirs[end]
-    assert len(list((folder / "dir-segments-0").glob("*.log"))) >= 3
-    before = listing(folder)
-    data = sl.open_log(folder)
+def test_open_log_on_kafka_data_dir_matches_the_live_broker(end: str, kept: Kept) -> None:
+    data_dir = kept.dirs[end]
+    assert len(list((data_dir / "dir-segments-0").glob("*.log"))) >= 3
+    before = listing(data_dir)
+    data = sl.open_log(data_dir)
     assert set(kept.tables) <= set(data.topics())
-    for name, given in kept.tables.items():
+    for name, expected in kept.tables.items():
         if (end, name) == ("killed", "dir-cut"):
             # The log start offset is checkpointed once a minute, so a killed broker may forget it.
             continue
@@ -147,14 +147,14 @@ def test_a_data_dir_of_kafka_is_read_like_its_broker(end: str, kept: Kept) -> No
         has_open_transaction = topic.scan().ranges != topic.scan(isolation_level="read_uncommitted").ranges
         assert bool(topic.notes) == has_open_transaction, name
         assert all("behind an open transaction" in note for note in topic.notes), name
-        assert tables(topic) == given, name
+        assert tables(topic) == expected, name
     assert "closed cleanly" in repr(data)
     assert ("not closed cleanly" in repr(data)) == (end == "killed")
-    assert listing(folder) == before
+    assert listing(data_dir) == before
 
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
-def test_our_broker_opens_a_data_dir_of_kafka(end: str, kept: Kept, tmp_path: Path, tools: Tools) -> None:
+def test_our_broker_opens_a_kafka_data_dir(end: str, kept: Kept, tmp_path: Path, tools: Tools) -> None:
     ours = start_strandline(tmp_path, SMALL_INDEXES, data_dir=shutil.copytree(kept.dirs[end], tmp_path / "copy"))
     try:
         after = answers(ours.bootstrap, tools)
@@ -168,12 +168,15 @@ def test_our_broker_opens_a_data_dir_of_kafka(end: str, kept: Kept, tmp_path: Pa
 
 
 @pytest.mark.peer
-def test_kafka_starts_again_on_a_data_dir_that_our_broker_has_served(tmp_path: Path) -> None:
+def test_kafka_restarts_on_a_data_dir_written_by_our_broker(tmp_path: Path) -> None:
     def add(broker: Broker, value: str) -> list[bytes | None]:
         try:
             with sl.connect(broker.bootstrap) as client, client.producer() as producer:
                 producer.send("orders", value).result()
-                return [one.value for one in client.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)]
+                return [
+                    message.value
+                    for message in client.consumer("orders", auto_offset_reset="earliest", stop_at_end=True)
+                ]
         finally:
             broker.stop()
 

@@ -33,7 +33,7 @@ def read(lake: Lake, s3: Seaweed) -> pl.DataFrame:
 
 
 @pytest.mark.parametrize("format", ["parquet", "delta"])
-def test_failing_requests_lose_and_double_nothing(
+def test_failed_store_requests_cause_no_loss_or_duplicates(
     cluster: sl.Cluster, s3: Seaweed, tmp_path: Path, format: str
 ) -> None:
     lake = Lake(cluster, f"s3://bucket/{tmp_path.name}", format)
@@ -57,7 +57,7 @@ def test_failing_requests_lose_and_double_nothing(
 
 
 @pytest.mark.parametrize("methods", [{"PUT"}, {"PUT", "GET", "HEAD"}], ids=["writes", "all"])
-def test_a_delta_export_outlasts_an_outage(
+def test_delta_export_survives_a_store_outage(
     cluster: sl.Cluster, s3: Seaweed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: set[str]
 ) -> None:
     # An outage must not depend on the few retries for unclassified errors, nor on those inside deltalake.
@@ -85,6 +85,6 @@ def test_a_large_file_is_uploaded_in_parts(cluster: sl.Cluster, s3: Seaweed, tmp
 
 
 @pytest.mark.parametrize("format", ["parquet", "delta"])
-def test_wrong_keys_stop_it_at_once(cluster: sl.Cluster, s3: Seaweed, format: str) -> None:
+def test_wrong_credentials_fail_the_export_immediately(cluster: sl.Cluster, s3: Seaweed, format: str) -> None:
     with pytest.raises(sl.JobError, match="cannot use s3://bucket/denied"):
         Lake(cluster, "s3://bucket/denied", format).run(storage_options=s3.options("wrong"))

@@ -10,7 +10,7 @@ from support.seaweed import Seaweed, as_config
 from support.store_proxy import store_proxy
 
 
-def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> None:
+def test_query_engines_and_external_catalog_match_a_scan(s3: Seaweed) -> None:
     readers = s3.reader_options()
     with (
         store_proxy(s3.catalog) as outside,
@@ -59,7 +59,7 @@ def test_engines_and_another_catalog_have_the_rows_of_a_scan(s3: Seaweed) -> Non
         ]
 
 
-def test_each_topic_has_its_own_rows_in_another_catalog(s3: Seaweed) -> None:
+def test_similar_topic_names_get_separate_external_catalog_tables(s3: Seaweed) -> None:
     with sl.Cluster(
         iceberg=True,
         clock="manual",

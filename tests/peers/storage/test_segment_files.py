@@ -91,17 +91,17 @@ def test_groups_are_kept_in_kafkas_record_format(broker: Broker, tools: Tools) -
     (log,) = [path for path in logs if b"file-groups" in path.read_bytes()]
     lines = dump(tools, log, options=("--offsets-decoder",))
     payloads = [line[line.index("key:") :] for line in lines if "file-groups" in line and "key:" in line]
-    return [log.parent.name, *map(timeless, payloads)]
+    return [log.parent.name, *map(mask_volatile_fields, payloads)]
 
 
-def timeless(line: str) -> str:
+def mask_volatile_fields(line: str) -> str:
     """Return a payload without times, member ids and topic ids."""
     line = re.sub(r'"topicId":"[^"]{22}"', '"topicId":"ID"', line)
     line = re.sub(r'("?\w*[tT]imestamp"?[:=])\d+', r"\1T", line)
     return re.sub(r"teller-[0-9a-f-]{36}", "teller-ID", line)
 
 
-def test_kafkas_tool_reads_a_snapshot_of_our_metadata(folder: Path, tools: Tools) -> None:
+def test_kafka_dump_tool_reads_our_metadata_snapshot(folder: Path, tools: Tools) -> None:
     """A snapshot is written when the last one is old. The test has its own broker with a short interval."""
     ours = start_strandline(folder / "snapshot", {"metadata.log.max.snapshot.interval.ms": "200"})
     try:

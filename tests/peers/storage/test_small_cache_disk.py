@@ -10,7 +10,7 @@ MIB = 1 << 20
 
 
 @apart
-def test_more_data_than_the_disk_holds_is_written_and_scanned(tmp_path: Path) -> None:
+def test_data_larger_than_the_cache_disk_is_written_and_scanned(tmp_path: Path) -> None:
     run("ip", "link", "set", "lo", "up")
     disk = Disk(tmp_path / "disk")
     url = (tmp_path / "store").as_uri()

@@ -97,7 +97,7 @@ def check_all_records(cluster: sl.Cluster, count: int) -> None:
     assert sorted(table(cluster)["number"].to_pylist()) == list(range(count))
 
 
-def test_a_load_loses_nothing_to_a_store_that_fails_in_each_way(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+def test_no_records_are_lost_under_every_kind_of_store_fault(cluster: sl.Cluster, proxy: StoreProxy) -> None:
     faults, choices = [Fault.SLOW, Fault.REFUSED, Fault.RESPONSE_LOST, Fault.CUT], random.Random(1)
     # The first segment is uploaded in parts, and the first attempt of each step of that fails.
     steps = {"uploads": Fault.RESPONSE_LOST, "partNumber=1": Fault.CUT, "partNumber=2": Fault.RESPONSE_LOST}
@@ -121,9 +121,7 @@ def test_a_load_loses_nothing_to_a_store_that_fails_in_each_way(cluster: sl.Clus
     check_all_records(cluster, 400)
 
 
-def test_new_keys_replace_expired_ones_while_the_broker_runs(
-    cluster: sl.Cluster, proxy: StoreProxy, s3: Seaweed
-) -> None:
+def test_expired_credentials_can_be_replaced_at_runtime(cluster: sl.Cluster, proxy: StoreProxy, s3: Seaweed) -> None:
     send(cluster, range(40))
     check_all_records(cluster, 40)
     proxy.expired.add(FIRST_KEY)
@@ -158,7 +156,7 @@ def test_new_keys_replace_expired_ones_while_the_broker_runs(
         ("iceberg.rest.catalog.options", "tokn=secret", "has no option tokn"),
     ],
 )
-def test_wrong_options_are_refused_without_their_secrets(
+def test_invalid_options_are_rejected_without_leaking_secrets(
     key: str, value: str, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
@@ -171,7 +169,7 @@ def test_wrong_options_are_refused_without_their_secrets(
             assert "secret" not in str(refused.value).replace("aws_secret_access_key", "")
 
 
-def test_a_queue_gets_new_records_while_the_store_holds_up_old_ones(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+def test_queue_delivers_local_records_while_remote_reads_hang(cluster: sl.Cluster, proxy: StoreProxy) -> None:
     # A table that lags would read the old records into the cache.
     cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
     send(cluster, range(40))
@@ -191,7 +189,7 @@ def test_a_queue_gets_new_records_while_the_store_holds_up_old_ones(cluster: sl.
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_a_broker_ends_while_a_table_waits_for_old_records(cluster: sl.Cluster, proxy: StoreProxy, end: str) -> None:
+def test_broker_stops_while_a_table_waits_for_remote_records(cluster: sl.Cluster, proxy: StoreProxy, end: str) -> None:
     cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
     send(cluster, range(40))
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
@@ -208,7 +206,7 @@ def test_a_broker_ends_while_a_table_waits_for_old_records(cluster: sl.Cluster, 
         ending.result()
 
 
-def test_no_reader_takes_the_empty_response_of_a_slow_store_for_the_end(cluster: sl.Cluster, proxy: StoreProxy) -> None:
+def test_readers_do_not_mistake_an_empty_remote_fetch_for_end_of_log(cluster: sl.Cluster, proxy: StoreProxy) -> None:
     cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
     cluster.admin().alter_configs(all_brokers=True, set={"remote.fetch.max.wait.ms": 1})
     send(cluster, range(40))

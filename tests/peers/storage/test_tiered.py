@@ -57,7 +57,7 @@ def local_start(cluster: sl.Cluster) -> int:
     return min(int(path.stem) for path in Path(cluster.data_dir).glob(f"**/{TOPIC}-0/*.log"))
 
 
-def test_librdkafka_reads_committed_records_and_by_time(cluster: sl.Cluster) -> None:
+def test_librdkafka_reads_tiered_records_by_offset_and_time(cluster: sl.Cluster) -> None:
     configs = {**at(cluster.bootstrap_servers), "group.id": "c", "enable.partition.eof": True}
     consumer = Consumer({**configs, "auto.offset.reset": "earliest"})
 
@@ -74,7 +74,7 @@ def test_librdkafka_reads_committed_records_and_by_time(cluster: sl.Cluster) -> 
     consumer.close()
 
 
-def test_javas_consumer_and_tools(cluster: sl.Cluster, tools: Tools) -> None:
+def test_java_consumer_and_tools_read_a_tiered_topic(cluster: sl.Cluster, tools: Tools) -> None:
     server = ("--bootstrap-server", cluster.bootstrap_servers)
     options = ("--topic", TOPIC, "--from-beginning", "--timeout-ms", "60000", "--isolation-level", "read_committed")
     form = ("--formatter-property", "print.key=true", "--formatter-property", "print.value=false")
@@ -97,7 +97,7 @@ def test_javas_consumer_and_tools(cluster: sl.Cluster, tools: Tools) -> None:
     assert "local.retention.bytes=1 " in described
 
 
-def test_an_old_client_reads_old_records(cluster: sl.Cluster, tools: Tools) -> None:
+def test_old_librdkafka_reads_tiered_records(cluster: sl.Cluster, tools: Tools) -> None:
     # Debian's kcat has librdkafka 2.0.
     done = tools.kcat("-C", "-b", cluster.bootstrap_servers, "-t", TOPIC, "-e", "-q", "-f", "%k\n").ok()
     assert [int(line) for line in done.lines] == [*range(500), *range(600, COUNT)]
@@ -118,7 +118,7 @@ print(memory("VmHWM:") - before, rows)
 
 
 @pytest.mark.long
-def test_readers_of_old_records_need_bounded_memory_and_disk(s3: Seaweed, tmp_path: Path) -> None:
+def test_reading_tiered_records_uses_bounded_memory_and_disk(s3: Seaweed, tmp_path: Path) -> None:
     url, count, cache = "s3://bucket/large", 600, 40 << 20
     settings = {
         "remote.log.storage.system.enable": "true",

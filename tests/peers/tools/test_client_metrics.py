@@ -15,8 +15,8 @@ TOPIC = "flights"
 def by_name(answer: tuple[int, list[str]], header: str = "") -> tuple[int, list[str]]:
     """Sort the subscriptions, which start with `header`: the tool lists them in the order of a hash map."""
     code, lines = answer
-    starts = [at for at, line in enumerate(lines) if line.startswith(header)]
-    blocks = [lines[at:end] for at, end in zip(starts, [*starts[1:], len(lines)], strict=True)]
+    starts = [index for index, line in enumerate(lines) if line.startswith(header)]
+    blocks = [lines[index:end] for index, end in zip(starts, [*starts[1:], len(lines)], strict=True)]
     return code, lines[: starts[0] if starts else None] + [line for block in sorted(blocks) for line in block]
 
 
@@ -55,7 +55,7 @@ def test_client_metrics_command(bootstrap: str, tools: Tools) -> Transcript:
     return found
 
 
-def test_clients_push_what_a_subscription_asks_for(tools: Tools) -> None:
+def test_clients_push_metrics_that_match_a_subscription(tools: Tools) -> None:
     with sl.Cluster() as cluster:
         where = ("--bootstrap-server", cluster.bootstrap_servers)
         tools.java(

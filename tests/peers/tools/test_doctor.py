@@ -15,7 +15,7 @@ from support.polling import settled
 from support.topics import at, create, fill, wake_groups
 
 
-def examined(bootstrap: str, *args: str) -> tuple[int, list[list[str]]]:
+def doctor_findings(bootstrap: str, *args: str) -> tuple[int, list[list[str]]]:
     """Return the exit code of the command, and its findings without addresses, times and ids."""
     command = [str(strandline_binary()), "doctor", bootstrap, "--json", *args]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -34,7 +34,7 @@ def plain(text: str) -> str:
 def test_topics(bootstrap: str) -> Transcript:
     topic, empty = create(bootstrap, "doctor-flights", 3), create(bootstrap, "doctor-empty", min_insync_replicas="2")
     fill(bootstrap, topic, 5)
-    found = {name: examined(bootstrap, "--topic", name) for name in (topic, empty, "doctor-flihgts", "no/name")}
+    found = {name: doctor_findings(bootstrap, "--topic", name) for name in (topic, empty, "doctor-flihgts", "no/name")}
     assert [code for code, _ in found.values()] == [0, 0, 1, 1], found
     assert found["doctor-flihgts"][1][0][1] == "topic-missing"
     return found
@@ -46,16 +46,16 @@ def test_groups(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "doctor-groups", 2)
     fill(bootstrap, topic, 5)
     consumer = Consumer({**at(bootstrap), "group.id": "doctor-readers", "auto.offset.reset": "earliest"})
-    found: dict[str, Any] = {"missing": examined(bootstrap, "--group", "doctor-raeders")}
+    found: dict[str, Any] = {"missing": doctor_findings(bootstrap, "--group", "doctor-raeders")}
     for name, offset in (("behind", 2), ("beyond", 500), ("done", 5)):
         consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
-        found[name] = examined(bootstrap, "--group", "doctor-readers")
+        found[name] = doctor_findings(bootstrap, "--group", "doctor-readers")
     consumer.subscribe([topic])
     while not consumer.assignment():
         consumer.poll(0.1)
-    found["reading"] = examined(bootstrap, "--group", "doctor-readers", "--topic", topic)
+    found["reading"] = doctor_findings(bootstrap, "--group", "doctor-readers", "--topic", topic)
     other = create(bootstrap, "doctor-other")
-    found["other topic"] = examined(bootstrap, "--group", "doctor-readers", "--topic", other)
+    found["other topic"] = doctor_findings(bootstrap, "--group", "doctor-readers", "--topic", other)
     consumer.close()
     assert [code for code, _ in found.values()] == [1, 1, 1, 0, 0, 1], found
     return found
@@ -71,7 +71,7 @@ def test_an_open_transaction(bootstrap: str) -> Transcript:
     assert producer.flush(60) == 0
     found = settled(
         "the transaction is found",
-        lambda: examined(bootstrap, "--topic", topic),
+        lambda: doctor_findings(bootstrap, "--topic", topic),
         lambda found: "open-transaction" in {row[1] for row in found[1]},
     )
     producer.abort_transaction(60)
@@ -79,12 +79,12 @@ def test_an_open_transaction(bootstrap: str) -> Transcript:
 
 
 @pytest.mark.peer
-def test_an_advertised_address_that_this_host_cannot_reach(tmp_path: Path) -> None:
+def test_doctor_reports_an_unreachable_advertised_address(tmp_path: Path) -> None:
     """`tests/rust/doctor.rs` has the same test with our broker."""
     nowhere = f"127.0.0.1:{free_port()}"
     broker = start_kafka(tmp_path, {"advertised.listeners": f"PLAINTEXT://{nowhere}"})
     try:
-        code, found = examined(broker.bootstrap, "--group", "readers")
+        code, found = doctor_findings(broker.bootstrap, "--group", "readers")
     finally:
         broker.stop()
     assert code == 1
