@@ -1,6 +1,6 @@
-"""The peers of these tests and our broker, each started once for each worker.
+"""Fixtures for our broker and the third-party peers, each started once per pytest worker.
 
-A test that uses a fixture in `PEERS` gets the marker `peer`. If a peer is not installed, its tests are skipped with the
+Tests that use a fixture in `PEERS` get the `peer` marker. If a peer is not installed, its tests are skipped with the
 reason, or fail if `CI=true`.
 """
 
@@ -19,7 +19,7 @@ from support.secure import Keys, SecureBroker, make_keys, start_secure
 from support.three import KafkaCluster
 from support.tools import Tools
 
-# The clients' logs about connections would hide the output of the scenarios.
+# Silence the clients' connection logs, which would drown out the scenarios' output.
 for _client in ("kafka", "aiokafka"):
     logging.getLogger(_client).setLevel(logging.CRITICAL)
 
@@ -29,14 +29,14 @@ PEERS = {"tools", "kafka", "three", "keys", "any_realm", "s3", "franz_go", "post
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark a test as `peer` if it uses the fixture of a peer, directly or through other fixtures."""
+    """Mark a test as `peer` if it uses a peer fixture, directly or through other fixtures."""
     if PEERS.intersection(getattr(item, "fixturenames", ())):
         item.add_marker(pytest.mark.peer)
 
 
 @pytest.fixture(scope="session")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The folder for the data and logs of the brokers."""
+    """The directory for the brokers' data and logs."""
     return tmp_path_factory.mktemp("peers")
 
 
@@ -72,7 +72,7 @@ def three(folder: Path) -> Iterator[KafkaCluster]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
-    """Stop the three brokers after their last test, because even idle they take a sixth of a core."""
+    """Stop the three-broker cluster after its last test, because even when idle it uses a sixth of a core."""
     cluster = (getattr(item, "funcargs", None) or {}).get("three")
     try:
         return (yield)
@@ -100,7 +100,7 @@ def postgres() -> Iterator[Postgres]:
 
 @pytest.fixture(scope="session")
 def franz_go() -> Path:
-    """The member of a group that is built with franz-go."""
+    """The path of the franz-go group member binary."""
     program = ROOT / ".peers" / "franz-go"
     if not program.exists():
         raise Missing("no franz-go here: `make test-peers` builds it with Go 1.26 or later")
@@ -109,13 +109,13 @@ def franz_go() -> Path:
 
 @pytest.fixture(scope="session")
 def keys(folder: Path) -> Keys:
-    """The keys of the brokers with TLS and authentication."""
+    """The keys and certificates for the brokers that use TLS and authentication."""
     return make_keys(folder / "keys")
 
 
 @pytest.fixture(scope="session")
 def any_realm(folder: Path) -> Iterator[Realm | None]:
-    """A running Kerberos realm; `None` if its programs are not installed."""
+    """A running Kerberos realm, or `None` if Kerberos is not installed."""
     try:
         realm = start_realm(folder / "realm")
     except Missing:
@@ -135,7 +135,7 @@ def secure_kafka(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[
 
 @pytest.fixture(scope="session")
 def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iterator[SecureBroker]:
-    """Our broker with the same configuration."""
+    """Our broker, with the same TLS and authentication settings as `secure_kafka`."""
     broker = start_secure(folder / "secure-strandline", keys, is_kafka=False, realm=any_realm)
     yield broker
     broker.broker.stop()
@@ -143,7 +143,7 @@ def secure_strandline(folder: Path, keys: Keys, any_realm: Realm | None) -> Iter
 
 @pytest.fixture(scope="session")
 def strandline(folder: Path) -> Iterator[Broker]:
-    """A running broker of ours."""
+    """A running Strandline broker."""
     yield from _serve(start_strandline, folder / "strandline")
 
 

@@ -1,4 +1,4 @@
-"""The stored transcripts of Apache Kafka, and the comparison with them."""
+"""Tests of the stored Apache Kafka transcripts and of the code that compares results with them."""
 
 import json
 import re
@@ -8,7 +8,7 @@ import pytest
 
 from support.compare import TRANSCRIPTS, WRITE, check, transcript_path
 
-# What differs between runs or machines. The records of the scenarios have timestamps of the year 2020.
+# Patterns for values that differ between runs or machines. Scenario records use fixed timestamps from 2020.
 VOLATILE = {
     "a port": r"(127\.0\.0\.1|localhost):\d",
     "an absolute path": r"/(tmp|var|home|Users|root)/|pytest-",

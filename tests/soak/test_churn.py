@@ -1,6 +1,7 @@
-"""Topics, groups, producers and transactional ids come and go: the memory and the open files of the brokers level off.
+"""Broker memory and open files must level off under churn of topics, groups, producers and transactional ids.
 
-`STRANDLINE_CHURN_MINUTES` (30) sets the number of rounds: those that fit into this time on a fast machine.
+`STRANDLINE_CHURN_MINUTES` (default 30) sets the test's duration on a fast machine. A slower machine runs the same
+number of rounds, and takes longer.
 """
 
 import os
@@ -14,11 +15,11 @@ import pytest
 import strandline as sl
 
 SECONDS = 60 * float(os.environ.get("STRANDLINE_CHURN_MINUTES", "30"))
-# The most rounds in a second, so that the growth for each round is comparable between machines.
+# Maximum rounds per second, so that the growth per round is comparable between machines.
 RATE = 2
-# How much a broker may grow for each round in the last third.
+# Allowed broker memory growth per round during the last third of the test.
 BYTES_PER_ROUND = 256
-# What is left behind expires within seconds.
+# Make leftover state expire within seconds.
 SETTINGS = {
     "producer.id.expiration.ms": 10_000,
     "transactional.id.expiration.ms": 10_000,
@@ -37,7 +38,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(4 * SECONDS + 300)]
 
 
 def usage(pid: int) -> tuple[int, int]:
-    """Return the memory of a process without mapped files, in bytes, and how many files it has open."""
+    """Return a process's anonymous resident memory in bytes, and its number of open files."""
     status = dict(line.split(":") for line in Path(f"/proc/{pid}/status").read_text().splitlines())
     return int(status["RssAnon"].split()[0]) * 1024, len(list(Path(f"/proc/{pid}/fd").iterdir()))
 
@@ -56,7 +57,7 @@ def one_round(cluster: sl.Cluster, name: str) -> None:
 
 
 def test_memory_and_open_files_level_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # glibc has an arena for each thread, and each grows to its own peak for twenty minutes, which looks like a leak.
+    # Use one malloc arena: glibc's per-thread arenas each grow for twenty minutes, which looks like a leak.
     monkeypatch.setenv("MALLOC_ARENA_MAX", "1")
     with sl.Cluster(tmp_path, brokers=3, isolation="process", config=SETTINGS) as cluster:
         cluster.create_topic("lasting", replication_factor=3, retention_ms=30_000)

@@ -15,7 +15,7 @@ import strandline as sl
 from support.waiting import until
 
 TOPIC = "meters"
-#: The configuration that the manual's sizing advice names.
+#: The configuration recommended by the manual's sizing advice.
 CONFIG = {"queued.max.request.bytes": 128 << 20, "min.insync.replicas": 2}
 MAX_ANONYMOUS_MIB = 512
 #: One consumer group for each rebalance protocol.
@@ -41,7 +41,7 @@ class Workload:
         self.stop_reading = threading.Event()
 
     def write(self) -> None:
-        """In each round, send one record to each partition, and as many again with a Zipf distribution."""
+        """In each round, send one record per partition, plus the same number again in a Zipf distribution."""
         generator = random.Random(1)
         partitions = range(self.partitions)
         weights = [1 / (partition + 1) for partition in partitions]
@@ -74,7 +74,7 @@ def anonymous_mib(pid: int) -> float:
 @pytest.mark.parametrize(
     ("partitions", "seconds", "file_limit"),
     [
-        # Half of the file limit is fewer files than there are partitions.
+        # Half of this file limit is less than the partition count.
         pytest.param(200, 0, 256, id="short"),
         pytest.param(5_000, 600, None, id="full", marks=[pytest.mark.long, pytest.mark.alone]),
     ],
@@ -87,7 +87,7 @@ def test_every_acknowledged_record_is_read_once(
     tasks = []
 
     def run_phase() -> None:
-        """Run a sixth of the test, and at least one round."""
+        """Run the workload for a sixth of the test's duration, and for at least one round."""
         end = time.monotonic() + seconds / 6
         acknowledged_before = workload.acknowledged
         pids = [broker.pid for broker in cluster.brokers if broker.pid is not None]

@@ -1,7 +1,7 @@
 """A rolling upgrade from the last release under load, with groups, queues and transactions.
 
-`STRANDLINE_RELEASED_BIN` is the program of that release, which `make test-peers` and `make soak` build. In `make soak`
-the first node also goes back once, and each mix of releases loses its controller.
+`STRANDLINE_RELEASED_BIN` is the path of that release's binary, which `make test-peers` and `make soak` build. `make
+soak` also downgrades the first node once, and kills the active controller after every step.
 """
 
 import random
@@ -22,7 +22,7 @@ from support.waiting import until
 
 pytestmark = [pytest.mark.peer, pytest.mark.soak]
 
-# Each step is a node, whether it runs the new release afterwards, and whether the active controller is killed then.
+# Each step is (node, whether it restarts on the new release, whether the active controller is then killed).
 SHORT = [(0, True, False), (1, True, True), (2, True, False)]
 LONG = [(0, True, True), (0, False, True), (0, True, True), (1, True, True), (2, True, True)]
 
@@ -33,7 +33,7 @@ class Released(Ours):
     is_upgraded = False
 
     def program(self) -> str:
-        """Return the program that it runs next."""
+        """Return the binary to use for the node's next start."""
         return super().program() if self.is_upgraded else str(released_binary())
 
     def listeners(self, votes: bool) -> list[str]:
@@ -43,7 +43,7 @@ class Released(Ours):
 
 @contextmanager
 def working(nodes: Nodes) -> Iterator[tuple[set[tuple[int, int]], set[tuple[int, int]]]]:
-    """Run a worker of a queue and a member of a KIP-848 group. Yield the partitions and offsets that each has seen."""
+    """Run a queue worker and a KIP-848 group member, and yield the (partition, offset) pairs that each has seen."""
     client, stopping = sl.connect(nodes.bootstrap), threading.Event()
     jobs: set[tuple[int, int]] = set()
     messages: set[tuple[int, int]] = set()
@@ -116,7 +116,7 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
         for step, number in enumerate(order):
             node = nodes.all[number]
             node.stop()
-            # This waits for a failover, if the node was the active controller.
+            # If the stopped node was the active controller, this call waits for the failover.
             client.create_topic(f"stopped-{step}", 1, 1)
             node.is_upgraded = not node.is_upgraded
             nodes.start(node)

@@ -1,4 +1,4 @@
-"""What the tests and the benchmarks share: brokers, peers, traffic, waits and the comparison of transcripts."""
+"""Helpers shared by tests and benchmarks: brokers, peers, traffic, waiting and transcript comparison."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Follows the advice in a job's error message literally."""
+"""Helpers that apply the fix suggested in a job's error message, verbatim."""
 
 import re
 from typing import Any
@@ -9,14 +9,14 @@ import strandline as sl
 
 
 def failure(job: Any, pattern: str) -> str:
-    """Run a job that must fail, and return its message."""
+    """Run a job that must fail, and return the error message."""
     with pytest.raises(sl.JobError, match=pattern) as raised:
         job.run(until="latest")
     return str(raised.value)
 
 
 def follow_reset(job: Any, message: str, argument: str) -> None:
-    """Make the recommended `reset` call whose first argument has this name, and run the job."""
+    """Make the suggested `reset(argument=...)` call, or `reset()` if `argument` is empty, then run the job."""
     call = re.search(rf"reset\({argument}=[^)]*\)" if argument else r"reset\(\)", message)
     assert call is not None, message
     eval(f"job.{call[0]}", {"job": job})
@@ -24,7 +24,7 @@ def follow_reset(job: Any, message: str, argument: str) -> None:
 
 
 def options_in(message: str, name: str) -> dict[str, Any]:
-    """Return the recommended keyword argument with this name, whose value is a string or a list."""
+    """Extract the suggested `name=...` keyword argument, whose value must be a string or a list."""
     option = re.search(rf'\b{name}=("[^"]*"|\[[^]]*\])', message)
     assert option is not None, message
     return {name: eval(option[1], {"sl": sl})}

@@ -1,4 +1,4 @@
-"""Runs a test in its own namespaces: each broker has a network that can be cut, and disks that can be filled.
+"""Runs a test in its own Linux namespaces, so that it can cut each broker's network and fill its disks.
 
 The test runs in a second pytest behind `unshare`, as root or in a user namespace:
 
@@ -6,9 +6,9 @@ The test runs in a second pytest behind `unshare`, as root or in a user namespac
       +-- veth -- network `b0`             10.77.0.1, broker 0
       +-- veth -- network `b1`             10.77.0.2, broker 1 ...
 
-Its mounts, networks and processes end with it in every case. A cut has one direction: the sender has a wrong MAC
-address for the receiver, so its packets are lost without an error, as in a failing switch. This needs only iproute2
-and util-linux.
+The mounts, networks and processes are always cleaned up when that pytest exits. A cut is one-way: the sender gets a
+wrong MAC address for the receiver, so its packets are dropped silently, as by a failing switch. Only iproute2 and
+util-linux are required.
 """
 
 import functools
@@ -31,7 +31,7 @@ from .peers import NOT_PERMITTED
 INSIDE = "STRANDLINE_APART"
 UNSHARE = ["unshare", "--net", "--mount", "--propagation=private", "--pid", "--fork", "--kill-child", "--mount-proc"]
 AS_ROOT = ["--user", "--map-root-user"]
-# A MAC address that no network card has.
+# A MAC address that belongs to no interface.
 UNUSED_MAC = "02:00:00:00:00:99"
 
 
@@ -43,7 +43,7 @@ def run(*command: str) -> None:
 
 @functools.cache
 def way_in() -> list[str]:
-    """Return the command that enters such namespaces, or raise `Missing`."""
+    """Return an `unshare` command that can create the namespaces on this machine, or raise `Missing`."""
     reasons = [f"there is no {name}" for name in ("ip", "unshare", "nsenter") if shutil.which(name) is None]
     for unshare in [] if reasons else [UNSHARE, [*UNSHARE, *AS_ROOT]]:
         probe = "ip link add strand type bridge && ip link add v0 type veth peer name v1 && mount -t tmpfs none /run"
@@ -72,7 +72,7 @@ def apart(test: Callable[..., None]) -> Callable[..., None]:
             "-s",
             "-p",
             "no:cacheprovider",
-            # The timeout of the outer test ends this one too.
+            # The outer test's timeout also covers the inner one.
             "--timeout=0",
             f"--basetemp={tmp_path / 'in'}",
         ]
@@ -94,7 +94,7 @@ def apart(test: Callable[..., None]) -> Callable[..., None]:
 
 
 class Network:
-    """A network for each broker, and one that connects them and the test."""
+    """One network namespace per broker, joined to each other and to the test by a bridge."""
 
     def __init__(self, count: int) -> None:
         """Create the networks, visible only to this test."""
@@ -107,7 +107,7 @@ class Network:
 
     @staticmethod
     def add(number: int) -> Place:
-        """Create the network with this number, which the link `v{number}` connects to the others."""
+        """Create the network namespace `b{number}`, attached to the bridge by the veth link `v{number}`."""
         name, host = f"b{number}", f"10.77.0.{number + 1}"
         run("ip", "netns", "add", name)
         run("ip", "link", "add", f"v{number}", "type", "veth", "peer", "name", "eth0", "netns", name)
@@ -123,7 +123,7 @@ class Network:
 
     @contextmanager
     def cut(self, links: Sequence[tuple[int, int]]) -> Iterator[None]:
-        """Drop everything that the first broker of each pair sends to the second, for the duration of a block."""
+        """Drop all packets on each (sender, receiver) link for the duration of the block."""
         for sender, receiver in links:
             self._neighbour("replace", sender, receiver)
         try:
@@ -134,7 +134,7 @@ class Network:
 
     @contextmanager
     def unplugged(self, number: int) -> Iterator[None]:
-        """Disconnect a broker from all others and from clients, for the duration of a block."""
+        """Disconnect a broker from the other brokers and from clients for the duration of the block."""
         run("ip", "link", "set", f"v{number}", "down")
         try:
             yield
@@ -146,15 +146,15 @@ class Disk:
     """A disk that can be filled, visible only to this test."""
 
     def __init__(self, at: Path) -> None:
-        """Mount the disk, with free space."""
+        """Mount an empty 4 GiB tmpfs at the given path."""
         self.at = at
         at.mkdir(parents=True)
         run("mount", "-t", "tmpfs", "-o", "size=4g", "none", str(at))
 
     @contextmanager
     def full(self, left: int) -> Iterator[None]:
-        """Leave only this number of free bytes, for the duration of a block."""
-        # More may be written at the same time than should be left free.
+        """Shrink the disk so that only `left` bytes are free, for the duration of the block."""
+        # Retry, because concurrent writes may use more than `left` bytes between measuring and remounting.
         assert any(self._limit(left) for _ in range(100)), f"{self.at} is written to all the time"
         try:
             yield
@@ -166,6 +166,6 @@ class Disk:
         used = (state.f_blocks - state.f_bfree) * state.f_frsize
         command = ["mount", "-o", f"remount,size={used + left}", str(self.at)]
         ran = subprocess.run(command, capture_output=True, text=True, check=False)
-        # The system refuses a limit below the current use.
+        # The kernel rejects a size below the current usage.
         assert ran.returncode == 0 or "bad option" in ran.stderr, ran.stderr
         return ran.returncode == 0

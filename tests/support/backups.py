@@ -1,4 +1,4 @@
-"""What the tests of backups share: clusters with one object store, and the command line."""
+"""Helpers for the backup tests: clusters that share an object store, and the CLI."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pyiceberg.catalog import load_catalog
 import strandline as sl
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
-#: Records leave the brokers after a minute, so small ones fill the store.
+#: Local retention is one minute, so even a few small records end up only in the object store.
 TIERED = {"remote.storage.enable": True, "local.retention.ms": 60_000, "retention.ms": -1}
 
 
@@ -29,20 +29,20 @@ def settings(store: Path) -> dict[str, Any]:
 
 
 def run(*arguments: object, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run a command, which must succeed if `check` is set."""
+    """Run a `strandline` command, and assert that it succeeds if `check` is set."""
     done = subprocess.run([BINARY, *map(str, arguments)], capture_output=True, text=True, check=False)
     assert not check or done.returncode == 0, done.stderr
     return done
 
 
 def tier(cluster: sl.Cluster) -> None:
-    """Let the time pass in which all records are copied to the store, and leave the brokers."""
+    """Advance the clock until all records are uploaded to the store and deleted from the brokers."""
     for _ in range(4):
         cluster.clock.advance("6m")
 
 
 def work(cluster: sl.Cluster, topic: str, count: int) -> list[tuple[int, bytes | None]]:
-    """Let the share group `workers` accept its waiting jobs, which must be so many. Return their offsets and values."""
+    """Accept exactly `count` pending jobs in the share group `workers`, and return their offsets and values."""
     done = []
     with cluster.queue(topic, group_id="workers") as queue:
         for _ in range(count):
@@ -60,7 +60,7 @@ def cluster_id(cluster: sl.Cluster) -> str:
 
 
 def iso(timestamp: int) -> str:
-    """Return a timestamp as an argument of `--as-of`."""
+    """Format a timestamp in milliseconds as an `--as-of` argument."""
     moment = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=timestamp)
     return moment.isoformat(timespec="milliseconds")
 
@@ -72,5 +72,5 @@ def table(cluster: sl.Cluster, name: str) -> Any:
 
 
 def segments(store: Path) -> set[Path]:
-    """Return the objects of remote segments."""
+    """Return the paths of the remote segment objects in the store."""
     return {path for path in store.glob("*/*/*/0*") if path.is_file()}

@@ -1,4 +1,4 @@
-"""The brokers that a scenario runs against: Apache Kafka and ours, each in its own process with its own data dir."""
+"""Starts the brokers that scenarios run against, Apache Kafka and ours, each with its own process and data."""
 
 import collections
 import contextlib
@@ -20,22 +20,22 @@ from . import ROOT
 JAVA = ROOT / "tests" / "peers" / "java"
 JARS = ROOT / ".peers" / "lib"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-# The parsed classes of the jars (`classes.py`). Without this file programs start all the same, but take twice as long.
+# Class data sharing archive for the jars, written by `classes.py`. It is optional, but halves JVM startup time.
 CLASSES = TARGET / "peers.jsa"
 
-# The settings of both brokers besides the defaults. Scenarios must not depend on other settings.
+# Non-default settings shared by both brokers. Scenarios must not depend on any others.
 SETTINGS = {
     "group.initial.rebalance.delay.ms": "0",
-    # Many scenarios write records of the year 2020, which must not be deleted during the test.
+    # Many scenarios write records with timestamps in 2020, which retention must not delete during the test.
     "log.retention.check.interval.ms": "3600000",
     # Shortens the tests that wait for the log cleaner.
     "log.cleaner.backoff.ms": "200",
-    # Groups may notice soon that a member has died.
+    # Allow short timeouts, so that groups detect a dead member quickly.
     "group.consumer.min.session.timeout.ms": "1000",
     "group.consumer.min.heartbeat.interval.ms": "100",
-    # A partition moves with the next heartbeats of its members.
+    # Frequent heartbeats speed up rebalances, because partitions move when members send heartbeats.
     "group.consumer.heartbeat.interval.ms": "300",
-    # The first records of a share group, and the tasks of a streams group, come with the second heartbeat.
+    # Share group members get their first records, and streams group members their tasks, after the second heartbeat.
     "group.share.min.heartbeat.interval.ms": "100",
     "group.share.heartbeat.interval.ms": "200",
     "group.streams.min.heartbeat.interval.ms": "100",
@@ -44,7 +44,7 @@ SETTINGS = {
     "group.streams.min.session.timeout.ms": "1000",
 }
 
-# The settings of a single broker that stops quickly.
+# Settings for a single-node Apache Kafka cluster.
 KAFKA_SETTINGS = {
     "process.roles": "broker,controller",
     "node.id": "1",
@@ -55,14 +55,14 @@ KAFKA_SETTINGS = {
     "transaction.state.log.min.isr": "1",
     "share.coordinator.state.topic.replication.factor": "1",
     "share.coordinator.state.topic.min.isr": "1",
-    # The first retention check is half a minute after the start, whatever the interval is.
+    # By default, the first retention check runs 30 s after startup, regardless of the check interval.
     "log.initial.task.delay.ms": "3600000",
 }
 
 
 # The JVM options of Kafka's own start script.
 SERVER_JVM = ["-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35"]
-# The JVM options for a short run: little memory and little compilation.
+# JVM options for short-lived processes: low memory overhead and minimal JIT compilation.
 SHORT_JVM = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 
 
@@ -77,12 +77,12 @@ def java_command(
     log: Path | None = None,
     extra_path: Path | None = None,
 ) -> list[str]:
-    """Return the command that runs the class `main` with the jars."""
+    """Return the command that runs the Java class `main` with Kafka's jars on the class path."""
     if shutil.which("java") is None:
         raise Missing("no java here: install a JDK of version 17 or later")
     if not (JARS / ".complete").exists():
         raise Missing("no jars of Apache Kafka here: `make test-peers` fetches them with Maven")
-    # The archive is only used if the class path begins with its jars.
+    # The JVM uses the class archive only if the class path starts with the archived jars.
     path = f"{JARS}/*" if extra_path is None else f"{JARS}/*{os.pathsep}{extra_path}"
     archive = [f"-XX:SharedArchiveFile={CLASSES}", "-Xlog:disable"] if CLASSES.exists() else []
     command = ["java", *jvm, *archive, f"-Dlog4j2.configurationFile={JAVA / 'log4j2.properties'}"]
@@ -91,14 +91,15 @@ def java_command(
     return [*command, "-cp", path, main]
 
 
-# Ports below 32768, which the system assigns only on request. The first one depends on the process id, so that parallel
-# runs of the tests use different ports. Rust's tests run at the same time, and use the ports from 24000 on.
+# Ports below the ephemeral range, so the kernel never assigns them automatically. The starting port depends on the
+# process id, so that parallel test runs use different ports. Ports from 24000 up belong to the Rust tests, which run
+# concurrently.
 _PORTS = itertools.cycle(range(10_000, 24_000))
 collections.deque(itertools.islice(_PORTS, os.getpid() % 70 * 200), maxlen=0)
 
 
 def free_port() -> int:
-    """Return a free loopback port that stays free until it is used. Each is returned once."""
+    """Return the next unused loopback port, from a range that the kernel does not assign automatically."""
     while True:
         port = next(_PORTS)
         with socket.socket() as listener, contextlib.suppress(OSError):
@@ -137,11 +138,11 @@ class Broker:
 
     @property
     def port(self) -> int:
-        """The port that it listens on."""
+        """The broker's client port."""
         return int(self.bootstrap.rpartition(":")[2])
 
     def stop(self, seconds: float = 60) -> int:
-        """Stop it with SIGTERM, and return its exit code."""
+        """Stop the broker with SIGTERM, and return its exit code."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
         try:
@@ -152,7 +153,7 @@ class Broker:
             raise RuntimeError(f"{self.name} did not end {seconds} s after SIGTERM:\n{tail(self.log)}") from None
 
     def kill(self) -> None:
-        """Kill it with SIGKILL."""
+        """Kill the broker with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
@@ -170,15 +171,15 @@ def start_kafka(
     seconds: float = 200,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
-    """Start Apache Kafka with a data dir in `folder`, which is formatted if it is new.
+    """Start Apache Kafka with a data directory under `folder`, formatting it on first use.
 
-    It has a listener without TLS; `more_listeners` are others in the form of Kafka's `listeners`, such as
-    `SSL://127.0.0.1:9093`.
+    The broker always has a plaintext listener. `more_listeners` adds others in the syntax of Kafka's `listeners`
+    config, such as `SSL://127.0.0.1:9093`.
     """
     folder.mkdir(parents=True, exist_ok=True)
     data_dir, config, log = folder / "data", folder / "server.properties", folder / "kafka.log"
     if config.exists():
-        # The ports are read from the configuration, because the quorum knows the controller by its port.
+        # On a restart, reuse the configured ports, because the quorum has stored the controller's port.
         port, controller = map(int, re.findall(r"^listeners=.*?:(\d+),.*?:(\d+)$", config.read_text(), re.M)[0])
     else:
         port, controller = free_port(), free_port()
@@ -203,7 +204,7 @@ def start_kafka(
 
 
 def released_binary() -> Path:
-    """Return the program of the last release."""
+    """Return the path of the last release's binary."""
     if not (released := os.environ.get("STRANDLINE_RELEASED_BIN")):
         raise Missing("STRANDLINE_RELEASED_BIN is not set: `make test-peers` builds the last release")
     return Path(released)
@@ -215,7 +216,7 @@ def strandline_binary() -> Path:
         if not Path(named).exists():
             raise FileNotFoundError(f"STRANDLINE_BIN names {named}, which is not there")
         return Path(named)
-    # `target/doc/strandline` is a folder.
+    # Skip `target/doc/strandline`, which is a directory.
     built = [path for path in TARGET.glob("*/strandline") if path.is_file()]
     built.sort(key=lambda path: path.stat().st_mtime)
     found = [*built[-1:], ROOT / ".venv" / "bin" / "strandline"]
@@ -233,9 +234,9 @@ def start_strandline(
     seconds: float = 60,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
-    """Start our broker on `data_dir` (or one in `folder`), and wait until it is ready.
+    """Start our broker on `data_dir` (by default under `folder`), and wait until it is ready.
 
-    `more_listeners` are as in `start_kafka`.
+    See `start_kafka` for `more_listeners`.
     """
     folder.mkdir(parents=True, exist_ok=True)
     data_dir, log = data_dir or folder / "data", folder / "strandline.log"
@@ -249,7 +250,7 @@ def start_strandline(
     with log.open("ab") as errors:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, cwd=folder)
     assert process.stdout is not None
-    # The line is printed soon or never. If the broker hangs, it is killed, which closes the pipe.
+    # The broker prints its address once it is ready. Kill it if the line does not arrive in time.
     line = read_line(process, seconds).decode(errors="replace")
     address = re.search(r"(127\.0\.0\.1|localhost):(\d+)", line)
     if address is None:
@@ -260,7 +261,7 @@ def start_strandline(
 
 
 def read_line(process: subprocess.Popen[bytes], seconds: float) -> bytes:
-    """Return the first line of a process's output, or its beginning on timeout."""
+    """Return the first line of a process's output, or the partial line on timeout."""
     assert process.stdout is not None
     descriptor, line = process.stdout.fileno(), b""
     deadline = time.monotonic() + seconds

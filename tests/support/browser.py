@@ -1,4 +1,4 @@
-"""A browser without a window, and a person who uses the console's page in it."""
+"""A headless browser, and a page object for the web console."""
 
 import os
 import shutil
@@ -16,7 +16,7 @@ from .polling import settled
 
 
 def start_browser() -> webdriver.Chrome:
-    """Start Chromium without a window."""
+    """Start headless Chromium."""
     browser, driver = shutil.which("chromium"), shutil.which("chromedriver")
     if not browser or not driver:
         raise FileNotFoundError("no chromium and chromedriver here (Debian: apt-get install chromium chromium-driver)")
@@ -26,7 +26,7 @@ def start_browser() -> webdriver.Chrome:
         options.add_argument(argument)
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")
-    # With its path given, selenium does not look for a driver on the internet.
+    # Pass the driver's path so that Selenium does not try to download a driver.
     started = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
     started.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "UTC"})
     started.execute_cdp_cmd(
@@ -36,7 +36,7 @@ def start_browser() -> webdriver.Chrome:
 
 
 class Page:
-    """A person at the console's page, who finds things by their text."""
+    """Drives the console page like a user, finding elements by their text or label."""
 
     def __init__(self, browser: webdriver.Chrome, url: str) -> None:
         self.browser = browser
@@ -46,7 +46,7 @@ class Page:
         self.browser.get(self.url + view)
 
     def until(self, what: str, condition: Callable[[], Any]) -> Any:
-        """Wait until the condition returns something true, and return that."""
+        """Wait until the condition returns a truthy value, and return that value."""
         try:
             return settled(f"{what} is in the page", condition, bool)
         except AssertionError as error:
@@ -75,7 +75,7 @@ class Page:
             try:
                 self.find(text).click()
             except StaleElementReferenceException:
-                # The page has shown new data between the two commands.
+                # The page re-rendered between finding the element and clicking it.
                 return False
             return True
 
@@ -91,7 +91,7 @@ class Page:
         self.find(label, "select").find_element(By.XPATH, f"option[. = '{option}']").click()
 
     def rows(self, table: str) -> list[list[str]]:
-        """Wait until a table has rows, which are loaded after the text around it, and return their cells."""
+        """Wait until a table has rows, which load later than the surrounding text, and return the cell texts."""
         script = """
             const rows = document.querySelector(`table[aria-label="${arguments[0]}"] tbody`)?.rows ?? [];
             return [...rows].map((row) => [...row.cells].map((cell) => cell.innerText.trim()))

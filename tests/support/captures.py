@@ -1,4 +1,4 @@
-"""A capture of one test, and the rule that its events add up."""
+"""Helpers for capture tests, including a check that a topic's change events form a consistent history."""
 
 import json
 from typing import Any
@@ -12,24 +12,24 @@ from support.waiting import until
 
 
 def without_nulls(row: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Return a row in which a null equals a missing field."""
+    """Drop a row's null fields, so that null and missing fields compare equal."""
     return row and {name: value for name, value in row.items() if value is not None}
 
 
 class Replay:
-    """Adds up the events of a topic. Each must continue the event before it."""
+    """Rebuilds a table from a topic's change events, checking each `before` against the key's previous `after`."""
 
     def __init__(self, topic: sl.Topic) -> None:
         self.topic = topic
         self.offset = 0
-        # The last `after` of each key.
+        # The latest `after` image of each key.
         self.rows: dict[bytes, dict[str, Any]] = {}
-        # The same by the texts of the key's values, as in a sink, for which 5 and "5" are one key.
+        # The same rows, indexed by the key's values as strings. As in a sink, 5 and "5" are then the same key.
         self.copy: dict[tuple[str, ...], dict[str, Any]] = {}
         self._records: list[dict[str, Any]] = []
 
     def advance(self, end: int | None = None) -> list[dict[str, Any]]:
-        """Apply the records before an offset, or all of them, and return their events. A tombstone's `op` is `-`."""
+        """Apply the records before offset `end` (default: all), and return their events. A tombstone's `op` is `-`."""
         if end is None or end > self.offset:
             scan = self.topic.scan({0: self.offset}, columns=["offset", "key", "value"])
             self._records += scan.to_pyarrow().to_pylist()
@@ -51,7 +51,7 @@ class Replay:
 
 
 class Case:
-    """A capture with the name of the database, and the last rows of its topic for the table `t`."""
+    """A capture named after the test's database, and the rows replayed from its topic for table `t`."""
 
     def __init__(self, cluster: sl.Cluster, db: Database) -> None:
         self.cluster = cluster
@@ -64,7 +64,7 @@ class Case:
 
     @property
     def rows(self) -> dict[Any, Any]:
-        """The other columns of each row, by its `id`."""
+        """The replayed rows by `id`, without the `id` column."""
         return {
             row["id"]: {name: value for name, value in row.items() if name != "id"} for row in self.replay.copy.values()
         }
@@ -73,7 +73,7 @@ class Case:
         return self.cluster.capture(self.name, self.url, tables=tables, publication=self.publication)
 
     def new(self) -> str:
-        """Return the operations of the new records, in which `-` is a tombstone, and apply them to `rows`."""
+        """Apply new records to `rows`, and return their `op` codes as a string, with `-` for a tombstone."""
         return "".join(event["op"] for event in self.replay.advance())
 
     def after(self, statements: str = "SELECT", tables: Any = ("t",)) -> str:

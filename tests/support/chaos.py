@@ -1,8 +1,8 @@
-"""Random faults during traffic whose clients must not get an error, and a check of all logs afterwards.
+"""Injects random faults under traffic, requires that clients see no errors, and verifies all logs afterward.
 
-The cluster is ours or Apache Kafka's: ours must survive the same faults. Each fault happens once, and `make soak`
-repeats them. `STRANDLINE_CHAOS_SEED` selects their order and their brokers. After each fault, the longest time in which
-a partition acknowledged nothing is printed.
+The same faults run against our cluster and Apache Kafka's. Each fault occurs once, or repeatedly in `make soak`.
+`STRANDLINE_CHAOS_SEED` determines the order of the faults and the brokers that they hit. After each fault, the longest
+gap between any partition's acknowledgements is printed.
 """
 
 import json
@@ -31,7 +31,7 @@ from .waiting import until
 SEED = int(os.environ.get("STRANDLINE_CHAOS_SEED", "20"))
 # The session timeout of brokers and of the quorum, in seconds.
 SESSION = 1.5
-# Failed brokers are noticed quickly, and segments are closed often.
+# Detect failed brokers quickly, and roll segments often.
 SETTINGS = {
     "broker.session.timeout.ms": str(int(SESSION * 1000)),
     "broker.heartbeat.interval.ms": "300",
@@ -43,20 +43,20 @@ SETTINGS = {
 
 Fault = Callable[[Nodes, Node, Traffic], AbstractContextManager[None]]
 
-# The clusters that a test runs against. Apache Kafka's shows that the test demands no more than Apache Kafka does.
+# The clusters under test. Running against Apache Kafka shows that the test requires nothing beyond Kafka's behavior.
 OURS = pytest.param(Ours, id="strandline", marks=pytest.mark.soak)
 # On a busy machine, three JVMs miss these short sessions, which adds faults that the test did not inject.
 KAFKA = pytest.param(Kafka, id="kafka", marks=[pytest.mark.peer, pytest.mark.long, pytest.mark.alone])
 
 
 def rounds(kind: type[Node]) -> int:
-    """Return how often each fault happens. Apache Kafka restarts slowly, so it always gets one round."""
+    """Return the number of times to inject each fault: always one for Apache Kafka, which restarts slowly."""
     return 1 if kind is Kafka else TIMES
 
 
 @contextmanager
 def running(folder: Path, kind: type[Node], settings: dict[str, str] | None = None, **options: Any) -> Iterator[Nodes]:
-    """Start brokers with short timeouts, and stop them at the end of the test."""
+    """Start brokers with short timeouts, and kill them when the block exits."""
     nodes = Nodes(folder, {**SETTINGS, **(settings or {})}, kind=kind, **options)
     try:
         yield nodes
@@ -66,7 +66,7 @@ def running(folder: Path, kind: type[Node], settings: dict[str, str] | None = No
 
 @contextmanager
 def killed(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-    """Kill the broker with SIGKILL, and start it later."""
+    """Kill the broker with SIGKILL, and restart it when the block exits."""
     node.kill()
     yield
     nodes.start(node)
@@ -74,7 +74,7 @@ def killed(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
 
 @contextmanager
 def stopped(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-    """Stop the broker with SIGTERM, and start it later."""
+    """Stop the broker with SIGTERM, and restart it when the block exits."""
     node.stop()
     yield
     nodes.start(node)
@@ -82,7 +82,7 @@ def stopped(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
 
 @contextmanager
 def frozen(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
-    """Suspend the broker with SIGSTOP until the cluster has replaced it."""
+    """Suspend the broker with SIGSTOP, wait for the failover, and resume the broker when the block exits."""
     node.pause()
     until_without(nodes, node, traffic)
     yield
@@ -97,11 +97,11 @@ def active_controller(nodes: Nodes) -> Node:
 
 
 def frozen_controller(nodes: Nodes, node: Node, traffic: Traffic) -> AbstractContextManager[None]:
-    """Suspend the active controller, which leads partitions too."""
+    """Suspend the active controller, which is also a partition leader, instead of the given node."""
     return frozen(nodes, active_controller(nodes), traffic)
 
 
-# The faults of a process.
+# Process-level faults, by name.
 PROCESS: dict[str, Fault] = {
     "kill": killed,
     "stop": stopped,
@@ -111,12 +111,12 @@ PROCESS: dict[str, Fault] = {
 
 
 def admin(bootstrap: str) -> AdminClient:
-    """Return a client that does not log unreachable brokers."""
+    """Return an admin client that does not log unreachable brokers."""
     return AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
 
 
 def seen_by(node: Node) -> dict[str, TopicMetadata] | None:
-    """Return the topics according to one broker, if it has all of them."""
+    """Return one broker's metadata for the test topics, or `None` if it is unavailable or incomplete."""
     try:
         metadata = admin(node.place.address).list_topics(timeout=5)
     except KafkaException:
@@ -135,12 +135,12 @@ def all_see(nodes: Sequence[Node], holds: Callable[[Any], bool]) -> bool:
 
 
 def is_without(seer: Node, node: Node) -> bool:
-    """Return whether, according to one broker, another one leads no partition and is in no ISR."""
+    """Return whether `seer` reports a leader for every partition, and `node` as neither leader nor in any ISR."""
     return all_see([seer], lambda part: part.leader >= 0 and node.number not in (part.leader, *part.isrs))
 
 
 def until_without(nodes: Nodes, node: Node, traffic: Traffic) -> None:
-    """Wait until all other brokers have replaced a broker."""
+    """Wait until all other brokers report that `node` has lost its leaderships and left every ISR."""
     others = [other for other in nodes.all if other is not node]
     traffic.until(f"the others go on without {node.number}", lambda: all(is_without(other, node) for other in others))
 
@@ -156,7 +156,7 @@ def until_in_sync(nodes: Nodes) -> None:
 
 
 def has_preferred_leaders(nodes: Nodes) -> bool:
-    """Return whether the first replica leads each partition. Request elections for the other partitions."""
+    """Request a preferred leader election, and return whether every partition has its preferred leader."""
     client = admin(nodes.bootstrap)
     try:
         client.elect_leaders(ElectionType.PREFERRED).result(PATIENCE)
@@ -166,7 +166,7 @@ def has_preferred_leaders(nodes: Nodes) -> bool:
 
 
 def create(nodes: Nodes, replicas: Sequence[int] | None = None) -> None:
-    """Create topics with a replica on each broker and min.insync.replicas 2. Each broker leads a partition."""
+    """Create the test topics with a replica on each broker, evenly spread leaders and `min.insync.replicas=2`."""
     broker_ids = replicas or [node.number for node in nodes.all]
     assignment = [
         [broker_ids[(first + n) % len(broker_ids)] for n in range(len(broker_ids))] for first in range(PARTITIONS)
@@ -175,7 +175,7 @@ def create(nodes: Nodes, replicas: Sequence[int] | None = None) -> None:
         NewTopic(topic, PARTITIONS, replica_assignment=assignment, config={"min.insync.replicas": "2"})
         for topic in TOPICS
     ]
-    # The client is closed with its pending requests.
+    # Keep a reference to the client, because dropping it would cancel its pending requests.
     client = admin(nodes.bootstrap)
     for future in client.create_topics(new).values():
         future.result(PATIENCE)
@@ -183,7 +183,7 @@ def create(nodes: Nodes, replicas: Sequence[int] | None = None) -> None:
 
 
 def roll(nodes: Nodes, traffic: Traffic, count: int) -> None:
-    """Restart all brokers, one after another, several times. The consumer must not even get a record twice."""
+    """Perform `count` rolling restarts, and assert that the consumer reads no record twice."""
     for _ in range(count):
         for node in nodes.all:
             traffic.load.begin_gaps()
@@ -204,7 +204,7 @@ def play(
     dice: random.Random,
     victims: Sequence[Node] | None = None,
 ) -> None:
-    """Cause this number of faults, one after another, at brokers that lead partitions."""
+    """Inject `count` faults one at a time, each on a random broker once the preferred leaders are restored."""
     deck: list[str] = []
     for _ in range(count):
         # Every fault happens once before any of them is repeated.
@@ -223,14 +223,14 @@ def play(
 
 
 def check(nodes: Nodes, traffic: Traffic, holders: Sequence[Node] | None = None) -> None:
-    """Compare the acknowledged records with those of a consumer, and with the log of every broker."""
+    """Verify the acknowledged records against what a consumer reads and against every broker's log."""
     # The consumer must get each record once, at its acknowledged offset, and in the order of sending.
     for topic, acknowledged in traffic.acknowledged.items():
         for partition, found in enumerate(read_all(nodes.bootstrap, topic)):
             numbers = [number for _, number in found]
             assert numbers == sorted(set(numbers)), f"{topic}-{partition} has records twice, or out of order"
             assert_same(f"{topic}-{partition}", acknowledged[partition], found)
-    # The log of each broker must have the same records. For a killed broker, its files are read directly.
+    # Every broker's log must contain the same records. Kill the brokers, and read their files directly.
     until_in_sync(nodes)
     nodes.kill()
     for topic, acknowledged in traffic.acknowledged.items():

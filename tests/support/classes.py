@@ -1,4 +1,4 @@
-"""Archives the classes of Kafka's programs, so that a JVM starts in half the time: `python -m support.classes`."""
+"""Builds a class data sharing archive that halves Kafka's JVM startup time: `python -m support.classes`."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ from .tools import Tools
 
 
 def use(folder: Path) -> None:
-    """Run a broker and the usual tools, each of which writes a list of the classes that it loads."""
+    """Run a broker and the common tools, recording the classes that each JVM loads."""
     options = "JAVA_TOOL_OPTIONS"
     os.environ[options] = f"-XX:DumpLoadedClassList={folder / 'broker.classes'}"
     broker = start_kafka(folder)

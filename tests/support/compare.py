@@ -1,7 +1,7 @@
-"""Compares what a scenario finds on a broker with the stored transcript of Apache Kafka.
+"""Compares a scenario's results on a broker with the transcript recorded from Apache Kafka.
 
-Each scenario gives two tests. `[strandline]` checks our broker, and needs no Apache Kafka. `[kafka]` checks that the
-stored transcript is still Apache Kafka's. With `STRANDLINE_TRANSCRIPTS=write`, the second test writes the transcript:
+Each scenario becomes two tests. `[strandline]` checks our broker, and does not need Apache Kafka. `[kafka]` checks that
+the stored transcript still matches Apache Kafka, or rewrites it if `STRANDLINE_TRANSCRIPTS=write` is set:
 
     STRANDLINE_TRANSCRIPTS=write .venv/bin/python -m pytest tests/peers/clients/test_wire.py
 
@@ -23,14 +23,14 @@ import pytest
 from . import ROOT
 from .brokers import Missing, tail
 
-# A value that JSON can represent, without times, ids, ports or anything else that changes between runs.
+# A JSON-serializable value, without times, ids, ports or anything else that changes between runs.
 Transcript = Any
-# A function that takes fixtures, as a test does. `bootstrap` and `broker` are those of the broker under test.
+# A function that takes fixtures, like a test. The `bootstrap` and `broker` fixtures refer to the broker under test.
 Scenario = Callable[..., Transcript]
 
 TRANSCRIPTS = ROOT / "tests" / "peers" / "transcripts"
 WRITE = "STRANDLINE_TRANSCRIPTS"
-# A list is stored as a digest if it has more items than the first number, and more characters than the second one.
+# A list that exceeds both of these limits is stored as a digest.
 MOST_ITEMS, MOST_CHARACTERS = 24, 3000
 WIDTH = 100
 
@@ -47,7 +47,7 @@ def _hex(value: object) -> str:
 
 
 def shortened(value: Transcript) -> Transcript:
-    """Return a JSON value in which each very large list is replaced by its length, its ends and its digest."""
+    """Replace each very large list in a JSON value with its length, first and last items, and digest."""
     if isinstance(value, dict):
         return {key: shortened(item) for key, item in value.items()}
     if not isinstance(value, list):
@@ -73,15 +73,15 @@ def as_text(value: Transcript, indent: str = "") -> str:
 
 
 def difference(left: Transcript, right: Transcript, left_name: str, right_name: str) -> str:
-    """Return the difference of two transcripts."""
+    """Return a unified diff of two transcripts."""
     rows = (as_text(transcript).splitlines() for transcript in (left, right))
     diff = difflib.unified_diff(*rows, fromfile=left_name, tofile=right_name, lineterm="", n=4)
     return "the transcripts differ:\n" + "\n".join(diff)
 
 
 def check(transcript: Transcript, side: str, path: Path, scratch: Path) -> None:
-    """Fail unless a transcript equals the one stored at `path`. Apache Kafka's is stored first if that is requested."""
-    # The conversion turns tuples into lists, and the keys of objects into strings.
+    """Fail unless a transcript equals the one stored at `path`. In write mode, store Apache Kafka's first."""
+    # The JSON round trip turns tuples into lists and dict keys into strings.
     full = json.loads(json.dumps(transcript, default=_hex))
     found = shortened(full)
     if side == "kafka" and os.environ.get(WRITE) == "write":
@@ -90,7 +90,7 @@ def check(transcript: Transcript, side: str, path: Path, scratch: Path) -> None:
     if not path.exists():
         pytest.fail(f"{path} is missing: run the test against Apache Kafka with {WRITE}=write", pytrace=False)
     stored = json.loads(path.read_text(encoding="utf-8"))
-    # In Python `True == 1`, so the texts are compared.
+    # Compare the serialized forms, because `True == 1` in Python.
     if json.dumps(stored, sort_keys=True) != json.dumps(found, sort_keys=True):
         saved_path = scratch / "transcript.json"
         saved_path.write_text(as_text(full) + "\n", encoding="utf-8")
@@ -113,7 +113,7 @@ def _as_tests(scenario: Scenario, *kafka_marks: pytest.MarkDecorator) -> Callabl
                 print(f"the end of {log}:\n{tail(log, 10)}")
         check(transcript, side, transcript_path(request.path, scenario.__name__), tmp_path)
 
-    # pytest finds the fixtures of a test in its signature.
+    # pytest reads a test's fixtures from its signature.
     names = dict.fromkeys(["request", "side", "tmp_path", *fixtures])
     parameters = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY) for name in names]
     test.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
@@ -126,10 +126,10 @@ def side_by_side(scenario: Scenario) -> Callable[..., None]:
 
 
 def side_by_side_in_soak(scenario: Scenario) -> Callable[..., None]:
-    """Do the same as `side_by_side`, but leave the test of Apache Kafka to `make soak`, because it takes long."""
+    """Like `side_by_side`, but run the slow Apache Kafka test only in `make soak`."""
     return _as_tests(scenario, pytest.mark.peer, pytest.mark.long)
 
 
 def absent(missing: Missing) -> NoReturn:
-    """End a test whose peer is not installed: `conftest.py` skips it, or fails it in CI."""
+    """Abort a test whose peer is not installed. `conftest.py` reports it as skipped, or as failed in CI."""
     raise missing

@@ -1,8 +1,8 @@
-"""A transactional copy during faults: each input record appears exactly once for readers of committed records.
+"""A transactional copier for fault tests: `read_committed` readers must see each input record exactly once.
 
-A consumer reads all topics of the traffic. Its records are transformed and written to `copy` in transactions, which
-also commit the consumer's offsets. Some transactions are aborted on purpose, and some producers are replaced while
-their transaction is open, as if their program had been killed.
+The copier consumes all traffic topics, and writes each record's position to the topic `copy` in transactions that also
+commit the consumer's offsets. It aborts some transactions deliberately, and replaces some producers mid-transaction to
+simulate a crash.
 """
 
 import queue
@@ -18,9 +18,9 @@ from .polling import until_accepted
 from .waiting import until
 
 COPY = "copy"
-# Out of a hundred transactions, the number that is aborted, and the number whose producer is replaced.
+# The percentage of transactions that are aborted, and the percentage whose producer is replaced.
 ABORTED, REPLACED = 10, 2
-# After how many seconds a producer that commits offsets is replaced. A suspended broker holds it up for less.
+# Seconds after which a producer stuck committing offsets is replaced. Suspending a broker causes shorter delays.
 HANGS = 10.0
 
 # The topic, partition and offset of an input record.
@@ -28,7 +28,7 @@ Source = tuple[str, int, int]
 
 
 class Copier:
-    """The program that copies."""
+    """A consume-transform-produce loop that runs in a background thread."""
 
     def __init__(self, bootstrap: str, topics: Sequence[str], dice: random.Random, **settings: object) -> None:
         create = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
@@ -68,7 +68,7 @@ class Copier:
             producer = self._new_producer()
             while not self.ending.is_set():
                 messages = self.consumer.consume(10_000, timeout=0.1)
-                # Messages from before a new assignment may be returned again after it.
+                # After a reassignment, these messages may be delivered again, so discard them and rewind.
                 if self.is_reassigned:
                     self._rewind()
                 elif messages:
@@ -77,14 +77,14 @@ class Copier:
             self.failed.append(f"the copy ended: {error!r}")
 
     def _new_producer(self) -> Producer:
-        """Return a producer that has aborted the open transaction of the previous one."""
-        # The broker aborts a transaction by itself only after the longest fault.
+        """Create a producer and initialize it, which aborts its predecessor's open transaction."""
+        # The default transaction timeout is longer than any fault, so the broker does not abort during one.
         producer = Producer({**self.settings, "transactional.id": "copies", "linger.ms": 1})
         self._until_done(lambda: producer.init_transactions(10))
         return producer
 
     def _copy_batch(self, producer: Producer, messages: Sequence[Message]) -> Producer:
-        """Copy messages in one transaction. Return the producer for the next one."""
+        """Copy messages in one transaction, and return the producer to use for the next transaction."""
         chance = self.dice.randrange(100)
         try:
             producer.begin_transaction()
@@ -116,10 +116,10 @@ class Copier:
         return producer
 
     def _try_send_offsets(self, producer: Producer, positions: list[TopicPartition]) -> bool:
-        """Commit offsets in the transaction. Return whether the producer has done so in time.
+        """Send offsets to the transaction, and return false if the call hangs.
 
-        librdkafka may wait for ever for a group coordinator that has stopped, whatever time-out it is given. Its call
-        then stays in a thread of its own, as in a program that hangs and is replaced.
+        librdkafka may wait forever for a stopped group coordinator, regardless of its timeout. The call therefore runs
+        in its own thread, which is abandoned like a hung application that gets replaced.
         """
         group = self.consumer.consumer_group_metadata()
         results: queue.Queue[KafkaException | None] = queue.Queue()
@@ -146,7 +146,7 @@ class Copier:
         self._rewind()
 
     def _replaced(self, producer: Producer, why: str) -> Producer:
-        # Records that are still in its buffer must not be sent later.
+        # Discard the old producer's buffered records, so that they are not sent later.
         producer.purge()
         successor = self._new_producer()
         self.ended[why] += 1
@@ -154,7 +154,7 @@ class Copier:
         return successor
 
     def _until_done(self, step: Callable[[], object]) -> None:
-        """Repeat a step of a transaction as long as its error says that this helps."""
+        """Retry a transaction step until it succeeds or raises a non-retriable error."""
 
         def is_done() -> bool:
             try:
@@ -168,11 +168,11 @@ class Copier:
         until("a step of a transaction is done", is_done)
 
     def _rewind(self) -> None:
-        """Continue at the committed offsets."""
+        """Rewind the consumer to its committed offsets."""
         assigned = self.consumer.assignment()
         self.is_reassigned = False
         if assigned:
-            # librdkafka returns the errors of a coordinator that has moved.
+            # Retry, because librdkafka raises an error if the coordinator has moved.
             until_accepted(
                 "the committed offsets are available",
                 lambda: self.consumer.assign(self.consumer.committed(assigned, timeout=10)),
@@ -180,7 +180,7 @@ class Copier:
             )
 
     def end(self, expected: set[Source]) -> None:
-        """Wait until each of these input records is copied."""
+        """Wait until all expected records are copied, then stop and verify that nothing else was copied."""
         until("all is copied", lambda: self.results.count >= len(expected) or self.failed or self.results.failed)
         self.kill()
         assert not self.failed + self.results.failed, (self.failed + self.results.failed)[:3]
@@ -188,11 +188,11 @@ class Copier:
         assert found == expected, f"missed: {sorted(expected - found)[:5]}, too many: {sorted(found - expected)[:5]}"
 
     def progress(self) -> str:
-        """Return the number of copied records, and how many transactions ended in each way."""
+        """Return a summary of the copied records and the transaction outcomes."""
         return f"{self.results.count} copied, transactions: {self.ended}"
 
     def kill(self) -> None:
-        """End its threads, and close its consumers while the cluster runs."""
+        """Stop the threads and close the consumers. Call this while the cluster is still running."""
         self.ending.set()
         self.thread.join(PATIENCE)
         self.results.end()
@@ -200,7 +200,7 @@ class Copier:
 
 
 class Results:
-    """A reader of the committed copies, which must get each input record once, in the order of its partition."""
+    """Reads the committed copies, and checks that each input record appears once and in partition order."""
 
     def __init__(self, settings: dict[str, object]) -> None:
         self.found: dict[Source, int] = {}
@@ -216,7 +216,7 @@ class Results:
 
     @property
     def count(self) -> int:
-        """Return the number of different input records that were copied."""
+        """Return the number of distinct input records that were copied."""
         return len(self.found)
 
     def _read(self) -> None:
@@ -238,7 +238,7 @@ class Results:
         self.last[source[:2]] = source[2]
 
     def end(self) -> None:
-        """End its thread, and close its consumer."""
+        """Stop the reader thread, and close the consumer."""
         if not self.ending.is_set():
             self.ending.set()
             self.thread.join(PATIENCE)

@@ -1,7 +1,7 @@
 """Repeated kill -9 under load: no acknowledged record is lost, duplicated or reordered.
 
-The load comes from librdkafka (confluent-kafka): one idempotent producer with acks=all. It survives every crash, and
-sends its pending batches to the next broker on the same port.
+The load comes from one idempotent librdkafka (confluent-kafka) producer with acks=all. The producer outlives every
+crash, and resends its pending batches once the broker restarts on the same port.
 """
 
 import os
@@ -23,14 +23,14 @@ PATIENCE = 30.0
 
 
 class Serving:
-    """A running `strandline serve` with a data dir in `folder`, unless `settings` name one in an object store."""
+    """A `strandline serve` process, with its data under `folder` unless `settings` point to an object store."""
 
     def __init__(self, folder: Path, port: int = 0, settings: dict[str, str] | None = None) -> None:
         self.data_dir = folder / "data"
         self.cache = folder / "cache"
         self.log = folder / "strandline.log"
         command = [str(strandline_binary()), "serve", "--listen", f"127.0.0.1:{port}"]
-        # Small segments, so that some crashes happen while a segment is closed.
+        # Use small segments, so that some crashes happen during a segment roll.
         defaults = {"log.segment.bytes": "1048576", "log.dirs": str(self.data_dir), "bucket.cache.dir": str(self.cache)}
         for key, value in {**defaults, **(settings or {})}.items():
             command += ["--override", f"{key}={value}"]
@@ -47,11 +47,11 @@ class Serving:
         self.bootstrap = f"127.0.0.1:{self.port}"
 
     def logged(self) -> str:
-        """Return the log of this run of the broker."""
+        """Return the log output written since this process started."""
         return self.log.read_bytes()[self.logged_before :].decode(errors="replace")
 
     def kill(self) -> None:
-        """Kill the broker with SIGKILL, and erase its copies of a data dir in an object store."""
+        """Kill the broker with SIGKILL, and delete its local cache of object store data."""
         self.process.kill()
         self.process.wait()
         assert self.process.stdout is not None
@@ -74,7 +74,7 @@ def create(broker: Serving, topic: str) -> None:
 
 
 def check_kills(folder: Path, kills: int, settings: dict[str, str] | None = None) -> None:
-    """Kill a broker under load again and again, and check its records."""
+    """Repeatedly kill and restart a broker under load, then verify its records."""
     rng = random.Random(SEED)
     broker = Serving(folder, 0, settings)
     try:

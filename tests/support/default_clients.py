@@ -24,7 +24,7 @@ PACE = 0.2
 
 
 def report(role: str, value: object) -> None:
-    """Print an event with one write, so that the lines of several threads stay intact."""
+    """Print an event with a single write, so that lines from different threads do not interleave."""
     text = value.decode() if isinstance(value, bytes) else repr(value)
     os.write(sys.stdout.fileno(), f"{role} {text}\n".encode())
 

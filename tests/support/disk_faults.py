@@ -1,4 +1,4 @@
-"""Faults that a bad disk or a careless operator causes in a log's directory."""
+"""Faults that a bad disk or a careless operator can cause in a partition's log directory."""
 
 import os
 import shutil

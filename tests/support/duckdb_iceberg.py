@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-# DuckDB 2.0 has no packaged extension for Iceberg yet, so its last 1.x version has a folder of its own.
+# DuckDB 2.0 has no packaged Iceberg extension yet, so the last 1.x release is installed in a separate directory.
 DUCKDB = Path(sys.prefix) / ".duckdb"
 
 

@@ -1,4 +1,4 @@
-"""Waits for the members of a group of librdkafka's consumers."""
+"""Helpers that wait for librdkafka consumer group members to rebalance."""
 
 from collections.abc import Callable
 
@@ -8,7 +8,7 @@ from .waiting import until
 
 
 def poll_until(what: str, condition: Callable[[], object], *members: Consumer) -> None:
-    """Poll all members until a condition holds, and drop their messages."""
+    """Poll all members until a condition holds, discarding their messages."""
 
     def holds() -> object:
         for consumer in members:
@@ -19,10 +19,10 @@ def poll_until(what: str, condition: Callable[[], object], *members: Consumer) -
 
 
 def shares(*members: Consumer) -> list[int]:
-    """Return the number of partitions of each member."""
+    """Return the number of partitions assigned to each member."""
     return [len(consumer.assignment()) for consumer in members]
 
 
 def until_shared(count: int, *members: Consumer) -> None:
-    """Poll all members until each of them has this number of partitions."""
+    """Poll all members until each is assigned `count` partitions."""
     poll_until(f"each member has {count} partitions", lambda: set(shares(*members)) == {count}, *members)

@@ -1,4 +1,4 @@
-"""Gives a broker process a hung disk, a slow disk or a wrong clock, through a preloaded library."""
+"""Simulates a hung disk, a slow disk or a skewed clock in a broker process, using an LD_PRELOAD library."""
 
 import subprocess
 from collections.abc import Iterator
@@ -48,19 +48,19 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 
 def _compile(source: str, definition: str, library: Path) -> Path:
-    """Compile a shared library. Rust links with `cc`, so every machine that builds the wheel has it."""
+    """Compile a shared library with `cc`, which is always available because Rust needs it for linking."""
     command = ["cc", "-shared", "-fPIC", f"-D{definition}", "-x", "c", "-", "-o", str(library)]
     subprocess.run(command, input=source, text=True, check=True)
     return library
 
 
 def shifted_clock(folder: Path, seconds: int) -> Path:
-    """Return a library for LD_PRELOAD that moves the wall clock of a process and its children ahead."""
+    """Build an LD_PRELOAD library that advances the wall clock of a process and its children by `seconds`."""
     return _compile(SHIFTED_CLOCK, f"SECONDS={seconds}", folder / "clock.so")
 
 
 class FaultyHardware:
-    """Controls the processes that were started with `library` in LD_PRELOAD."""
+    """Injects faults into processes that were started with `library` in LD_PRELOAD."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

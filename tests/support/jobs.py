@@ -1,6 +1,6 @@
-"""One row for each kind of job, for the test that crosses them with events.
+"""One adapter per job kind, for the test matrix that runs every kind through every lifecycle event.
 
-Each job delivers numbers: they are fed to its input, and are read back from wherever it writes.
+Each job moves numbers: the test feeds them to the job's input, and reads them back from its output.
 """
 
 import os
@@ -19,7 +19,7 @@ import pytest
 import strandline as sl
 from support.lakes import delta_rows
 
-# The events that stop a job whose offsets are stored outside of its cluster.
+# Events that stop a job whose offsets are stored outside its cluster, with part of the expected error.
 _STOPS_OUTSIDE = {
     "topic_created_again": "deleted and recreated",
     "old_site_returns": "after a failover that is unknown to this cluster",
@@ -36,13 +36,13 @@ def _held_requests(cluster: sl.Cluster, api: str, topic: str | None = None) -> I
 
 
 class Kind(ABC):
-    """A kind of job, with what it needs outside of its cluster."""
+    """A job kind, together with the external resources that it needs."""
 
     #: The expression that creates the job with `client`. It may use `pa`, `sl` and the names in `variables`.
     expression: ClassVar[str]
-    #: The topic that is deleted and recreated.
+    #: The topic that the test deletes and recreates.
     topic = "in"
-    #: The events after which the job must stop, with a part of its error. After the others it goes on.
+    #: Events that must stop the job, each with part of the expected error. The job must survive all other events.
     stops: ClassVar[dict[str, str]] = {"topic_created_again": "deleted and recreated"}
     needs_postgres = False
     #: Whether the numbers come from a database, and whether `topic` is refilled after it was deleted.
@@ -56,7 +56,7 @@ class Kind(ABC):
         self.variables: dict[str, str] = {"folder": str(folder / "lake")}
 
     def program(self, address: str) -> str:
-        """Return a file for `strandline run`."""
+        """Return the source of a job file for `strandline run`."""
         lines = ["import pyarrow as pa", "import strandline as sl", f"client = sl.connect({address!r})"]
         lines += [f"{name} = {value!r}" for name, value in self.variables.items()]
         return "\n".join([*lines, f"job = {self.expression}"])
@@ -79,12 +79,12 @@ class Kind(ABC):
         return _held_requests(cluster, "EndTxn")
 
     def database_leftovers(self) -> list[Any]:
-        """Return what the job keeps for itself in a database."""
+        """Return the job's bookkeeping entries in PostgreSQL, such as state rows and replication slots."""
         return []
 
     @abstractmethod
     def delivered(self, cluster: sl.Cluster) -> list[int]:
-        """Return each number as often as the job has delivered it."""
+        """Return the numbers in the job's output, including any duplicates."""
 
 
 def listed(client: sl.Cluster | sl.Client) -> dict[str, dict[str, Any]]:
@@ -145,7 +145,7 @@ class DeltaExport(Kind):
 class Mirror(Kind):
     expression = "client.mirror(source)"
     dependency = "the source or target cluster"
-    # Only a mirror topic can be continued, and each of these events makes the copy an ordinary topic.
+    # A mirror can only resume into a mirror topic, and these events turn the copy into an ordinary topic.
     stops: ClassVar[dict[str, str]] = {
         **dict.fromkeys(["fork", "restore"], "is not a mirror topic"),
         **dict.fromkeys(["promote", "failover"], '"in"'),
@@ -277,6 +277,7 @@ class CaptureSink(ViewSink):
     reads_database = True
 
 
-#: The other two replicas cover each source and target, so outside `make soak` these meet only some events.
+#: `ViewExport` and `CaptureSink` already cover every source and target, so outside `make soak` these two kinds run only
+#: a subset of the events.
 LONG = [CaptureExport, ViewSink]
 KINDS = [Pipeline, View, ParquetExport, DeltaExport, Mirror, Sink, Capture, ViewExport, CaptureSink, *LONG]

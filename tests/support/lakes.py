@@ -1,4 +1,4 @@
-"""Exports for tests, and the readers of what they write."""
+"""Helpers that run exports in tests and read their output."""
 
 import itertools
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ def delta_rows(location: Path | str, options: dict[str, str] | None = None) -> p
 
 
 class Lake:
-    """A topic with two partitions, and the target of its export."""
+    """A two-partition topic, and the location that it is exported to."""
 
     def __init__(self, cluster: sl.Cluster, target: Any, format: Any) -> None:
         self.cluster = cluster
@@ -34,7 +34,7 @@ class Lake:
         self.topic = cluster.create_topic(f"{self.name}-in", num_partitions=2)
 
     def send(self, values: Iterable[Any], **options: Any) -> None:
-        """Send values to the partitions in turn. A number is the value of the field `n`."""
+        """Send values round-robin to the partitions. An integer `i` is sent as `{"n": i}`."""
         with self.cluster.producer(linger_ms=0) as producer:
             for number, value in enumerate(values):
                 payload = {"n": value} if isinstance(value, int) else value
@@ -58,5 +58,5 @@ class Lake:
         return pa.table(duckdb.read_parquet(paths, hive_partitioning=True, union_by_name=True))
 
     def column(self, name: str = "n") -> list[Any]:
-        """Return the sorted values of a column; none if nothing is written."""
+        """Return a column's sorted values, or an empty list if nothing has been exported."""
         return sorted(self.rows()[name].to_pylist(), key=lambda value: (value is None, value)) if self.paths() else []

@@ -26,12 +26,12 @@ class Link:
         #: The round-trip time in seconds, and the download rate in bytes per second.
         self.latency = 0.0
         self.rate = float("inf")
-        #: Called before each piece of a response is forwarded.
+        #: Called before each chunk of a response is forwarded.
         self.on_download: Callable[[], object] = lambda: None
-        #: The requests by API key.
+        #: Request counts by API key.
         self.requests: Counter[int] = Counter()
         self.downloaded = 0
-        #: The most requests that awaited their responses at the same time, and how many do now.
+        #: The peak and current numbers of requests awaiting a response.
         self.peak_in_flight = 0
         self.in_flight = 0
         self._busy_until = 0.0
@@ -40,7 +40,7 @@ class Link:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def reset(self) -> None:
-        """Restart the counters."""
+        """Reset the counters."""
         with self._lock:
             self.requests.clear()
             self.downloaded = self.peak_in_flight = 0
@@ -61,7 +61,7 @@ class Link:
 
     def _serve(self, client: socket.socket) -> None:
         """Forward the requests of one connection."""
-        # When the response to each request is due. `None` ends the connection.
+        # The earliest delivery time of each pending response. `None` marks the end of the connection.
         due: queue.SimpleQueue[float | None] = queue.SimpleQueue()
         with suppress(OSError), client, socket.create_connection(("127.0.0.1", self.broker_port)) as broker:
             for end in (client, broker):
@@ -99,7 +99,7 @@ class Link:
 
 
 def _read_frame(source: socket.socket) -> bytearray:
-    """Return a request or a response with its length prefix, or nothing at the end of the stream."""
+    """Read one request or response, including its length prefix. Return no bytes at the end of the stream."""
     frame = bytearray()
     size = 4
     while len(frame) < size:
@@ -113,7 +113,7 @@ def _read_frame(source: socket.socket) -> bytearray:
 
 @contextmanager
 def linked_cluster(**options: Any) -> Iterator[tuple[sl.Cluster, Link]]:
-    """Start a broker whose clients all connect through a link."""
+    """Start a broker whose clients all connect through a `Link`."""
     link = Link()
     try:
         listen = f"127.0.0.1:{link.broker_port}"

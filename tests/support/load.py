@@ -1,4 +1,4 @@
-"""A continuous load from librdkafka's idempotent producer, and the results of its records."""
+"""A continuous load from librdkafka's idempotent producer, and consumers that verify it."""
 
 import random
 import threading
@@ -10,12 +10,12 @@ import confluent_kafka
 PARTITIONS = 4
 PATIENCE = 60.0
 
-# For each partition, the offsets of the acknowledged records; `None` if the producer does not know it.
+# Per partition, maps each acknowledged record's number to its offset, or to `None` if the producer does not know it.
 Acknowledged = list[dict[int, int | None]]
 
 
 class Load:
-    """A producer that sends without pauses, and the results of its records."""
+    """A producer that sends numbered records continuously and tracks their delivery results."""
 
     def __init__(self, bootstrap: str, topic: str, dice: random.Random, **settings: object) -> None:
         self.topic = topic
@@ -23,7 +23,7 @@ class Load:
         self.sent = 0
         self.acknowledged: Acknowledged = [{} for _ in range(PARTITIONS)]
         self.failed: list[str] = []
-        # For each partition, the time of the last acknowledgement, and the longest interval since `begin_gaps`.
+        # Per partition, the time of the last acknowledgement and the longest gap between two since `begin_gaps`.
         self.last = [time.monotonic()] * PARTITIONS
         self.longest = [0.0] * PARTITIONS
         self.producer = confluent_kafka.Producer(
@@ -44,7 +44,7 @@ class Load:
         )
 
     def delivered(self, error: object, message: confluent_kafka.Message) -> None:
-        """Record the result of a record; the producer calls this."""
+        """Record a delivery result. This is the producer's delivery callback."""
         if error is not None:
             self.failed.append(str(error))
             return
@@ -71,17 +71,17 @@ class Load:
         assert not self.failed, self.failed[:3]
 
     def begin_gaps(self) -> None:
-        """Start to measure how long partitions acknowledge nothing."""
+        """Reset the measurement of gaps between acknowledgements."""
         self.longest = [0.0] * PARTITIONS
 
     @property
     def gap(self) -> float:
-        """Return the longest time without an acknowledgement of a partition, in seconds, including the current one."""
+        """Return the longest gap between any partition's acknowledgements in seconds, including an ongoing gap."""
         now = time.monotonic()
         return max(self.longest + [now - last for last in self.last])
 
     def turn(self, most: int = 1000) -> None:
-        """Give the producer as many records as it accepts, and process its results."""
+        """Top up the producer's queue with at most `most` records, and process its delivery reports."""
         for _ in range(min(most, 1000 - len(self.producer))):
             value = b"%d %s" % (self.sent, b"x" * self.dice.randrange(300))
             self.producer.produce(self.topic, value, partition=self.sent % PARTITIONS, on_delivery=self.delivered)
@@ -96,10 +96,10 @@ class Load:
 
 
 class Reader:
-    """A member of a group that reads all records during the test.
+    """A consumer group member that reads every record in the background while the test runs.
 
-    It must stay a member, and get each record once and in order. After a new assignment it may begin before the
-    last record that it has read, but not before an offset that it knows to be committed.
+    It must stay in the group and receive each record once, in order. After a reassignment it may re-read records, but
+    not from before its last confirmed commit.
     """
 
     def __init__(self, bootstrap: str, topics: Sequence[str], **settings: object) -> None:
@@ -150,7 +150,7 @@ class Reader:
                     self.failed.append(f"the reader was told: {message.error()}")
                 else:
                     self._take((message.topic(), message.partition()), message.offset(), number_of(message))
-            # Commits at a fixed rate would pile up in front of the heartbeats if the brokers are slow.
+            # Keep at most one commit in flight. On slow brokers, a backlog of commits would delay the heartbeats.
             if messages and not self.is_committing:
                 self.is_committing = True
                 self.consumer.commit(asynchronous=True)
@@ -172,11 +172,11 @@ class Reader:
 
     @property
     def count(self) -> int:
-        """Return the number of records that it got."""
+        """Return the number of distinct records received."""
         return sum(map(len, self.found.values()))
 
     def place(self) -> str:
-        """Return its position, for the message of a timeout."""
+        """Describe the consumer's positions, for use in a timeout message."""
         positions = self.consumer.position(self.consumer.assignment())
         return (
             ", ".join(f"{position.topic}-{position.partition} at {position.offset}" for position in positions)
@@ -184,7 +184,7 @@ class Reader:
         )
 
     def end(self, acknowledged: dict[str, Acknowledged]) -> None:
-        """Wait until it has read all acknowledged records, and nothing else."""
+        """Wait until all acknowledged records have been read, and verify that no others were."""
         self.wanted = sum(len(partition) for topic in acknowledged.values() for partition in topic)
         self.thread.join(PATIENCE)
         assert not self.failed, self.failed[:3]
@@ -195,10 +195,10 @@ class Reader:
             assert_same(f"{topic}-{partition}", acknowledged[topic][partition], found.items())
 
     def kill(self) -> None:
-        """Close it after a failed test, while its cluster still runs.
+        """Close the consumer after a failed test, while the cluster is still running.
 
-        Otherwise the garbage collector would close it later, in any thread, for example during the next test. That
-        would wait until the session expires.
+        Otherwise the garbage collector would close it later on an arbitrary thread, possibly during the next test, and
+        block until the session expires.
         """
         self.wanted = 0
         self.thread.join(PATIENCE)
@@ -212,10 +212,10 @@ def number_of(message: confluent_kafka.Message) -> int:
 
 
 def assert_same(partition: str, acknowledged: dict[int, int | None], found: Iterable[tuple[int, int]]) -> None:
-    """Compare the acknowledged records of a partition with the offsets and numbers that were found in it.
+    """Assert that a partition's acknowledged records match the (offset, number) pairs read from it.
 
-    A producer may not know the offset of a record: if a leader fails before it answers, librdkafka treats its last
-    batch as acknowledged when the next leader accepts the following one. Such a record must still exist exactly once.
+    A record's offset may be unknown: if a leader fails before responding, librdkafka treats its last batch as
+    acknowledged once the new leader accepts the next batch. Such a record must still appear exactly once.
     """
     read = set(found)
     offsets = {number: offset for offset, number in read}

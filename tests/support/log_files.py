@@ -1,4 +1,4 @@
-"""The files of a partition, and what Kafka's dump tool prints for them."""
+"""Helpers that list a partition's files and run Kafka's dump tool on them."""
 
 import re
 from pathlib import Path
@@ -11,14 +11,15 @@ TIME = 1_600_000_000_000
 
 def reports_error(line: str) -> bool:
     """Return whether a line of the dump tool's output reports an error."""
-    # Internal topics on a shared broker contain the names that other tests chose, which may include these words.
+    # Ignore quoted strings: on a shared broker, internal topics contain other tests' names, which may include these
+    # words.
     without_names = re.sub(r'"(?:[^"\\]|\\.)*"', "", line)
     has_keyword = re.search(r"mismatch|corrupt|invalid|exception|could not", without_names, re.I) is not None
     return has_keyword and "isvalid: true" not in line
 
 
 def dump(tools: Tools, *files: Path, options: tuple[str, ...] = ()) -> list[str]:
-    """Return the output of the dump tool without paths. It must report no errors."""
+    """Run the dump tool, assert that it reports no errors, and return its output with directories masked."""
     ran = tools.java("dump-log", "--files", ",".join(map(str, files)), *options).ok()
     output = ran.out + ran.err
     errors = [line for line in output.splitlines() if reports_error(line)]

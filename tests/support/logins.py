@@ -1,4 +1,4 @@
-"""One record written and read by each client, over a connection with TLS and authentication."""
+"""Writes and reads one record with each client library, over a connection with TLS and authentication."""
 
 import asyncio
 import base64
@@ -32,13 +32,13 @@ _FILES = itertools.count()
 
 @dataclass(frozen=True)
 class Login:
-    """How a client connects, and what it wants to use."""
+    """A client's connection settings, and the topic and group that it accesses."""
 
     broker: SecureBroker
     protocol: str
     mechanism: str | None = None
     password: str = "secret"
-    #: How long its token is valid; it may be over.
+    #: The OAuth token's remaining lifetime. A negative value produces an expired token.
     seconds: int = 600
     topic: str = "open"
     group: str = "open"
@@ -54,7 +54,7 @@ class Login:
         return str(self.broker.keys.pem("server"))
 
     def token(self) -> str:
-        """A token without a signature."""
+        """Return an unsigned JWT."""
         now = time.time()
         parts = [{"alg": "none"}, {"sub": USER, "iat": now - 3600, "exp": now + self.seconds}]
         texts = [base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in parts]
@@ -65,7 +65,7 @@ Client: TypeAlias = Callable[[Sequence[Login], Tools], list[str]]
 
 
 def librdkafka(login: Login) -> str:
-    """Use confluent-kafka."""
+    """Write and read a record with confluent-kafka, and return `PASSED` or the error name."""
     errors: list[str] = []
     config: dict[str, Any] = {
         "bootstrap.servers": login.address,
@@ -75,7 +75,7 @@ def librdkafka(login: Login) -> str:
         "error_cb": lambda error: errors.append(error.name()),
     }
     if login.mechanism == "OAUTHBEARER":
-        # librdkafka itself refuses an expiry in the past.
+        # Report a future expiry even for an expired token, because librdkafka would otherwise reject it locally.
         config |= {"sasl.mechanism": login.mechanism, "oauth_cb": lambda _: (login.token(), time.time() + 600)}
     elif login.mechanism:
         config |= {"sasl.mechanism": login.mechanism, "sasl.username": USER, "sasl.password": login.password}
@@ -95,7 +95,7 @@ def librdkafka(login: Login) -> str:
 
 
 class Token(aiokafka.abc.AbstractTokenProvider):
-    """Gives a token to aiokafka."""
+    """An OAuth token provider for aiokafka."""
 
     def __init__(self, login: Login) -> None:
         self._login = login
@@ -106,7 +106,7 @@ class Token(aiokafka.abc.AbstractTokenProvider):
 
 
 def aiokafka_client(login: Login) -> str:
-    """Use aiokafka."""
+    """Write and read a record with aiokafka, and return `PASSED` or the error name."""
 
     async def use() -> str:
         config: dict[str, Any] = {"bootstrap_servers": login.address, "security_protocol": login.protocol}
@@ -119,7 +119,7 @@ def aiokafka_client(login: Login) -> str:
             config["sasl_plain_password"] = login.password
         producer = aiokafka.AIOKafkaProducer(**config)
         consumer = aiokafka.AIOKafkaConsumer(login.topic, **config, group_id=login.group, auto_offset_reset="earliest")
-        # `async with` would not stop one whose start fails.
+        # Avoid `async with`, which would not stop a client whose start fails.
         try:
             await producer.start()
             await producer.send_and_wait(login.topic, b"x")
@@ -137,7 +137,7 @@ def aiokafka_client(login: Login) -> str:
 
 
 class PlainToken(AbstractTokenProvider):  # type: ignore[misc]
-    """Gives a token to kafka-python."""
+    """An OAuth token provider for kafka-python."""
 
     def __init__(self, login: Login) -> None:
         self._login = login
@@ -148,8 +148,8 @@ class PlainToken(AbstractTokenProvider):  # type: ignore[misc]
 
 
 def kafka_python(login: Login) -> str:
-    """Use kafka-python."""
-    # After a refused login it tries again until this time is over.
+    """Write and read a record with kafka-python, and return `PASSED` or the error name."""
+    # kafka-python retries a rejected login until the bootstrap timeout, so shorten it when a failure is expected.
     is_valid = login.password == "secret" and login.seconds > 0
     config: dict[str, Any] = {"bootstrap_timeout_ms": 120_000 if is_valid else 5000}
     config |= {"bootstrap_servers": login.address, "security_protocol": login.protocol}
@@ -173,7 +173,7 @@ def kafka_python(login: Login) -> str:
 
 
 def strandline(login: Login) -> str:
-    """Use our client."""
+    """Write and read a record with our client, and return `PASSED` or the error name."""
     config: dict[str, Any] = {"security_protocol": login.protocol}
     if "SSL" in login.protocol:
         config["ssl_ca_location"] = login.certificate
@@ -193,7 +193,7 @@ def strandline(login: Login) -> str:
 
 
 def java_config(login: Login) -> dict[str, str]:
-    """Return the configuration of Java's clients."""
+    """Return the Java client properties for a login."""
     config = {"bootstrap.servers": login.address, "security.protocol": login.protocol}
     config |= {"group.id": login.group, "auto.offset.reset": "earliest"}
     if "SSL" in login.protocol:
@@ -210,7 +210,7 @@ def java_config(login: Login) -> dict[str, str]:
 
 
 def java(logins: Sequence[Login], tools: Tools) -> list[str]:
-    """Use Java's producer and consumer, all in one JVM (`java/Logins.java`)."""
+    """Try every login with the Java producer and consumer, in a single JVM (`java/Logins.java`)."""
     files = [tools.scratch(f"login-{next(_FILES)}.properties") for _ in logins]
     for file, login in zip(files, logins, strict=True):
         file.write_text(properties({**java_config(login), "topic": login.topic}))
@@ -218,7 +218,7 @@ def java(logins: Sequence[Login], tools: Tools) -> list[str]:
 
 
 def concurrent_client(use: Callable[[Login], str]) -> Client:
-    """Let a client of Python use several logins at the same time."""
+    """Wrap a Python client function so that it tries several logins concurrently."""
 
     def use_all(logins: Sequence[Login], _tools: Tools) -> list[str]:
         with ThreadPoolExecutor(len(logins)) as pool:
@@ -227,7 +227,7 @@ def concurrent_client(use: Callable[[Login], str]) -> Client:
     return use_all
 
 
-# Each returns the outcomes of these logins.
+# Each client takes a list of logins, and returns one outcome per login.
 CLIENTS: dict[str, Client] = {
     "java": java,
     "librdkafka": concurrent_client(librdkafka),

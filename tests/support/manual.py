@@ -1,4 +1,4 @@
-"""The pages of the manual, its navigation, and the code blocks of a page."""
+"""Helpers that list the manual's pages and extract their code blocks."""
 
 import re
 from pathlib import Path
@@ -12,7 +12,7 @@ FENCE = re.compile(r'^```(\w*)(?: title="(.*?)")?\n(.*?)^```\n', re.DOTALL | re.
 
 
 class Block(NamedTuple):
-    """A fenced block. If it has a title, it is the content of the file with that name."""
+    """A fenced code block. A title, if present, names the file whose content the block shows."""
 
     language: str
     title: str
@@ -20,7 +20,7 @@ class Block(NamedTuple):
 
 
 def blocks(page: Path) -> list[Block]:
-    """Return the fenced blocks of a page, in their order."""
+    """Return a page's fenced code blocks, in order."""
     return [Block(*found) for found in FENCE.findall(page.read_text())]
 
 
@@ -32,5 +32,5 @@ def guides() -> list[Path]:
 
 
 def name_of(page: Path) -> str:
-    """Return the id of a page in the name of a test."""
+    """Return a page's pytest parameter id."""
     return page.relative_to(ROOT).as_posix().removeprefix("docs/").removesuffix(".md")

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 
 class MemoryS3(ThreadingHTTPServer):
-    """The server."""
+    """An S3 server that keeps objects in a dict, and can inject errors."""
 
     request_queue_size = 128
 
@@ -22,7 +22,7 @@ class MemoryS3(ThreadingHTTPServer):
         self.signers: list[tuple[str, str]] = []
         #: The access key IDs that are rejected.
         self.expired: set[str] = set()
-        #: How many more requests get status 503.
+        #: The number of upcoming requests to fail with status 503.
         self.unavailable = 0
         self.lock = threading.Lock()
 
@@ -46,7 +46,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.wfile.write(b"" if self.command == "HEAD" else content)
 
     def credentials(self) -> tuple[int, bytes] | None:
-        """Serve `/credentials` as a container's credential endpoint, with a key that is named after the token."""
+        """Serve `/credentials` like a container credential endpoint, deriving the access key ID from the token."""
         if self.path != "/credentials":
             return None
         key = {"AccessKeyId": f"key-for-{self.headers['Authorization']}", "SecretAccessKey": "fake"}

@@ -1,4 +1,4 @@
-"""Runs MirrorMaker 2 with the settings that the guide gives for the way back."""
+"""Runs MirrorMaker 2 with the rollback settings from the migration guide."""
 
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -9,7 +9,7 @@ from support.brokers import JARS, JAVA, SHORT_JVM, Missing, properties
 from support.manual import DOCS, blocks
 
 _JARS = JARS.with_name("mirror-maker")
-# Its own topics would otherwise need three brokers.
+# MirrorMaker's internal topics default to three replicas, but the tests use one broker.
 _OWN_TOPICS = "checkpoints.topic", "heartbeats.topic", "offset-syncs.topic", "offset.storage", "status.storage"
 _ONE_REPLICA = {f"{topic}.replication.factor": "1" for topic in (*_OWN_TOPICS, "config.storage")}
 
@@ -18,7 +18,7 @@ _ONE_REPLICA = {f"{topic}.replication.factor": "1" for topic in (*_OWN_TOPICS, "
 def mirror_maker(
     folder: Path, source: str, target: str, topics: str, jvm: Sequence[str] = ("-Xmx512M", *SHORT_JVM)
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Copy the topics that match a pattern during a block."""
+    """Replicate the topics that match a pattern for the duration of the block."""
     [guide] = [
         block.text for block in blocks(DOCS / "deployment/migrating-from-kafka.md") if block.title == "back.properties"
     ]

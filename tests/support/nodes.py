@@ -1,4 +1,7 @@
-"""Clusters of three processes for tests that inject faults: ours or Apache Kafka's. Each node is also a controller."""
+"""Multi-process clusters of our broker or Apache Kafka, for fault injection tests.
+
+By default a cluster has three nodes, each both a broker and a controller.
+"""
 
 import os
 import signal
@@ -25,13 +28,13 @@ from .waiting import until
 
 COUNT = 3
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
-# Only a hang takes this many seconds, also while three JVMs start on a busy machine.
+# Timeout in seconds. It is long enough for three JVMs to start on a busy machine, so only a hang exceeds it.
 PATIENCE = 200.0
 
 
 @dataclass(frozen=True)
 class Place:
-    """The address of a broker, its two ports, and the command that enters its network."""
+    """A broker's host and two ports, and the command prefix that enters its network namespace."""
 
     host: str
     port: int
@@ -45,13 +48,13 @@ class Place:
 
 
 def on_loopback(count: int) -> list[Place]:
-    """Return this number of places on the loopback interface."""
+    """Return `count` places with free ports on the loopback interface."""
     ports = [free_port() for _ in range(2 * count)]
     return [Place("127.0.0.1", *pair) for pair in zip(ports[:count], ports[count:], strict=True)]
 
 
 class Node:
-    """A broker with its process, its data dir and its place."""
+    """A broker process, with its data directory and network address."""
 
     kind = "none"
     # The exit code after SIGTERM.
@@ -67,7 +70,7 @@ class Node:
         votes: bool = True,
         data_dir: Path | None = None,
     ) -> None:
-        """Write its configuration. Its data is in `data_dir`, or by default in `folder`."""
+        """Write the node's configuration. Its data goes in `data_dir`, or by default under `folder`."""
         self.number = number
         self.place = place
         self.home = folder / f"broker-{number}"
@@ -95,28 +98,28 @@ class Node:
         return [f"PLAINTEXT://{place.address}", f"CONTROLLER://{place.host}:{place.controller_port}"]
 
     def format_command(self) -> list[str]:
-        """Return the command that formats its data dir."""
+        """Return the command that formats the node's data directory."""
         raise NotImplementedError
 
     def spawn(self) -> None:
-        """Start its process, without waiting until it is ready."""
+        """Start the process without waiting for it to be ready."""
         raise NotImplementedError
 
     def until_ready(self, among: str) -> None:
-        """Wait until it serves requests, and the cluster at `among` counts it as a member."""
+        """Wait until the node serves requests and is a member of the cluster at bootstrap address `among`."""
         raise NotImplementedError
 
     @property
     def is_running(self) -> bool:
-        """Return whether its process was started, and neither killed nor stopped."""
+        """Return whether the process was started and the test has not since killed or stopped it."""
         return self.process is not None
 
     def has_ended(self) -> bool:
-        """Return whether its process ended unexpectedly."""
+        """Return whether the process exited unexpectedly."""
         return self.process is not None and self.process.poll() is not None
 
     def kill(self) -> None:
-        """Kill it with SIGKILL."""
+        """Kill the node with SIGKILL."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
@@ -125,7 +128,7 @@ class Node:
             self.process = None
 
     def stop(self) -> None:
-        """Stop it with SIGTERM."""
+        """Stop the node with SIGTERM, and check its exit code."""
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)
         try:
@@ -136,38 +139,38 @@ class Node:
             self.kill()
 
     def pause(self) -> None:
-        """Suspend it with SIGSTOP."""
+        """Suspend the node with SIGSTOP."""
         assert self.process is not None
         os.kill(self.process.pid, signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Resume it with SIGCONT."""
+        """Resume the node with SIGCONT."""
         assert self.process is not None
         os.kill(self.process.pid, signal.SIGCONT)
 
 
 class Ours(Node):
-    """A node of ours: `strandline serve`."""
+    """A node that runs `strandline serve`."""
 
     kind = "strandline"
     flags: Sequence[str] = ()
 
     def program(self) -> str:
-        """Return the program that it runs next."""
+        """Return the binary to use for the node's next start."""
         return str(strandline_binary())
 
     def format_command(self) -> list[str]:
-        """Return the command that formats its data dir."""
+        """Return the command that formats the node's data directory."""
         return [self.program(), "format", "--cluster-id", CLUSTER_ID, str(self.config)]
 
     def spawn(self) -> None:
-        """Start its process, without waiting until it is ready."""
+        """Start the process without waiting for it to be ready."""
         command = [*self.place.enter, self.program(), "serve", str(self.config), *self.flags]
         with self.log.open("ab") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors)
 
     def until_ready(self, among: str) -> None:
-        """Wait until it reports that it is ready."""
+        """Wait until the node prints its ready line."""
         assert self.process is not None
         line = read_line(self.process, PATIENCE).decode(errors="replace")
         if "ready" not in line:
@@ -175,29 +178,29 @@ class Ours(Node):
 
 
 class Kafka(Node):
-    """A node of Apache Kafka."""
+    """An Apache Kafka node."""
 
     kind = "kafka"
     # The exit code of a JVM after SIGTERM.
     ended = 143
-    # Three of them must fit into memory, and start quickly.
+    # Use small JVMs, so that three fit in memory and start quickly.
     jvm: Sequence[str] = ("-Xmx256M", *SHORT_JVM)
 
     def defaults(self) -> dict[str, str]:
-        """Return the settings of a single broker in these tests, but with replicated internal topics."""
+        """Return the single-broker test settings, but with replicated internal topics."""
         replication_factors = {key: "3" for key in KAFKA_SETTINGS if key.endswith("replication.factor")}
         return {**KAFKA_SETTINGS, **replication_factors, "offsets.topic.num.partitions": "3"}
 
     def listeners(self, votes: bool) -> list[str]:
-        """Return its listeners. A node without a vote must not have a controller listener."""
+        """Return the node's listeners. A node that is not a voter must not have a controller listener."""
         return super().listeners(votes)[: 2 if votes else 1]
 
     def format_command(self) -> list[str]:
-        """Return the command that formats its data dir."""
+        """Return the command that formats the node's data directory."""
         return [*java_command("kafka.tools.StorageTool"), "format", "-t", CLUSTER_ID, "-c", str(self.config)]
 
     def spawn(self) -> None:
-        """Start its process, without waiting until it is ready."""
+        """Start the process without waiting for it to be ready."""
         command = java_command("kafka.Kafka", jvm=self.jvm, log=self.log)
         with self.log.with_suffix(".out").open("ab") as output:
             self.process = subprocess.Popen(
@@ -205,7 +208,7 @@ class Kafka(Node):
             )
 
     def until_ready(self, among: str) -> None:
-        """Wait until it listens, and until the cluster counts it as a member."""
+        """Wait until the node accepts connections and appears in the cluster's metadata."""
         assert self.process is not None
         wait_for_port(self.place.port, self.process, PATIENCE, self.log, host=self.place.host)
         until(f"broker {self.number} is in its cluster", lambda: self.has_ended() or self.number in alive(among))
@@ -234,7 +237,7 @@ class Nodes:
         voters: Sequence[int] | None = None,
         data_dirs: dict[int, Path] | None = None,
     ) -> None:
-        """Format their data dirs, and start them. By default all of them are controllers, otherwise only `voters`."""
+        """Format and start the nodes. Only `voters` are controllers, or all nodes if it is not given."""
         places = places or on_loopback(COUNT)
         numbers = numbers or range(len(places))
         voters = numbers if voters is None else voters
@@ -250,7 +253,7 @@ class Nodes:
         formatting = [subprocess.Popen(node.format_command(), stdout=subprocess.DEVNULL) for node in self.all]
         assert [process.wait(PATIENCE) for process in formatting] == [0] * len(self.all)
         try:
-            # They wait for each other: none is ready before a second one runs.
+            # Spawn all nodes before waiting, because no node becomes ready without a quorum.
             for node in self.all:
                 node.spawn()
             for node in self.all:
@@ -265,7 +268,7 @@ class Nodes:
         return ",".join(node.place.address for node in self.all)
 
     def start(self, node: Node) -> None:
-        """Start a node again, and wait until it serves requests."""
+        """Restart a node, and wait until it serves requests."""
         node.spawn()
         node.until_ready(self.bootstrap)
 

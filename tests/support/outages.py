@@ -1,7 +1,7 @@
-"""Measures how long clients with default settings stall when their leader fails. It needs its own namespaces.
+"""Measures how long clients with default settings stall when their leader fails. Requires `@apart`.
 
-All clients write to one partition and read from it. Its leader also coordinates their groups. The fault is never
-repaired, so a client resumes only by finding the new leader.
+All clients write to and read from one partition, whose leader is also their group coordinator. The fault is never
+repaired, so a client can resume only by finding the new leader.
 """
 
 import functools
@@ -42,7 +42,7 @@ def python_clients(*names: str) -> dict[str, list[str]]:
 
 
 class ClientProcess:
-    """A running client program, and the time of each record that it reports."""
+    """A running client process, and the times at which it reported records."""
 
     def __init__(self, name: str, command: Sequence[str]) -> None:
         self.name = name
@@ -70,7 +70,7 @@ class ClientProcess:
         return all(times and times[-1] > moment for times in self.events.values())
 
     def kill(self) -> None:
-        """End the program."""
+        """Kill the process."""
         self._process.kill()
         self._process.wait()
         self._reader.join()
@@ -86,12 +86,12 @@ class Outcome:
     #: The longest time without a record, by client and role.
     outages: dict[tuple[str, str], float]
     clients: list[ClientProcess]
-    #: How often the new leader's log contains each value.
+    #: The number of times each value appears in the new leader's log.
     stored: Counter[str]
 
 
 def coordinator(node: Node) -> int:
-    """Return the coordinator of all groups according to a node, or -1."""
+    """Return the group coordinator's id as reported by a node, or -1 on error. All groups share one coordinator."""
     reply = wire.ask(node.place.address, wire.request(FIND_COORDINATOR, 0, wire.string("any")))
     if isinstance(reply, str):
         return -1
@@ -100,7 +100,7 @@ def coordinator(node: Node) -> int:
 
 
 def time_of(condition: Callable[[], bool], deadline: float) -> float:
-    """Return when a condition first holds, or infinity if it does not by the deadline."""
+    """Return the time at which a condition first holds, or infinity if the deadline passes."""
     with suppress(AssertionError):
         until("the deadline", condition, deadline - time.monotonic())
         return time.monotonic()
@@ -108,7 +108,7 @@ def time_of(condition: Callable[[], bool], deadline: float) -> float:
 
 
 def outage(times: Sequence[float], failed_at: float, settled_at: float) -> float:
-    """Return the longest gap between records after the fault."""
+    """Return the longest gap between records after the fault, or infinity if the client never resumed."""
     if times[-1] <= settled_at:
         return math.inf
     gaps = itertools.pairwise([failed_at, *(moment for moment in times if moment > failed_at)])
@@ -173,7 +173,7 @@ def measure(
 
 
 def create_topic(nodes: Nodes, replicas: Sequence[Node], *, is_synced: bool) -> None:
-    """Create the topic, led by the first replica. With `is_synced`, every append waits for the disk."""
+    """Create the topic with the first replica as leader. With `is_synced`, every append is fsynced."""
     config = {"min.insync.replicas": "2", **({"flush.messages": "1"} if is_synced else {})}
     topic = NewTopic(TOPIC, 1, replica_assignment=[[node.number for node in replicas]], config=config)
     admin = AdminClient({"bootstrap.servers": nodes.bootstrap, "log_level": 0})

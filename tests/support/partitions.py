@@ -1,12 +1,13 @@
-"""Network faults for `chaos`: brokers that run and cannot reach each other.
+"""Network partitions for `chaos`, in which brokers keep running but cannot reach each other.
 
-| name | links | expected |
-|---|---|---|
-| minority | one broker and the others do not reach each other; clients reach all | the others lead its partitions |
-| unplugged | nothing reaches the broker, and it reaches nothing | the same |
-| deaf | the broker receives nothing from the others, and they receive its data | the same |
-| mute | the others receive nothing from the broker, and it receives their data | the same |
-| pair | the broker and one other do not reach each other | partitions that they lead do not wait for each other |
+- `minority`: the broker is cut off from the other brokers, but clients reach all of them.
+- `unplugged`: the broker is cut off from both brokers and clients.
+- `deaf`: the broker can send to the other brokers, but receives nothing from them.
+- `mute`: the broker receives from the other brokers, but cannot send to them.
+- `pair`: the broker and one other broker cannot reach each other.
+
+After `pair`, neither broker may remain in the ISR of a partition that the other leads. After any other fault, the
+remaining brokers must take over the broker's partitions.
 """
 
 import itertools
@@ -21,12 +22,12 @@ from .traffic import Traffic
 
 
 def both_ways(one: int, other: int) -> list[tuple[int, int]]:
-    """Return the two links between two brokers."""
+    """Return the links between two brokers in both directions."""
     return [(one, other), (other, one)]
 
 
 def faults(network: Network, dice: random.Random) -> dict[str, Fault]:
-    """Return the possible network faults of one broker."""
+    """Return the network faults that can be applied to a broker, by name."""
 
     @contextmanager
     def lost(cut: AbstractContextManager[None], nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:

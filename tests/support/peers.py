@@ -1,4 +1,4 @@
-"""Stops a test without the marker `peer` when it starts a peer, also on a machine that has the peer."""
+"""Fails any test that starts a peer program without the `peer` marker, even if the peer is installed."""
 
 import os
 import sys
@@ -14,10 +14,10 @@ PROGRAMS = {
     *("java", "javac", "keytool", "mvn", "kcat", "go", "franz-go", "chromium", "chromedriver"),
     *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "pg_ctl", "unshare"),
 }
-#: A test that is skipped with these words in its reason does not fail in CI, because no installation would help.
+#: A skip reason that contains this phrase does not fail the test in CI, because installing software would not help.
 NOT_PERMITTED = "this user is not permitted"
 
-# Whether the running test may start peers is the last item.
+# A stack whose top item says whether the running test may start peers.
 _allowed = [True]
 
 
@@ -31,7 +31,7 @@ sys.addaudithook(_audit)
 
 @contextmanager
 def guard(*, is_peer: bool) -> Iterator[None]:
-    """Fail the start of any program in `PROGRAMS` during a block, unless `is_peer` is set."""
+    """Fail the test if the block starts any program in `PROGRAMS`, unless `is_peer` is set."""
     _allowed.append(is_peer)
     try:
         yield

@@ -93,7 +93,7 @@ class StatefulSet:
         volume.chmod(0o2775)
 
     def start(self, ordinal: int) -> None:
-        """Start a pod with an IP address that no pod has had before."""
+        """Start a pod with a new IP address that no earlier pod has used."""
         number = next(self._network_numbers)
         place = self._network.add(number)
         root = self._root(ordinal)
@@ -140,7 +140,7 @@ class StatefulSet:
         until(f"pod {ordinal} is ready", is_ready, 120)
 
     def log(self, ordinal: int) -> Path:
-        """Return the file with the output of all runs of a pod."""
+        """Return the path of a pod's log, which accumulates across restarts."""
         return self.directory / f"pod-{ordinal}.log"
 
     def _volume(self, ordinal: int) -> Path:

@@ -1,4 +1,4 @@
-"""Waits that return what they have waited for."""
+"""Polling helpers that return the awaited value."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 def settled(what: str, read: Callable[[], T], is_expected: Callable[[T], object]) -> T:
-    """Return the first result of `read` that is as expected. If none is, the error shows the last result."""
+    """Poll `read` until its result is as expected, and return it. On timeout, the error shows the last result."""
     last: list[T] = []
 
     def is_settled() -> object:
@@ -24,7 +24,7 @@ def settled(what: str, read: Callable[[], T], is_expected: Callable[[T], object]
 
 
 def error_of(call: Callable[[], object], kind: type[Exception]) -> Exception | None:
-    """Return the error of this kind that a call raises, or `None` if it succeeds."""
+    """Return the exception of type `kind` that a call raises, or `None` if the call succeeds."""
     try:
         call()
     except kind as error:
@@ -33,5 +33,5 @@ def error_of(call: Callable[[], object], kind: type[Exception]) -> Exception | N
 
 
 def until_accepted(what: str, call: Callable[[], object], refusal: type[Exception]) -> None:
-    """Wait until a broker no longer refuses a call, for example because it has loaded a partition."""
+    """Retry a call until it stops raising `refusal`, for example while the broker loads a partition."""
     settled(what, lambda: error_of(call, refusal), lambda error: error is None)

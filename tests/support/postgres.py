@@ -1,7 +1,7 @@
-"""A PostgreSQL server in a temporary folder. `PG_BIN` is the folder of its programs; by default Debian's newest.
+"""Runs a PostgreSQL server in a temporary directory, using `PG_BIN` or the newest Debian installation.
 
-The server has German dates and a zone of +05:45, and the role `app` is no superuser. A commit waits for a standby,
-which never comes, only if its transaction asks for that.
+The server uses the German date style and a +05:45 time zone, and the role `app` is not a superuser. A transaction that
+enables `synchronous_commit` blocks on commit, waiting for a standby that never connects.
 """
 
 import itertools
@@ -33,7 +33,7 @@ def _programs() -> Path:
 
 
 class Database:
-    """A database that the role `app` owns. Its name is unique, so it can be that of a job too."""
+    """A database owned by the role `app`. Its name is unique, so tests can also use it as a job name."""
 
     def __init__(self, server: "Postgres", name: str) -> None:
         self.server, self.name = server, name
@@ -53,7 +53,7 @@ class Database:
         return int(self("SHOW server_version_num")[0][0]) // 10000
 
     def restored(self) -> "Database":
-        """Return another database into which a dump of this one is restored."""
+        """Dump this database, restore the dump into a new database, and return the new database."""
         other = self.server.database()
         dump = subprocess.check_output([_programs() / "pg_dump", self.url])
         subprocess.run([_programs() / "psql", "-q", other.url], input=dump, stdout=subprocess.DEVNULL, check=True)
@@ -65,7 +65,7 @@ class Database:
 
 
 class Invisible:
-    """A transaction whose commit is in the WAL, but is not visible and keeps its locks until `close`."""
+    """A transaction whose commit is in the WAL, but which stays invisible and holds its locks until `close`."""
 
     def __init__(self, db: Database, statements: str) -> None:
         self._connection = db.connect()
@@ -94,19 +94,19 @@ class Invisible:
 
 
 class Postgres:
-    """A server."""
+    """A PostgreSQL server, controlled through `pg_ctl`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.port = folder, free_port()
 
     def control(self, *arguments: str) -> None:
-        """Run `pg_ctl`. PostgreSQL refuses to run as root."""
+        """Run `pg_ctl`, as `nobody` if the tests run as root, which PostgreSQL does not allow."""
         command = [_programs() / "pg_ctl", "-D", self.folder / "data", "-l", self.folder / "log", *arguments]
         user = "nobody" if os.geteuid() == 0 else None
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True, user=user, cwd="/")
 
     def crash(self) -> None:
-        """End all its processes at once, and start it again."""
+        """Simulate a crash with an immediate shutdown, then restart the server."""
         self.control("restart", "-m", "immediate")
 
     def admin(self, *statements: str, database: str = "postgres") -> None:
@@ -140,7 +140,7 @@ def postgres() -> Iterator[Postgres]:
             server.admin(f"CREATE ROLE app LOGIN REPLICATION PASSWORD '{PASSWORD}'")
             yield server
         finally:
-            # A session fixture stops during the last test, which may not have the marker `peer`.
+            # A session fixture is torn down during the last test, which may not have the `peer` marker.
             with guard(is_peer=True):
                 server.control("stop", "-m", "immediate")
     finally:
@@ -149,7 +149,7 @@ def postgres() -> Iterator[Postgres]:
 
 @contextmanager
 def for_examples(code: str) -> Iterator[None]:
-    """Run the server `postgresql://app@127.0.0.1/shop` of the manual and the notebooks, if this code uses it."""
+    """Run the server at `postgresql://app@127.0.0.1/shop` if this manual or notebook example needs it."""
     if "import psycopg" not in code:
         yield
         return

@@ -5,7 +5,7 @@ from http.client import HTTPConnection, HTTPException
 
 
 def probe(host: str, port: int, path: str, timeout: float = 30) -> tuple[int, str]:
-    """Return the status and body of a response, or 0 and the error if there is none."""
+    """Send a GET request, and return the status and body, or 0 and the error message if the request fails."""
     with closing(HTTPConnection(host, port, timeout=timeout)) as connection:
         try:
             connection.request("GET", path)

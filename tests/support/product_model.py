@@ -1,15 +1,13 @@
-"""A plain model of clusters that share one object store, and the check that every reader agrees with it.
+"""A reference model of clusters that share one object store, and checks that every read path agrees with it.
 
-| topic | what it is |
-|---|---|
-| `orders` | tiered, and a table |
-| `accounts` | compacted |
-| `jobs` | read by a share group |
-| `sales` | a table with a retention of a week, which gets records of last month too |
-| `events` | each record has a new schema, whose only field has the name in its key; timestamps are old or current |
-| `clicks` | the input of a chain of two pipelines; timestamps are old, current or ahead |
+- `orders`: tiered, with an Iceberg table.
+- `accounts`: compacted.
+- `jobs`: read by a share group.
+- `sales`: has an Iceberg table and a one-week retention, and also receives month-old records.
+- `events`: each record has a new schema, whose only field is named by the key. Timestamps are old or current.
+- `clicks`: the input of two chained pipelines. Timestamps are old, current or in the future.
 
-The clocks of all clusters move together.
+All clusters' clocks advance together.
 """
 
 from __future__ import annotations
@@ -42,9 +40,9 @@ CONFIGS: dict[str, dict[str, Any]] = {
 }
 PARTITIONS = dict.fromkeys(CONFIGS, 1) | {"orders": 2}
 TABLES = ("orders", "sales")
-#: The topics whose records have the time of their sending, and may be in transactions.
+#: Topics whose records are timestamped with their send time, and may be written in transactions.
 ORDERED = ("orders", "accounts", "jobs")
-#: The other topics, each with the differences between the timestamps of its records and the clock.
+#: The remaining topics, each with the possible offsets of a record's timestamp from the clock, in milliseconds.
 UNORDERED = {"sales": (-MONTH, -MONTH, -MONTH, 0), "events": (-MONTH, -MONTH, 0), "clicks": (-MONTH, 0, 0, 50 * MINUTE)}
 #: The input and the output of each pipeline.
 CHAIN = (("clicks", "copied"), ("copied", "copied-again"))
@@ -62,15 +60,16 @@ class Record(NamedTuple):
 class Topic:
     """The model of a topic."""
 
-    #: The committed records that no request has deleted.
+    #: The committed records, excluding those that were explicitly deleted.
     records: list[Record] = field(default_factory=list)
-    #: The rows of its table.
+    #: The rows of the topic's Iceberg table.
     rows: list[Record] = field(default_factory=list)
-    #: The offsets of the consumer group.
+    #: The consumer group's committed offsets, by partition.
     committed: dict[int, int] = field(default_factory=dict)
-    #: How many records the share group had finished, from each time on.
+    #: The share group's progress, as (time, number of records finished) pairs.
     finished: list[tuple[int, int]] = field(default_factory=list)
-    #: A share group that began after the time of a restore keeps its position, and is listed once a member joins.
+    #: Whether the share group is listed. A group created after the restore point keeps its position, but is listed only
+    #: once a member joins.
     is_listed: bool = True
     max_message_bytes: int = 1_000_000
 
@@ -81,14 +80,14 @@ class Life:
 
     cluster: sl.Cluster
     topics: dict[str, Topic]
-    #: The times between its steps.
+    #: The timestamps between the steps applied to this cluster.
     moments: list[int] = field(default_factory=list)
     is_temporary: bool = False
     is_closed: bool = False
 
 
 def rows_of(found: Any) -> list[Record]:
-    """Return the rows of a `pyarrow.Table` in order."""
+    """Convert a `pyarrow.Table` to a sorted list of records."""
     found = found.select(Record._fields)
     found = found.set_column(2, "timestamp", found["timestamp"].cast("timestamp[ms]").cast("int64"))
     return sorted(Record(**row) for row in found.to_pylist())
@@ -131,14 +130,17 @@ class World:
         return self.folder / f"{next(self.numbers)}{suffix}"
 
     def tick(self, times: int = 1, length: int = 6 * MINUTE) -> None:
-        """Move all clocks, by default for as long as each background job needs."""
+        """Advance all clocks. The default step is long enough for every background task to run."""
         for _ in range(times):
             self.now = max(self.now, *(life.cluster.clock.timestamp for life in self.lives)) + length
             for life in self.lives:
                 life.cluster.clock.advance((self.now - life.cluster.clock.timestamp) / 1000)
 
     def add(self, cluster: sl.Cluster, topics: dict[str, Topic], least: dict[str, list[Record]] | None = None) -> Life:
-        """Add a new cluster, check it, and write on. The tables in `least` may lack other rows than these."""
+        """Add a new cluster, check it against the model, and produce more records to it.
+
+        Each table named in `least` must contain at least the listed rows, but may be missing the model's other rows.
+        """
         life = Life(cluster, copy.deepcopy(topics))
         self.lives.append(life)
         for name in CONFIGS:
@@ -183,7 +185,7 @@ class World:
                 with warnings.catch_warnings(record=True) as caught:
                     warnings.filterwarnings("always", "a record for topic sales .* retention may delete it")
                     delivery = producer.send(name, value, key=key, partition=partition, timestamp=timestamp)
-                # A producer warns only at its first expired record.
+                # A producer warns only about its first expired record.
                 assert timestamp < now - WEEK or not any(warning.category is UserWarning for warning in caught)
                 sent.append((name, delivery, timestamp, key, value))
         done = [(name, delivery.result(), rest) for name, delivery, *rest in sent]
@@ -200,16 +202,16 @@ class World:
             self.keep(life, self.send(life, producer, names))
 
     def produce_everywhere(self, life: Life) -> None:
-        """Send until each partition has had a record, because an empty tiered one waits for the right store."""
+        """Produce until no partition is empty, because an empty tiered partition waits for the correct store."""
         self.produce(life)
         while empty := tuple(name for name in CONFIGS if 0 in life.cluster.topic(name).latest_offsets()):
             self.produce(life, empty)
 
     @contextlib.contextmanager
     def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
-        """Keep a transaction open that began before the end of another one, and commit or abort it afterwards.
+        """Hold open a transaction that overlaps a committed one, then randomly commit or abort it on exit.
 
-        Yield the model of a copy that is made meanwhile, in which it is aborted.
+        Yields the expected model for a copy made during the block, in which the open transaction is aborted.
         """
         with life.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
             with life.cluster.producer(transactional_id="whole") as other, other.transaction():
@@ -228,7 +230,7 @@ class World:
         self.lives.remove(life)
 
     def retire(self, life: Life) -> None:
-        """Close a cluster, and leave no segment in the store for it."""
+        """Close a cluster, and make sure that none of its segments remain in the store."""
         self.check(life)
         if not life.is_temporary:
             life.cluster.topic("orders").delete()
@@ -236,7 +238,7 @@ class World:
         self.close(life)
 
     def check_records(self, name: str, found: list[Record], model: Topic) -> None:
-        """Check that only a policy has deleted records."""
+        """Check that the only missing records are those that compaction or retention may have removed."""
         expected = sorted(model.records)
         if name == "accounts":
             assert set(found) <= set(expected)
@@ -284,7 +286,7 @@ class World:
             assert rows_of(stored.scan().to_pyarrow()) == sorted(copied), "the records in the store"
 
     def run_pipelines(self, life: Life) -> None:
-        """Run the chain, and check that each input record is in each output once."""
+        """Run the pipeline chain, and check that each input record appears exactly once in each output."""
         expected = {record.value.decode() for record in life.topics["clicks"].records}
         for source, output in CHAIN:
             is_first = source == "clicks"

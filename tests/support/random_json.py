@@ -1,4 +1,4 @@
-"""Awkward random JSON: nulls in any place, empty lists, mixed types, odd and colliding names."""
+"""Generates awkward random JSON: nulls anywhere, empty lists, mixed types, and odd or colliding names."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ NAMES = ["a", "A", "b", "a.b", "a_b", "a_string", "a_json", "", "offset", "_file
 
 
 def random_value(dice: random.Random, depth: int) -> Any:
-    """Return any JSON value."""
+    """Return a random JSON value of any type."""
     match dice.randrange(9 if depth else 5):
         case 0:
             return None
@@ -29,12 +29,12 @@ def random_value(dice: random.Random, depth: int) -> Any:
 
 
 def random_object(dice: random.Random, depth: int) -> dict[str, Any]:
-    """Return a JSON object."""
+    """Return a random JSON object."""
     return {name: random_value(dice, depth) for name in dice.sample(NAMES, dice.randrange(5))}
 
 
 def plain(value: Any) -> Any:
-    """Return a value without the fields that are null: a table does not keep them apart from missing ones."""
+    """Drop null fields recursively, because a table does not distinguish them from missing fields."""
     if isinstance(value, dict):
         return {name: plain(field) for name, field in value.items() if field is not None}
     return [plain(item) for item in value] if isinstance(value, list) else value

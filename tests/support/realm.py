@@ -1,4 +1,4 @@
-"""A Kerberos realm on this machine alone: MIT's KDC, its principals, and a keytab for each."""
+"""A loopback-only Kerberos realm: an MIT KDC, its principals, and a keytab for each principal."""
 
 import ctypes.util
 import os
@@ -14,7 +14,7 @@ from .brokers import Missing, free_port, wait_for_port
 NAME = "STRAND.TEST"
 #: Installed by `make test-peers`.
 INSTALLED = Path(sys.prefix) / ".krb5"
-#: The principals, with the options of `addprinc`.
+#: The principals, each with its extra `addprinc` options.
 PRINCIPALS = {
     "kafka/localhost": "",
     "kafka/127.0.0.2": "",
@@ -28,7 +28,7 @@ MISSING = "no krb5kdc here: `make test-peers` installs it with micromamba"
 
 
 def program(name: str) -> str:
-    """Return the path of one of MIT's programs."""
+    """Return the path of an MIT Kerberos program."""
     found = shutil.which(name, path=os.pathsep.join([f"{INSTALLED}/sbin", f"{INSTALLED}/bin", os.environ["PATH"]]))
     if found is None:
         raise Missing(MISSING)
@@ -44,7 +44,7 @@ class Realm:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables with which a program uses this realm and nothing else. Its default ticket cache is empty."""
+        """Environment variables that confine a process to this realm, with an empty default ticket cache."""
         files = {"KRB5_CONFIG": "krb5.conf", "KRB5_KDC_PROFILE": "kdc.conf", "KRB5RCACHEDIR": ""}
         files |= {"KRB5CCNAME": "no-tickets", "KRB5_CLIENT_KTNAME": "no-keytab"}
         variables = {name: str(self.folder / file) for name, file in files.items()}
@@ -54,7 +54,7 @@ class Realm:
 
     @property
     def java_option(self) -> str:
-        """The option with which a JVM uses this realm."""
+        """The JVM option that selects this realm's configuration."""
         return f"-Djava.security.krb5.conf={self.folder / 'krb5.conf'}"
 
     def keytab(self, principal: str) -> Path:
@@ -62,35 +62,35 @@ class Realm:
         return self.folder / f"{principal.replace('/', '-')}.keytab"
 
     def jaas(self, principal: str) -> str:
-        """Return Java's login with the keytab of a principal."""
+        """Return a JAAS config that logs in with a principal's keytab."""
         options = f'useKeyTab=true storeKey=true keyTab="{self.keytab(principal)}" principal="{principal}@{NAME}"'
         return f"com.sun.security.auth.module.Krb5LoginModule required {options};"
 
     def run(self, name: str, *args: str | Path, stdin: str = "", check: bool = True) -> bool:
-        """Run one of MIT's programs, and return whether it succeeded."""
+        """Run an MIT Kerberos program, and return whether it succeeded."""
         command, environment = [program(name), *map(str, args)], {**os.environ, **self.environment}
         ran = subprocess.run(command, input=stdin, env=environment, capture_output=True, text=True, check=False)
         assert ran.returncode == 0 or not check, f"{name} ended with {ran.returncode}:\n{ran.stdout}{ran.stderr}"
         return ran.returncode == 0
 
     def kinit(self, principal: str, cache: Path, *options: str) -> Path:
-        """Write a ticket of a principal into a ticket cache, and return that."""
+        """Obtain a ticket for a principal, store it in a ticket cache, and return the cache's path."""
         self.run("kinit", "-k", "-t", self.keytab(principal), "-c", cache, *options, principal)
         return cache
 
     def tickets_issued(self, principal: str) -> int:
-        """Return how many first tickets the KDC has issued to a principal."""
+        """Return the number of ticket-granting tickets that the KDC has issued to a principal."""
         return (self.folder / "kdc.log").read_text().count(f"{principal}@{NAME} for krbtgt/")
 
     def stop(self) -> None:
-        """End the KDC."""
+        """Kill the KDC."""
         if self.kdc is not None:
             self.kdc.kill()
             self.kdc.wait()
 
 
 def skew(cache: Path, seconds: int) -> None:
-    """Let the user of a ticket cache see a wrong time: the header of the file has a correction for the clock."""
+    """Simulate clock skew for users of a ticket cache, by setting the time offset in the file's header."""
     data = cache.read_bytes()
     version, length = struct.unpack(">HH", data[:4])
     assert version == 0x0504
@@ -98,7 +98,7 @@ def skew(cache: Path, seconds: int) -> None:
 
 
 def start_realm(folder: Path) -> Realm:
-    """Create the realm in a new folder, and start its KDC."""
+    """Create the realm in a new directory, and start its KDC."""
     kdc, port, realm = program("krb5kdc"), free_port(), Realm(folder)
     folder.mkdir(parents=True)
     (folder / "krb5.conf").write_text(f"""[libdefaults]

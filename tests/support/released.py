@@ -1,4 +1,4 @@
-"""The data that released versions have written, in `tests/released`."""
+"""Access to data written by released versions, archived in `tests/released`."""
 
 import json
 import tarfile
@@ -8,19 +8,19 @@ from support import ROOT
 
 RELEASED = ROOT / "tests" / "released"
 EXPECTED = {directory.name: json.loads((directory / "expected.json").read_text()) for directory in RELEASED.iterdir()}
-#: Broker configs for opening the data, whose records and group offsets keep aging.
+#: Broker configs that disable expiry, because the archived records and group offsets keep getting older.
 NO_EXPIRY = {"log_retention_ms": -1, "offsets_retention_minutes": 2**31 - 1}
 
 
 def versions_with(name: str) -> list[str]:
-    """Return the folders that have an archive of this name."""
+    """Return the versions that have an archive with this name."""
     return sorted(archive.parent.name for archive in RELEASED.glob(f"*/{name}.tar.*"))
 
 
 def unpack(version: str, name: str, folder: Path) -> None:
-    """Extract an archive of a version into a folder."""
+    """Extract one of a version's archives into a directory."""
     (path,) = (RELEASED / version).glob(f"{name}.tar.*")
     with tarfile.open(path) as archive:
-        # Python has this filter from 3.11.4 on.
+        # `data_filter` requires Python 3.11.4 or later.
         archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)

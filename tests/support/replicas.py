@@ -1,4 +1,4 @@
-"""The oracle and the fault injection for replicas of views and captured tables."""
+"""Expected results and crash injection for tests that replicate views and captured tables."""
 
 import random
 from collections import Counter
@@ -14,7 +14,7 @@ from strandline._sql.tables import quoted
 from support.lakes import delta_rows
 from support.pipelines import CrashError
 
-#: A view column of each kind of type, computed from the integer `n`, with distinct values for 1, 2 and 3.
+#: One view column per scalar type, computed from the integer `n`, with distinct values for 1, 2 and 3.
 SCALARS = {
     "sum(n) a.B": "n::HUGEINT * 10000000000000000000000",
     "unsigned": "n::UBIGINT",
@@ -44,7 +44,7 @@ def as_bag(rows: Iterable[dict[str, Any]]) -> Counter[str]:
 
 
 def queried(client: sl.Cluster | sl.Client, source: str) -> Counter[str]:
-    """Return the rows of a table in SQL, with the types that Delta lacks as text."""
+    """Query a table with SQL, casting the types that Delta does not support to text."""
     relation = client.sql(f"FROM {source}")
     columns = {}
     for name, kind in zip(relation.columns, relation.types, strict=True):
@@ -81,7 +81,7 @@ class Crashes:
             raise CrashError
 
     def survives(self, job: Any) -> bool:
-        """Run a job, and return whether it has caught up without a crash."""
+        """Run a job with crashes enabled, and return whether it caught up without crashing."""
         self._rate = 0.08
         try:
             job.run(until="latest")

@@ -1,4 +1,4 @@
-"""The manual's table of the permissions and the Kafka version that each client feature requires."""
+"""Parses the manual's table of the permissions and Kafka version that each client feature requires."""
 
 import re
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Scans as transcripts, and the records for them."""
+"""Helpers that produce test records and convert scan results to transcripts."""
 
 from confluent_kafka import Producer
 
@@ -14,7 +14,7 @@ Headers = list[tuple[str, bytes | None]]
 
 
 def plain(value: object) -> object:
-    """Return a value for JSON, with bytes as text if possible."""
+    """Convert a value to a JSON-serializable form, decoding bytes as Latin-1."""
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, list):
@@ -30,7 +30,7 @@ def rows(scan: Scan) -> list[object]:
 
 
 def kinds(n: int) -> tuple[bytes | None, bytes | None, Headers | None]:
-    """Return keys, values and headers of different kinds: null, empty, short, long."""
+    """Return the key, value and headers of record `n`, cycling through null, empty, short and long variants."""
     key = (None, b"", b"k%d" % n, b"a key that is longer than twelve bytes")[n % 4]
     value = (b"v%d" % n, None, b"", b"value %d " % n * 20, b"\x00\xff\xfe")[n % 5]
     headers: Headers | None = ([("a", b"1"), ("a", None), ("", b"")], None, [("n", b"%d" % n)])[n % 3]
@@ -38,7 +38,7 @@ def kinds(n: int) -> tuple[bytes | None, bytes | None, Headers | None]:
 
 
 def produce(bootstrap: str, topic: str, codec: str, count: int, partitions: int = 1) -> None:
-    """Produce `count` records of all kinds, a second apart, to the partitions in turn."""
+    """Produce `count` varied records round-robin across the partitions, with timestamps one second apart."""
     producer = Producer({**at(bootstrap), "compression.type": codec, "linger.ms": 50})
     for n in range(count):
         key, value, headers = kinds(n)
@@ -47,10 +47,10 @@ def produce(bootstrap: str, topic: str, codec: str, count: int, partitions: int 
 
 
 def transact(bootstrap: str, topic: str) -> None:
-    """Write a committed transaction, an aborted one, an open one, and plain records in between."""
+    """Write a committed, an aborted and an open transaction, interleaved with non-transactional records."""
     plain = Producer(at(bootstrap))
     for turn, end in enumerate(("commit", "abort", "open")):
-        # The broker must not abort the open one while the tests run.
+        # Use a long timeout, so that the broker does not abort the open transaction during the tests.
         ids = {"transactional.id": f"{topic}-{end}", "transaction.timeout.ms": 900_000}
         producer = Producer({**at(bootstrap), **ids})
         producer.init_transactions(60)

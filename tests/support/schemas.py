@@ -1,4 +1,4 @@
-"""Topics with schemas for tests: schemas are registered by HTTP, and values are written by other libraries."""
+"""Helpers for topics with schemas, which register schemas over HTTP and encode values with other libraries."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _NUMBERS = itertools.count()
 
 
 def seeds(count: int) -> range:
-    """Return the seeds of a property test; a soak run has more."""
+    """Return the seeds for a property test. Soak runs use more seeds."""
     return range(count * TIMES)
 
 
 def record(name: str, /, **fields: Any) -> dict[str, Any]:
-    """Return an Avro record; a field is its type, or a pair of its type and its default."""
+    """Return an Avro record schema. Each field is given as a type or a (type, default) pair."""
     pairs = {field: kind if isinstance(kind, tuple) else (kind,) for field, kind in fields.items()}
     listed = [dict(zip(("name", "type", "default"), (field, *pair), strict=False)) for field, pair in pairs.items()]
     return {"type": "record", "name": name, "fields": listed}
@@ -39,14 +39,14 @@ def logical(kind: str, name: str, **attributes: int) -> dict[str, Any]:
 
 
 def avro(schema: Any, value: Any) -> bytes:
-    """Return a value as fastavro writes it."""
+    """Encode a value with fastavro."""
     out = io.BytesIO()
     fastavro.schemaless_writer(out, fastavro.parse_schema(schema), value)
     return out.getvalue()
 
 
 class Subject:
-    """A new topic with the subject of its values."""
+    """A new topic, and the schema registry subject for its values."""
 
     def __init__(self, cluster: sl.Cluster, producer: sl.Producer, **config: Any) -> None:
         self.cluster, self.producer, self.topic = cluster, producer, f"topic{next(_NUMBERS)}"
@@ -54,7 +54,7 @@ class Subject:
         cluster.create_topic(self.topic, config={key.replace("_", "."): value for key, value in config.items()})
 
     def ask(self, method: str, path: str, **body: Any) -> Any:
-        """Return the registry's response, also if it is an error."""
+        """Send a request to the schema registry, and return the JSON response, even for an error."""
         data = json.dumps(body).encode() if body else None
         request = urllib.request.Request(self.cluster.schema_registry_url + path, data, method=method)
         try:
@@ -65,7 +65,7 @@ class Subject:
                 return json.load(error)
 
     def post(self, schema: Any, kind: str = "AVRO", subject: str = "", **more: Any) -> Any:
-        """Return the response to a registration. A text that is no name of an Avro type is sent as it is."""
+        """Post a schema and return the response. Strings other than Avro type names are sent verbatim."""
         text = schema if isinstance(schema, str) and not schema.isalpha() else json.dumps(schema)
         return self.ask(
             "POST", f"/subjects/{quote(subject or self.name)}/versions", schema=text, schemaType=kind, **more
@@ -82,7 +82,7 @@ class Subject:
         return self.ask("GET", f"/subjects/{self.name}/versions/latest{query}")
 
     def message(self, name: str) -> Any:
-        """Return the class that google.protobuf makes of the latest version."""
+        """Return the google.protobuf message class `name`, generated from the subject's latest version."""
         file = descriptor_pb2.FileDescriptorProto.FromString(
             base64.b64decode(self.latest("?format=serialized")["schema"])
         )
@@ -93,7 +93,7 @@ class Subject:
         return message_factory.GetMessageClass(pool.FindMessageTypeByName(name))
 
     def send(self, number: int, *values: bytes) -> None:
-        """Send values with this id in front."""
+        """Send values prefixed with the magic byte and the schema id `number`."""
         for value in values:
             self.producer.send(self.topic, b"\0" + number.to_bytes(4, "big") + value)
         self.producer.flush()
@@ -103,7 +103,7 @@ class Subject:
         self.send(self.register(schema), *(avro(schema, value) for value in values))
 
     def send_json(self, *values: Any) -> None:
-        """Send values as JSON without a schema; bytes are sent as they are."""
+        """Send values as JSON without a schema. Bytes are sent unchanged."""
         for value in values:
             self.producer.send(self.topic, value if isinstance(value, bytes) else json.dumps(value))
         self.producer.flush()
@@ -113,7 +113,7 @@ class Subject:
         return self.cluster.topic(self.topic).scan(value_format=value, **options)
 
     def rows(self, value: str = "schema", **options: Any) -> list[dict[str, Any]]:
-        """Return the columns of the values."""
+        """Scan the topic, and return its rows without the record metadata columns."""
         table = self.scan(value, **options).to_pyarrow()
         table.validate(full=True)
         return list(table.drop_columns([name for name in OWN_COLUMNS if name in table.column_names]).to_pylist())

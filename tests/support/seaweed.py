@@ -1,4 +1,4 @@
-"""SeaweedFS, a server that speaks S3, on this machine alone."""
+"""Runs SeaweedFS, an S3-compatible server, on the loopback interface."""
 
 import contextlib
 import os
@@ -15,7 +15,7 @@ from .waiting import until
 
 #: Installed by `make test-peers`.
 WEED = Path(sys.prefix) / ".seaweedfs" / "bin" / "weed"
-#: The ids of the keys that the server accepts. The secret of each is its id twice.
+#: The access key IDs that the server accepts. Each secret key is its ID repeated twice.
 FIRST_KEY, SECOND_KEY = "test", "next"
 #: Each server's gRPC port is this far above its HTTP port.
 GRPC_PORT_OFFSET = 10_000
@@ -25,18 +25,18 @@ GRPC_PORT_OFFSET = 10_000
 class Seaweed:
     """A running server."""
 
-    #: The address of its S3 store.
+    #: The URL of the S3 endpoint.
     endpoint: str
-    #: The address of its Iceberg catalog, which has the warehouse `s3://warehouse`.
+    #: The URL of the Iceberg catalog, which serves the warehouse `s3://warehouse`.
     catalog: str
 
     def options(self, key: str = FIRST_KEY) -> dict[str, str]:
-        """Return the options of a store, as brokers and scans take them."""
+        """Return the object store options for brokers and scans."""
         keys = {"aws_access_key_id": key, "aws_secret_access_key": key * 2}
         return {**keys, "aws_endpoint": self.endpoint, "aws_region": "us-east-1"}
 
     def await_conditional_writes(self) -> None:
-        """Wait until "create if absent" works. It hangs for the first 15 s, which is longer than a start waits."""
+        """Wait until conditional writes work. They hang for the first 15 s, longer than a broker's startup timeout."""
         import strandline as sl
 
         def starts() -> bool:
@@ -48,13 +48,13 @@ class Seaweed:
         until("a broker starts on SeaweedFS", starts, 180)
 
     def reader_options(self, key: str = FIRST_KEY) -> dict[str, str]:
-        """Return the same options with the names of Iceberg."""
+        """Return the store options under Iceberg's property names."""
         keys = {"s3.access-key-id": key, "s3.secret-access-key": key * 2}
         return {**keys, "s3.endpoint": self.endpoint, "s3.region": "us-east-1"}
 
 
 def as_config(options: dict[str, str]) -> str:
-    """Return options as the value of a config."""
+    """Format options as a comma-separated config value."""
     return ",".join(f"{name}={value}" for name, value in options.items())
 
 
@@ -113,6 +113,6 @@ def seaweed(folder: Path) -> Iterator[Seaweed]:
             until("SeaweedFS has its bucket", has_bucket)
             yield Seaweed(f"http://127.0.0.1:{s3}", f"http://127.0.0.1:{catalog}")
         finally:
-            # A clean stop takes ten seconds, and its data is deleted anyway.
+            # Kill the server: a clean stop takes ten seconds, and the data is discarded anyway.
             server.kill()
             server.wait(30)

@@ -1,4 +1,4 @@
-"""Brokers of both kinds with TLS and authentication, and the keys that they and their clients need."""
+"""Starts our broker or Apache Kafka with TLS and authentication, and generates the keys for both sides."""
 
 import os
 import re
@@ -25,13 +25,13 @@ from .waiting import until
 # The password of every keystore here.
 STORE = "store-secret"
 LOGIN = "org.apache.kafka.common.security"
-# Accepts tokens that clients write themselves.
+# A validator that accepts unsigned, client-generated tokens.
 UNSIGNED = f"{LOGIN}.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler"
-# The key of delegation tokens.
+# The secret key for delegation tokens.
 TOKEN_SECRET = "token-secret"
-# The keys, and the names in their certificates.
+# The key names, and the subject alternative names in each key's certificate.
 KEYS = {"server": "dns:localhost,ip:127.0.0.1", "other": "dns:elsewhere.example", "client": "dns:client"}
-# The listeners, and how each is protected.
+# The listener names and their security protocols.
 LISTENERS = {
     "PLAINTEXT": "PLAINTEXT",
     "SSL": "SSL",
@@ -42,9 +42,9 @@ LISTENERS = {
     "SHORT": "SASL_PLAINTEXT",
 }
 
-# The listeners that exist if there is a realm. Sessions at the second one are short.
+# Extra listeners for when a Kerberos realm is available. `RENEWING` has a short session lifetime.
 KERBEROS_LISTENERS = {"KERBEROS": "SASL_PLAINTEXT", "RENEWING": "SASL_PLAINTEXT"}
-# The second rule has no simple name as its result, so it refuses.
+# The second rule's result is not a simple name, so the principal `stranger` is rejected.
 KERBEROS_RULES = "RULE:[2:$1@$0](etl@.*)s/@.*/-job/U,RULE:[1:$1@$0](stranger@.*),DEFAULT"
 
 
@@ -56,12 +56,12 @@ def run(*command: str | Path) -> None:
 
 @dataclass(frozen=True)
 class Keys:
-    """The keystores and PEM files in a folder, made by Java's keytool."""
+    """A directory of keystores and PEM files, generated with Java's keytool."""
 
     folder: Path
 
     def make(self, name: str, names: str, kind: str = "PKCS12") -> Path:
-        """Create a key with a self-signed certificate; also writes the certificate as NAME.pem."""
+        """Create a keystore with a self-signed certificate, and export the certificate as `NAME.pem`."""
         store = self.folder / f"{name}.{kind.lower()}"
         same = ("-keystore", store, "-storetype", kind, "-storepass", STORE, "-alias", name)
         subject = ("-dname", f"CN={name},OU=tests", "-ext", f"san={names}", "-keyalg", "EC", "-validity", "30")
@@ -78,7 +78,7 @@ class Keys:
         return store
 
     def pem(self, name: str) -> Path:
-        """The certificate of a key."""
+        """Return the path of a key's PEM certificate."""
         return self.folder / f"{name}.pem"
 
     def key(self, name: str, password: str | None = None) -> Path:
@@ -99,7 +99,7 @@ class SecureBroker:
     ports: dict[str, int]
 
     def at(self, listener: str) -> str:
-        """The address of a listener."""
+        """Return the address of a listener."""
         return f"localhost:{self.ports[listener]}"
 
 
@@ -117,9 +117,9 @@ def make_keys(folder: Path) -> Keys:
 
 
 def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Realm | None = None) -> SecureBroker:
-    """Start a broker with all listeners, from the same file for both kinds.
+    """Start our broker or Apache Kafka with all listeners, using the same properties for either.
 
-    The user `app` has the password `secret`. The users `other` and `stranger` have the same, but only for PLAIN.
+    The users `app`, `other` and `stranger` all have the password `secret`. Only `app` has SCRAM credentials.
     """
     folder.mkdir(parents=True)
     server, other, trust = (keys.folder / f"{name}.pkcs12" for name in ("server", "other", "clients"))
@@ -184,12 +184,12 @@ def start_secure(folder: Path, keys: Keys, *, is_kafka: bool = True, realm: Real
         process = subprocess.Popen([*serve, str(config)], stdout=output, stderr=output, cwd=folder, env=environment)
     wait_for_port(ports["PLAINTEXT"], process, 200, log, host="localhost")
     if not is_kafka:
-        # Its ports are open before it has decrypted its keystores, which takes long in an unoptimized build.
+        # Our broker opens its ports before decrypting its keystores, which is slow in an unoptimized build.
         until("the broker is ready", lambda: "strandline is ready" in log.read_text(errors="replace"), 300)
     name = "Apache Kafka" if is_kafka else "strandline"
     return SecureBroker(Broker(name, f"localhost:{ports['PLAINTEXT']}", data_dir, log, process), keys, ports)
 
 
 def sentence(error: BaseException) -> str:
-    """The text of an error without ports."""
+    """Return an error's message with port numbers masked."""
     return re.sub(r":\d+", ":PORT", str(error))

@@ -1,4 +1,4 @@
-"""A process that uses a shared directory on command: it evaluates one Python expression per line."""
+"""A subprocess that opens a shared data directory and evaluates one Python expression per input line."""
 
 import json
 import os
@@ -53,7 +53,7 @@ for line in sys.stdin:
 
 
 class Sharer:
-    """A process that has opened a directory by a relative path. Its forked children outlive it until `close`."""
+    """A process that opens a cluster directory by relative path. Its forked children outlive it until `close`."""
 
     def __init__(self, directory: Path) -> None:
         lifeline, self._lifeline = os.pipe()
@@ -75,7 +75,7 @@ class Sharer:
         return json.loads(self.process.stdout.readline())
 
     def exit(self) -> None:
-        """Let the program end without closing its clients."""
+        """Let the process exit normally without closing its clients."""
         assert self.process.stdin is not None
         self.process.stdin.close()
         assert self.process.wait(60) == 0
@@ -86,7 +86,7 @@ class Sharer:
         self.process.wait()
 
     def close(self) -> None:
-        """End the process and its children."""
+        """Terminate the process and its children."""
         with self.process:
             self.kill()
         os.close(self._lifeline)

@@ -1,4 +1,4 @@
-"""The sink of one test."""
+"""A test harness for the PostgreSQL sink."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from support.postgres import Database
 
 
 class Case:
-    """A topic and a sink with the name of the database, which writes the table `t`."""
+    """A topic and a sink, both named after the test's database. The sink writes to table `t`."""
 
     def __init__(self, cluster: sl.Cluster, db: Database) -> None:
         self.cluster, self.db, self.name = cluster, db, db.name

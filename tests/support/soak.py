@@ -1,7 +1,7 @@
-"""How much more the tests with the marker `soak` do in `make soak`."""
+"""Scales up the tests marked `soak` when they run in `make soak`."""
 
 import os
 
 IS_SOAK = "STRANDLINE_TIMES" in os.environ
-#: The factor for seeds and cases.
+#: The multiplier for the number of seeds and cases.
 TIMES = int(os.environ.get("STRANDLINE_TIMES", "1"))

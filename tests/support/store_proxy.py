@@ -1,4 +1,4 @@
-"""An HTTP proxy on loopback in front of an S3 store or a catalog, which fails on purpose."""
+"""A fault-injecting HTTP proxy on loopback, placed in front of an S3 store or an Iceberg catalog."""
 
 import contextlib
 import enum
@@ -12,23 +12,24 @@ from urllib.parse import urlsplit
 
 
 class Fault(enum.Enum):
-    """What happens to a request."""
+    """A fault to apply to a request."""
 
     NONE = enum.auto()
-    #: It waits for `StoreProxy.delay`.
+    #: Delay the request by `StoreProxy.delay`.
     SLOW = enum.auto()
-    #: It gets status 503, and has no effect.
+    #: Respond with status 503 without forwarding the request.
     REFUSED = enum.auto()
-    #: It has its effect, and the connection is closed instead of a response.
+    #: Forward the request, then close the connection instead of responding.
     RESPONSE_LOST = enum.auto()
-    #: The connection is closed after half of its body, or after half of the response if it has no body.
+    #: Close the connection halfway through the request body, or halfway through the response if the request has no
+    #: body.
     CUT = enum.auto()
-    #: It waits until `StoreProxy.recover`, and then the connection is closed.
+    #: Block until `StoreProxy.recover` is called, then close the connection.
     HANGS = enum.auto()
 
 
 class StoreProxy(ThreadingHTTPServer):
-    """The proxy. It keeps the header Host, so that signatures stay valid."""
+    """The proxy server. It preserves the Host header, so that request signatures stay valid."""
 
     request_queue_size = 128
 
@@ -36,29 +37,29 @@ class StoreProxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.store = urlsplit(store).netloc
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
-        #: Chooses the fault of a request by its method and its path with the query.
+        #: Chooses a request's fault from its method and its path, including the query string.
         self.choose: Callable[[str, str], Fault] = lambda _method, _path: Fault.NONE
-        #: The seconds of a slow request.
+        #: The delay of a `Fault.SLOW` request, in seconds.
         self.delay = 0.0
-        #: The ids of the keys, and the tokens, that have expired.
+        #: The access key IDs and tokens to reject as expired.
         self.expired: set[str] = set()
-        #: How many requests had each fault, and how many were sent with an expired key.
+        #: Request counts by fault, and the number of requests sent with an expired key.
         self.faults: Counter[Fault] = Counter()
         self.with_expired_key = 0
-        #: The bytes in the bodies of all requests, and in the largest one.
+        #: The total size of all request bodies, and the size of the largest, in bytes.
         self.uploaded = 0
         self.largest = 0
-        #: The bytes a second that all bodies share, one after another; `None` without a limit.
+        #: Upload bandwidth shared by all requests, in bytes per second, or `None` for no limit.
         self.uplink: float | None = None
         self.link = threading.Lock()
         self.recovered = threading.Event()
 
     def fail(self, fault: Fault) -> None:
-        """Give each further request this fault."""
+        """Apply this fault to all subsequent requests."""
         self.choose = lambda _method, _path: fault
 
     def recover(self) -> None:
-        """End all faults."""
+        """Stop injecting faults, and release all blocked requests."""
         self.fail(Fault.NONE)
         waiting, self.recovered = self.recovered, threading.Event()
         waiting.set()
@@ -85,7 +86,7 @@ class _Handler(BaseHTTPRequestHandler):
             proxy.with_expired_key += 1
             return self.refuse(400, "ExpiredToken")
         if key and key[0].startswith("Bearer"):
-            # Only the proxy checks tokens.
+            # Strip the bearer token, which only the proxy checks.
             del self.headers["Authorization"]
         fault = proxy.choose(self.command, self.path)
         proxy.faults[fault] += 1

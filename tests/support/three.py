@@ -9,26 +9,26 @@ NUMBERS = (1, 2, 3)
 
 
 class KafkaCluster:
-    """Three running brokers. Each can be stopped, and started again with the same address."""
+    """Three running brokers, each of which can be stopped and restarted at the same address."""
 
     def __init__(self, folder: Path) -> None:
-        """Format their data dirs, and start them."""
+        """Format and start the brokers."""
         self._nodes = Nodes(folder, SETTINGS, kind=Kafka, numbers=NUMBERS)
         self.brokers: dict[int, Node] = {node.number: node for node in self._nodes.all}
 
     @property
     def bootstrap(self) -> str:
-        """The addresses of all three."""
+        """The addresses of all three brokers."""
         return self._nodes.bootstrap
 
     def start(self, node: int) -> None:
-        """Start a stopped broker again."""
+        """Restart a stopped broker."""
         self._nodes.start(self.brokers[node])
 
     def stop_cleanly(self, node: int) -> None:
-        """Stop a broker with SIGTERM, so that it first hands over its partitions."""
+        """Stop a broker with SIGTERM, so that it first transfers its partition leaderships."""
         self.brokers[node].stop()
 
     def stop(self) -> None:
-        """Kill all brokers: without a majority a clean stop would wait."""
+        """Kill all brokers, because a clean stop would block once the quorum is lost."""
         self._nodes.kill()

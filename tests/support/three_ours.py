@@ -1,6 +1,6 @@
-"""Three brokers of either kind for scenarios that stop some of them.
+"""A common interface to a three-broker cluster, ours or Apache Kafka's, for scenarios that stop brokers.
 
-Transcripts call the brokers a, b and c, whatever their node ids are.
+Transcripts name the brokers `a`, `b` and `c`, regardless of their node ids.
 """
 
 import re
@@ -20,21 +20,21 @@ class Three(Protocol):
 
     @property
     def bootstrap(self) -> str:
-        """Their addresses."""
+        """The brokers' addresses, comma-separated."""
 
     @property
     def nodes(self) -> list[int]:
-        """Their node ids."""
+        """The brokers' node ids."""
 
     def stop(self, place: int) -> None:
         """Stop a broker cleanly."""
 
     def start(self, place: int) -> None:
-        """Start a broker again."""
+        """Restart a stopped broker."""
 
 
 class Kafka:
-    """Three brokers of Apache Kafka."""
+    """Three Apache Kafka brokers."""
 
     def __init__(self, cluster: KafkaCluster) -> None:
         self._cluster = cluster
@@ -42,7 +42,7 @@ class Kafka:
 
     @property
     def bootstrap(self) -> str:
-        """Their addresses."""
+        """The brokers' addresses, comma-separated."""
         return self._cluster.bootstrap
 
     def stop(self, place: int) -> None:
@@ -50,12 +50,12 @@ class Kafka:
         self._cluster.stop_cleanly(self.nodes[place])
 
     def start(self, place: int) -> None:
-        """Start a broker again."""
+        """Restart a stopped broker."""
         self._cluster.start(self.nodes[place])
 
 
 class Ours:
-    """Three brokers of ours, in this process."""
+    """Three in-process Strandline brokers."""
 
     def __init__(self, folder: Path) -> None:
         settings = {**SETTINGS, "offsets.topic.num.partitions": "3"}
@@ -64,7 +64,7 @@ class Ours:
 
     @property
     def bootstrap(self) -> str:
-        """Their addresses."""
+        """The brokers' addresses, comma-separated."""
         return self._cluster.bootstrap_servers
 
     def stop(self, place: int) -> None:
@@ -76,7 +76,7 @@ class Ours:
         self._cluster.brokers[place].kill()
 
     def start(self, place: int) -> None:
-        """Start a broker again."""
+        """Restart a stopped broker."""
         self._cluster.brokers[place].start()
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ class Ours:
 
 
 def named(three: Three, text: str) -> list[str]:
-    """Return the output of a tool with names of brokers, and without values that change between runs."""
+    """Normalize a tool's output: replace node ids with broker names, and mask values that change between runs."""
     names = dict(zip(map(str, three.nodes), NAMES, strict=True))
 
     def rename(found: re.Match[str]) -> str:
@@ -93,7 +93,7 @@ def named(three: Three, text: str) -> list[str]:
 
     text = re.sub(r"(?:127\.0\.0\.1|localhost):\d+", "HOST:PORT", text)
     text = re.sub(r"TopicId: \S{22}", "TopicId: ID", text)
-    # The text after the error differs between the brokers.
+    # Keep only the exception name, because the message differs between the brokers.
     text = re.sub(r"(org\.apache\.kafka\.common\.errors\.\w+) ?: .*", r"\1", text)
     text = re.sub(r"(?:Leader|Replicas|Isr|Elr|LastKnownElr|replicas): ?[-\d,]+", rename, text)
     text = re.sub(r'"log_dirs":\[[^]]*\]', '"log_dirs":DIRS', text)

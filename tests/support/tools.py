@@ -1,4 +1,4 @@
-"""The programs for the scenarios: Kafka's own tools, in one JVM that keeps running, and kcat."""
+"""Runs external programs for the scenarios: Kafka's CLI tools, in one long-lived JVM, and kcat."""
 
 import base64
 import re
@@ -53,16 +53,17 @@ class Ran:
 
     @property
     def lines(self) -> list[str]:
-        """The lines of stdout, stripped and without empty ones."""
+        """The non-empty lines of stdout, stripped."""
         return [line.strip() for line in self.out.splitlines() if line.strip()]
 
     def ok(self) -> "Ran":
-        """Return the result itself if the program succeeded."""
+        """Assert that the program succeeded, and return `self`."""
         assert self.code == 0, f"ended with {self.code}\n{self.out}\n{self.err}"
         return self
 
 
-# The text after these words differs between the brokers. The name of the error, if there is one, is compared.
+# Matches an error prefix or exception name, plus the message after it. Only the first part is compared, because
+# messages differ between the brokers.
 WORDS = re.compile(
     r"(Error while executing (?:topic|client metrics) command|org\.apache\.kafka\.common\.errors\.\w+) ?: .*"
 )
@@ -73,7 +74,7 @@ def result(ran: Ran) -> tuple[int, list[str]]:
     """Return the exit code and the output of a tool, without ids, addresses and error messages."""
     text = UUID.sub("UUID", ran.out + ran.err)
     text = re.sub(r"TopicId: \S{22}", "TopicId: ID", re.sub(r"127\.0\.0\.1:\d+", "HOST:PORT", text))
-    # Apache Kafka stores this key in the config of the cluster when it formats a data dir.
+    # Apache Kafka stores this key as a cluster-wide config when it formats a data directory.
     text = re.sub(r"min\.insync\.replicas=1,?", "", text)
     rows = [" ".join(line.split()) for line in text.splitlines() if line.strip() and not line.startswith("\tat ")]
     rows = [re.sub(r"^\[20\d\d-[^]]*\] ", "", row) for row in rows]
@@ -81,7 +82,7 @@ def result(ran: Ran) -> tuple[int, list[str]]:
 
 
 def compiled(folder: Path) -> Path:
-    """Compile the programs in the folder `java`, and return the folder with their classes."""
+    """Compile the programs in `tests/peers/java`, and return the directory of class files."""
     classes = folder / "classes"
     if shutil.which("javac") is None:
         raise Missing("no javac here: install a JDK, not only a Java runtime")
@@ -91,7 +92,7 @@ def compiled(folder: Path) -> Path:
 
 
 class JavaHost:
-    """The JVM in which the tools run one after another (`java/ToolHost.java`)."""
+    """A long-lived JVM that runs the tools sequentially (`java/ToolHost.java`)."""
 
     def __init__(self, folder: Path, classes: Path) -> None:
         self._lock = threading.Lock()
@@ -101,7 +102,7 @@ class JavaHost:
         )
 
     def run(self, main: str, args: tuple[str, ...], stdin: str) -> Ran:
-        """Run a tool, and wait for its end."""
+        """Run a tool to completion."""
         fields = (base64.b64encode(field.encode()) for field in (main, stdin, *args))
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -115,7 +116,7 @@ class JavaHost:
         return Ran(int(code), base64.b64decode(out).decode(), base64.b64decode(err).decode())
 
     def close(self) -> None:
-        """End the JVM."""
+        """Shut down the JVM."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         try:
@@ -126,7 +127,7 @@ class JavaHost:
 
 
 class Tools:
-    """The programs that a scenario can use besides Python's clients."""
+    """The external programs that a scenario can use in addition to the Python clients."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -135,11 +136,11 @@ class Tools:
         self._classes: Path | None = None
 
     def scratch(self, name: str) -> Path:
-        """Return a path for a file that a tool reads."""
+        """Return a path for a temporary input file for a tool."""
         return self._folder / name
 
     def java(self, tool: str, *args: str, stdin: str = "") -> Ran:
-        """Run one of Kafka's tools by its short name, or a program from the folder `java`."""
+        """Run one of Kafka's tools by its short name, or a program from `tests/peers/java`, in the shared JVM."""
         classes = self._compiled()
         with self._lock:
             if self._host is None:
@@ -147,11 +148,11 @@ class Tools:
         return self._host.run(MAINS.get(tool, tool), args, stdin)
 
     def java_alone(self, tool: str, *args: str, stdin: str = "", seconds: float = 200) -> Ran:
-        """Run one of Kafka's tools in its own JVM, because it calls `System.exit`."""
+        """Run one of Kafka's tools in its own JVM, which is necessary for tools that call `System.exit`."""
         return self._run([*java_command(MAINS[tool]), *args], stdin.encode(), seconds)
 
     def program(self, name: str, *args: str) -> list[str]:
-        """Return the command for a program from the folder `java`."""
+        """Return the command that runs a program from `tests/peers/java`."""
         return [*java_command(name, extra_path=self._compiled()), *args]
 
     def _compiled(self) -> Path:
@@ -162,7 +163,7 @@ class Tools:
 
     @contextmanager
     def running(self, tool: str, *args: str) -> Iterator[Iterator[str]]:
-        """Run one of Kafka's tools in its own JVM during a block, and kill it. Yield the lines of its output."""
+        """Run one of Kafka's tools in its own JVM, yield its output lines, and kill it when the block exits."""
         command = [*java_command(MAINS[tool]), *args]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as process:
             assert process.stdout is not None
@@ -182,6 +183,6 @@ class Tools:
         return Ran(ran.returncode, ran.stdout.decode(errors="backslashreplace"), ran.stderr.decode(errors="replace"))
 
     def close(self) -> None:
-        """End the running programs."""
+        """Shut down the shared JVM, if it was started."""
         if self._host is not None:
             self._host.close()

@@ -1,4 +1,4 @@
-"""Topics and records that a scenario needs when it begins."""
+"""Helpers that set up topics and records for a scenario."""
 
 import uuid
 from typing import Any
@@ -11,23 +11,23 @@ from .tools import Tools, result
 
 
 def at(bootstrap: str) -> dict[str, Any]:
-    """Return librdkafka's settings for a broker, without logs."""
+    """Return librdkafka settings that connect to `bootstrap` with logging disabled."""
     return {"bootstrap.servers": bootstrap, "log_level": 0}
 
 
 def create(bootstrap: str, name: str, partitions: int = 1, *, replicas: int = 1, **config: str) -> str:
-    """Create a topic, wait until each partition has a leader, and return its name. Config keys have underscores."""
+    """Create a topic, wait for its leaders, and return its name. Underscores in config keys become dots."""
     admin = AdminClient(at(bootstrap))
     settings = {key.replace("_", "."): value for key, value in config.items()}
     for future in admin.create_topics([NewTopic(name, partitions, replicas, config=settings)]).values():
         future.result(60)
-    # Apache Kafka answers before the brokers know that they lead the partitions of the new topic.
+    # Apache Kafka responds before the brokers know that they lead the new topic's partitions.
     wait_for_leaders(admin, [TopicPartition(name, index) for index in range(partitions)])
     return name
 
 
 def wait_for_leaders(admin: AdminClient, partitions: list[TopicPartition]) -> None:
-    """Wait until a leader returns the end offset of each of these partitions."""
+    """Wait until each partition's leader responds to a ListOffsets request."""
 
     def list_offsets() -> None:
         for future in admin.list_offsets({partition: OffsetSpec.latest() for partition in partitions}).values():
@@ -37,10 +37,10 @@ def wait_for_leaders(admin: AdminClient, partitions: list[TopicPartition]) -> No
 
 
 def until_applied(bootstrap: str) -> None:
-    """Wait until a single broker has applied all earlier changes of the metadata.
+    """Wait until a single-broker cluster has applied all earlier metadata changes.
 
-    Apache Kafka responds when a change is committed, and applies it a moment later. It applies changes in their order,
-    so a new topic has a leader only after all earlier changes.
+    Apache Kafka responds once a change is committed, but applies it slightly later. Changes are applied in order, so
+    creating a topic and waiting for its leader acts as a barrier.
     """
     create(bootstrap, f"applied-{uuid.uuid4()}")
 
@@ -55,7 +55,7 @@ def fill(bootstrap: str, topic: str, count: int, partition: int = 0, first_times
 
 
 def wake_groups(bootstrap: str) -> None:
-    """Let the broker create `__consumer_offsets`."""
+    """Make the broker create `__consumer_offsets`, and wait until the group coordinator is loaded."""
     consumer = Consumer({**at(bootstrap), "group.id": "nobody"})
     partition = TopicPartition("nothing", 0)
     until_accepted("the coordinator is loaded", lambda: consumer.committed([partition], timeout=60), KafkaException)
@@ -63,7 +63,7 @@ def wake_groups(bootstrap: str) -> None:
 
 
 def applied(bootstrap: str, tools: Tools, tool: str, *args: str) -> tuple[int, list[str]]:
-    """Return the result of one of Kafka's tools, after the broker has applied any change that the tool has made."""
+    """Run one of Kafka's tools, wait until the broker has applied its changes, and return the normalized result."""
     ran = tools.java(tool, "--bootstrap-server", bootstrap, *args)
     if ran.code == 0 and {"--create", "--alter", "--delete"}.intersection(args):
         until_applied(bootstrap)

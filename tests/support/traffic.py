@@ -1,13 +1,11 @@
-"""The traffic during faults: continuous producers, and a consumer of all their records.
+"""Background traffic for fault tests: continuous producers, and a consumer that reads all their records.
 
-| client | what it does |
-|---|---|
-| librdkafka's producer | idempotent, acks=all, up to `RATE` records a second to `load`, in its own thread |
-| Java's verifiable producer, unless the test leaves it out | the same to `java`, in its own process |
-| librdkafka's consumer | reads their topics as a member of a group |
-| `copying.py`, if the test requests it | copies their topics in transactions |
+- A librdkafka producer thread writes up to `RATE` records per second to `load`, with idempotence and acks=all.
+- Java's verifiable producer writes to `java` from a separate process, unless the test disables it.
+- A librdkafka consumer reads both topics as a group member.
+- If the test requests it, `copying.py` copies both topics in transactions.
 
-None of them may get an error. Tests wait during the traffic, also for brokers that start slowly.
+No client may see an error. The traffic keeps running while a test waits, including for brokers that start slowly.
 """
 
 import random
@@ -26,9 +24,9 @@ from .waiting import until
 LOAD = "load"
 JAVA = "java"
 TOPICS = (LOAD, JAVA)
-# The highest rate of librdkafka's producer, in records per second. Each partition always has some records in flight.
+# The librdkafka producer's maximum rate, in records per second. Every partition always has some records in flight.
 RATE = 300
-# A suspended or isolated broker keeps its requests. By default clients wait a minute before they try another broker.
+# A suspended or isolated broker never responds, and by default clients wait a minute before trying another broker.
 IMPATIENT = {"socket.timeout.ms": 4000}
 
 
@@ -52,7 +50,7 @@ class Traffic:
         allowed, before = 0.0, time.monotonic()
         while not self.ending.is_set():
             now = time.monotonic()
-            # Records that could not be sent in time are not sent in addition later.
+            # Cap the send allowance, so that a stall is not followed by an unbounded burst.
             allowed, before = min(1000.0, allowed + (now - before) * self.rate), now
             sent = self.load.sent
             self.load.turn(int(allowed))
@@ -62,7 +60,7 @@ class Traffic:
                 return
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
-        """Wait until a condition holds. Fail at once if a client gets an error."""
+        """Wait until a condition holds, failing immediately if a client sees an error."""
         try:
             until(what, lambda: self.failed.is_set() or condition())
         except AssertionError as error:
@@ -70,12 +68,12 @@ class Traffic:
         assert not self.failed.is_set(), self.problems()
 
     def until_more(self, count: int) -> None:
-        """Wait until this number of additional records was acknowledged."""
+        """Wait until the librdkafka producer has `count` more acknowledged records."""
         count += self.load.count
         self.until(f"{count} records are acknowledged", lambda: self.load.count >= count)
 
     def until_read(self) -> None:
-        """Wait until the consumer has read the records that are acknowledged now."""
+        """Wait until every record acknowledged so far has been read and, if there is a copier, copied."""
         count = self.count
         self.until(f"{count} records are read", lambda: self.reader.count >= count)
         if self.copier is not None:
@@ -87,7 +85,7 @@ class Traffic:
         assert not self.failed.wait(seconds), self.problems()
 
     def problems(self) -> str:
-        """Return the errors that clients got, although they should get none."""
+        """Return the first few errors of each client, or an empty string if there are none."""
         copying = [self.copier.failed, self.copier.results.failed] if self.copier else []
         clients = [*(producer.failed for producer in self.producers), self.reader.failed, *copying]
         return "\n".join(error for failed in clients for error in failed[:3])
@@ -104,7 +102,7 @@ class Traffic:
 
     @property
     def count(self) -> int:
-        """Return the number of acknowledged records of all producers."""
+        """Return the total number of acknowledged records across all producers."""
         return sum(len(partition) for topic in self.acknowledged.values() for partition in topic)
 
     def end(self) -> None:
@@ -123,7 +121,7 @@ class Traffic:
             self.copier.end(sources)
 
     def kill(self) -> None:
-        """End the running clients after a failed test."""
+        """Stop any clients that are still running, for example after a failed test."""
         self.ending.set()
         self.thread.join(PATIENCE)
         if self.java is not None:
@@ -137,7 +135,7 @@ class Traffic:
 def traffic(
     nodes: Nodes, folder: Path, dice: random.Random, *, copies: bool = False, java: bool = True, rate: int = RATE
 ) -> Iterator[Traffic]:
-    """Run the traffic for the duration of a block, after it has certainly begun."""
+    """Start the traffic, wait until records are flowing, and keep it running for the duration of the block."""
     workload = Traffic(nodes, folder, dice, copies=copies, java=java, rate=rate)
     try:
         workload.until_more(300)

@@ -1,4 +1,4 @@
-"""Transactional producers of librdkafka, and what readers get of their records."""
+"""Helpers that create transactional librdkafka producers and read their records at each isolation level."""
 
 from typing import Any
 
@@ -11,14 +11,14 @@ from .topics import at
 
 
 def transactional(bootstrap: str, name: str, **settings: object) -> Producer:
-    """Return a producer that has fenced the earlier ones of its transactional id."""
+    """Return an initialized producer, which has fenced earlier producers with the same transactional id."""
     producer = Producer({**at(bootstrap), "transactional.id": name, "linger.ms": 0, **settings})
     producer.init_transactions(60)
     return producer
 
 
 def until_complete(bootstrap: str, *names: str) -> None:
-    """Wait for the markers of the last transactions of these ids, which a broker writes after its response."""
+    """Wait for these transactional ids' markers, which the broker writes after responding to a commit or abort."""
     with sl.connect(bootstrap) as client:
         settled(
             "the transactions are complete",
@@ -28,7 +28,7 @@ def until_complete(bootstrap: str, *names: str) -> None:
 
 
 def values(bootstrap: str, topic: str, isolation: str, partition: int = 0) -> list[Any]:
-    """Return the values of a partition, up to its end for this isolation level, and the position after them."""
+    """Return a partition's [offset, value] pairs at an isolation level, followed by `["end", position]`."""
     settings = {"group.id": "nobody", "auto.offset.reset": "earliest", "enable.partition.eof": True}
     consumer = Consumer({**at(bootstrap), **settings, "isolation.level": isolation})
     consumer.assign([TopicPartition(topic, partition, 0)])

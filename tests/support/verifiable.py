@@ -1,4 +1,4 @@
-"""A continuous load from Java's verifiable producer: Kafka's own client, idempotent, which must not get an error."""
+"""A continuous load from Kafka's idempotent Java verifiable producer, which must not see any error."""
 
 import json
 import signal
@@ -24,7 +24,7 @@ SETTINGS = {
 
 
 class Verifiable:
-    """The running tool, which writes a line of JSON for each acknowledged record."""
+    """The running producer process, which prints a line of JSON for each acknowledged record."""
 
     def __init__(self, bootstrap: str, topic: str, folder: Path, rate: int = 100) -> None:
         self.topic = topic
@@ -34,13 +34,13 @@ class Verifiable:
         config.write_text(properties(SETTINGS))
         command = java_command(MAINS["verifiable-producer"], log=folder / "verifiable.log")
         command += ["--bootstrap-server", bootstrap, "--topic", topic, "--throughput", str(rate)]
-        # Without keys the producer stays with one partition until it has written 16 KiB to it.
+        # Without keys, the sticky partitioner stays on one partition until it has written 16 KiB.
         command += ["--repeating-keys", "50"]
         self.process = subprocess.Popen([*command, "--command-config", str(config)], stdout=subprocess.PIPE)
         self.reader = threading.Thread(target=self._read, daemon=True)
         self.reader.start()
         try:
-            # Beside the other clients, the JVM would take far longer to start.
+            # Wait before the other clients start, because their load would greatly slow down JVM startup.
             until("Java's producer has begun", lambda: any(self.acknowledged) or self.failed)
         except AssertionError:
             self.kill()
@@ -59,7 +59,7 @@ class Verifiable:
                 self.failed.append(f"Java's producer was told: {line.decode()}")
 
     def end(self) -> None:
-        """Let it finish its pending records, and end it."""
+        """Stop the producer gracefully, letting it flush its pending records, and check that it saw no errors."""
         self.process.send_signal(signal.SIGTERM)
         self.process.wait(PATIENCE)
         self.reader.join(PATIENCE)
@@ -67,6 +67,6 @@ class Verifiable:
         assert any(self.acknowledged), "Java's producer has sent nothing"
 
     def kill(self) -> None:
-        """Kill it after a failed test."""
+        """Kill the producer after a failed test."""
         self.process.kill()
         self.process.wait()

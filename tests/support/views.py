@@ -1,4 +1,4 @@
-"""Views whose steps a test takes one by one, and their oracle."""
+"""Helpers that run a view one micro-batch at a time, and compare it with a batch query."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -22,7 +22,7 @@ def rows(cluster: sl.Cluster, query: str, **options: Any) -> list[Any]:
 
 
 class Stepped:
-    """A view that keeps its inputs between steps, as a running one does."""
+    """A manually stepped view that, like a running view, keeps its inputs loaded between micro-batches."""
 
     def __init__(self, view: sl.View, steps: MicroBatchLoop) -> None:
         self.view = view
@@ -34,7 +34,7 @@ class Stepped:
         return self.steps._runner.status
 
     def step(self) -> list[tuple[Any, Any]]:
-        """Take a step, and return the keys and values that it has written."""
+        """Run one micro-batch, and return the keys and values that it wrote."""
         self.steps.take()
         self.steps.settle()
         scan = self.view._client.topic(self.view.name).scan(self._read, columns=["key", "value"])
@@ -44,7 +44,7 @@ class Stepped:
         return [(json.loads(row["key"]), json.loads(row["value"] or "null")) for row in scan.to_pyarrow().to_pylist()]
 
     def checked_step(self) -> list[tuple[Any, Any]]:
-        """Take a step, and compare the result with `sql` of the same query."""
+        """Run one micro-batch, and assert that the view equals the result of the same query in `sql`."""
         written = self.step()
         client = self.view._client
         query = self.view._spec.query

@@ -1,4 +1,4 @@
-"""Waits for what a broker or a client does in the background."""
+"""Helpers that wait for background activity in a broker or client."""
 
 import asyncio
 import threading
@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 def until(what: str, condition: Callable[[], object], seconds: float = 60) -> None:
-    """Wait until a condition holds, for `seconds` at most."""
+    """Wait until a condition holds, failing after `seconds`."""
     deadline, pause = time.monotonic() + seconds, threading.Event()
     while not condition():
         assert time.monotonic() < deadline, f"waited {seconds} s until {what}"
@@ -15,7 +15,7 @@ def until(what: str, condition: Callable[[], object], seconds: float = 60) -> No
 
 
 async def async_until(what: str, condition: Callable[[], object]) -> None:
-    """Run the event loop until a condition holds, for a minute at most."""
+    """Yield to the event loop until a condition holds, failing after a minute."""
     deadline = time.monotonic() + 60
     while not condition():
         assert time.monotonic() < deadline, f"waited 60 s until {what}"

@@ -1,4 +1,4 @@
-"""The wire format by hand: frames, primitive types and record batches, for requests that no client would send."""
+"""A hand-written Kafka protocol encoder and decoder, for building requests that no real client would send."""
 
 import socket
 import struct
@@ -10,43 +10,43 @@ PRODUCE, FETCH, LIST_OFFSETS, METADATA, API_VERSIONS, CREATE_TOPICS = 0, 1, 2, 3
 
 
 def i8(value: int) -> bytes:
-    """One byte."""
+    """Encode an INT8."""
     return struct.pack(">b", value)
 
 
 def i16(value: int) -> bytes:
-    """Two bytes."""
+    """Encode an INT16."""
     return struct.pack(">h", value)
 
 
 def i32(value: int) -> bytes:
-    """Four bytes."""
+    """Encode an INT32."""
     return struct.pack(">i", value)
 
 
 def i64(value: int) -> bytes:
-    """Eight bytes."""
+    """Encode an INT64."""
     return struct.pack(">q", value)
 
 
 def string(text: str | None) -> bytes:
-    """A string with a length of two bytes; -1 for null."""
+    """Encode a nullable string with an INT16 length, which is -1 for null."""
     return i16(-1) if text is None else i16(len(text.encode())) + text.encode()
 
 
 def compact(text: str) -> bytes:
-    """A compact string, shorter than 127 bytes."""
+    """Encode a compact string, which must be shorter than 127 bytes."""
     return bytes([len(text.encode()) + 1]) + text.encode()
 
 
 def array(items: Iterable[bytes]) -> bytes:
-    """An array with a length of four bytes."""
+    """Encode an array with an INT32 length."""
     items = list(items)
     return i32(len(items)) + b"".join(items)
 
 
 def request(api: int, version: int, body: bytes = b"", *, correlation: int = 7, flexible: bool = False) -> bytes:
-    """A request without its length in front."""
+    """Encode a request, without the length prefix."""
     return i16(api) + i16(version) + i32(correlation) + string("peer") + (b"\0" if flexible else b"") + body
 
 
@@ -57,30 +57,30 @@ class Reader:
         self.data = data
 
     def take(self, count: int) -> bytes:
-        """Return the next bytes; an error if there are fewer."""
+        """Consume and return the next `count` bytes, raising `ValueError` if fewer remain."""
         taken, self.data = self.data[:count], self.data[count:]
         if len(taken) != count:
             raise ValueError(f"the reply ends {count - len(taken)} bytes too early")
         return taken
 
     def i8(self) -> int:
-        """One byte."""
+        """Read an INT8."""
         return int(struct.unpack(">b", self.take(1))[0])
 
     def i16(self) -> int:
-        """Two bytes."""
+        """Read an INT16."""
         return int(struct.unpack(">h", self.take(2))[0])
 
     def i32(self) -> int:
-        """Four bytes."""
+        """Read an INT32."""
         return int(struct.unpack(">i", self.take(4))[0])
 
     def i64(self) -> int:
-        """Eight bytes."""
+        """Read an INT64."""
         return int(struct.unpack(">q", self.take(8))[0])
 
     def uvarint(self) -> int:
-        """An unsigned varint."""
+        """Read an unsigned varint."""
         value = shift = 0
         while True:
             byte = self.take(1)[0]
@@ -90,13 +90,13 @@ class Reader:
             shift += 7
 
     def string(self) -> str | None:
-        """A string, or null."""
+        """Read a nullable string."""
         count = self.i16()
         return None if count < 0 else self.take(count).decode()
 
 
 class Connection:
-    """A connection for single frames."""
+    """A raw socket connection that sends and receives individual frames."""
 
     def __init__(self, bootstrap: str) -> None:
         host, _, port = bootstrap.rpartition(":")
@@ -109,7 +109,7 @@ class Connection:
         self._socket.close()
 
     def write(self, data: bytes) -> None:
-        """Write bytes unchanged."""
+        """Write raw bytes, without a length prefix."""
         self._socket.sendall(data)
 
     def end(self) -> None:
@@ -117,11 +117,11 @@ class Connection:
         self._socket.shutdown(socket.SHUT_WR)
 
     def send(self, *frames: bytes) -> None:
-        """Send frames with their lengths in one write."""
+        """Send length-prefixed frames in a single write."""
         self.write(b"".join(i32(len(frame)) + frame for frame in frames))
 
     def read(self, seconds: float = 60) -> bytes | str:
-        """Return the next frame, or `closed` or `silence`."""
+        """Return the next frame, `"closed"` if the connection closes, or `"silence"` on timeout."""
         head = self._read(4, seconds)
         if isinstance(head, str):
             return head
@@ -159,7 +159,7 @@ for _byte in range(256):
 
 
 def crc32c(data: bytes) -> int:
-    """The CRC-32C of bytes."""
+    """Return the CRC-32C checksum of `data`."""
     value = 0xFFFFFFFF
     for byte in data:
         value = (value >> 8) ^ _CRC[(value ^ byte) & 255]
@@ -167,7 +167,7 @@ def crc32c(data: bytes) -> int:
 
 
 def varint(value: int) -> bytes:
-    """A zigzag varint."""
+    """Encode a zigzag varint."""
     rest, out = (value << 1) ^ (value >> 63), b""
     while rest > 127:
         out, rest = out + bytes([rest & 127 | 128]), rest >> 7
@@ -175,7 +175,7 @@ def varint(value: int) -> bytes:
 
 
 def record(offset: int, key: bytes | None, value: bytes | None, timestamp: int = 0) -> bytes:
-    """A record of a batch of magic 2, without headers."""
+    """Encode a record in the magic 2 format, without headers."""
     body = b"\0" + varint(timestamp) + varint(offset)
     for field in (key, value):
         body += varint(-1) if field is None else varint(len(field)) + field
@@ -184,7 +184,7 @@ def record(offset: int, key: bytes | None, value: bytes | None, timestamp: int =
 
 
 def batch(records: list[bytes], **change: Any) -> bytes:
-    """Return a record batch of magic 2; `change` sets a field to an invalid value."""
+    """Encode a magic 2 record batch. Keyword arguments override individual fields, possibly with invalid values."""
     now = change.get("timestamp", int(time.time() * 1000))
     count = change.get("count", len(records))
     after_crc = i16(change.get("attributes", 0)) + i32(change.get("last_offset_delta", len(records) - 1))
@@ -198,16 +198,17 @@ def batch(records: list[bytes], **change: Any) -> bytes:
 
 
 def produce(topic: str, records: bytes | None, *, partition: int = 0, acks: int = -1, version: int = 7) -> bytes:
-    """Return the body of a Produce request in version 3 to 8, or 0 to 2."""
+    """Encode the body of a Produce request, in any version from 0 to 8."""
     field = i32(-1) if records is None else i32(len(records)) + records
     topics = array([string(topic) + array([i32(partition) + field])])
     return (string(None) if version >= 3 else b"") + i16(acks) + i32(10_000) + topics
 
 
 def produced(reply: bytes | str) -> object:
-    """Return the fields of a Produce response in version 7.
+    """Parse a version 7 Produce response.
 
-    These are partition, error, base offset, whether there is a log append time, and log start offset.
+    Returns one list per partition: its index, error code, base offset, whether a log append time is set, and log start
+    offset.
     """
     if isinstance(reply, str):
         return reply

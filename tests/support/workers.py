@@ -1,4 +1,4 @@
-"""Dask's distributed scheduler with three workers in processes of their own, on the loopback interface."""
+"""A Dask distributed cluster with three worker processes on the loopback interface."""
 
 import os
 from collections.abc import Iterator
@@ -22,12 +22,12 @@ def three_workers() -> Iterator[Any]:
 
 
 def read_by_workers(client: Any, parts: list[sl.Scan]) -> tuple[set[int], list[pa.Table]]:
-    """Let each worker read a part, and return the process ids and the rows."""
+    """Distribute scan splits across the workers, and return the workers' process ids and the tables."""
 
     def read(part: sl.Scan) -> tuple[int, pa.Table]:
         return os.getpid(), part.to_pyarrow()
 
-    # The parts are assigned to the workers, because otherwise a fast worker might read all of them.
+    # Pin each split to a worker, because otherwise one fast worker might read them all.
     names = sorted(client.scheduler_info()["workers"])
     futures = [client.submit(read, part, workers=[names[n % len(names)]]) for n, part in enumerate(parts)]
     found = client.gather(futures)

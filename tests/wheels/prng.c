@@ -1,4 +1,4 @@
-// ProcessPrng of bcryptprimitives.dll, which Rust's standard library imports and Wine 8 lacks. Only for tests under Wine.
+// Shim for ProcessPrng in bcryptprimitives.dll, which Rust's std imports but Wine 8 lacks. Used only in Wine tests.
 #include <windows.h>
 
 #include <ntsecapi.h>

@@ -1,4 +1,4 @@
-"""Check that a wheel works on this machine: a broker starts, a record goes round, and a topic becomes a table."""
+"""Smoke-test a wheel on this machine: start a broker, round-trip a record, and scan a topic into a table."""
 
 import platform
 

@@ -1,4 +1,4 @@
-"""The installed wheel on each system: what differs on Windows or under Wine in files, sockets and processes."""
+"""Tests of the installed wheel, covering file, socket and process behavior that differs on Windows or Wine."""
 
 import asyncio
 import errno
@@ -30,7 +30,7 @@ def send(client: sl.Cluster | sl.Client, topic: str, *values: str, key: str | No
 
 
 def values(client: sl.Cluster | sl.Client, topic: str) -> list[str]:
-    """Return the values of a topic, which a scan and a consumer must agree on."""
+    """Return a topic's values, asserting that a scan and a consumer agree on them."""
     scanned = client.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist()
     with client.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         assert [message.value.decode() for message in consumer] == scanned
@@ -44,7 +44,7 @@ def run(*arguments: str | Path, stdin: str = "") -> subprocess.CompletedProcess[
 @contextmanager
 def served(*arguments: str | Path) -> Iterator[tuple[str, int]]:
     """Yield the address and the process id of `strandline serve`, and kill it after the block."""
-    # The python.exe of a virtual environment only starts the real one, whose id is needed.
+    # A virtual environment's python.exe is only a launcher, so run the base interpreter to get the real process id.
     command = [sys._base_executable, *COMMAND[1:], "serve", "--log-level", "warn", *arguments]
     variables = {**os.environ, "PYTHONPATH": str(Path(sl.__file__).parents[1])}
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, env=variables) as serve:

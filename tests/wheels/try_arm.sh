@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs round.py with a wheel for Linux on ARM64: `try_arm.sh WHEEL`. On another processor it is run by qemu, with a Python
-# from conda-forge, which is kept in .peers/arm.
+# Runs round.py against a Linux ARM64 wheel: `try_arm.sh WHEEL`. On other architectures it runs under QEMU, using a
+# conda-forge Python cached in .peers/arm.
 set -euo pipefail
 wheel=$(realpath "$1")
 here=$(realpath "$(dirname "$0")")

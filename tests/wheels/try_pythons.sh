@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs round.py with a wheel and each version of Python that it is for: `try_pythons.sh WHEEL`. The Pythons come from
-# conda-forge and are kept in .peers.
+# Runs round.py against a wheel on every supported Python version: `try_pythons.sh WHEEL`. The interpreters come from
+# conda-forge and are cached in .peers.
 set -euo pipefail
 here=$(dirname "$0")
 if ! command -v micromamba >/dev/null; then

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs test_windows.py with a wheel for Windows, under Wine: `try_windows.sh WHEEL`. Wine's files, a
-# Python from conda-forge and its packages are kept in .peers/windows.
+# Runs test_windows.py against a Windows wheel under Wine: `try_windows.sh WHEEL`. The Wine prefix, a conda-forge Python
+# and its packages are cached in .peers/windows.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 if ! command -v micromamba >/dev/null; then
@@ -19,7 +19,7 @@ install() {
 if [ ! -e "$home/.complete" ]; then
   [ -e "$home/python/python.exe" ] ||
     micromamba create -q -y --platform win-64 -p "$home/python" -c conda-forge python=$version >/dev/null
-  # With this module, `platform` calls a function that Wine lacks.
+  # If this module is present, `platform` calls a function that Wine does not implement.
   rm -f "$home/python/DLLs/_wmi.pyd"
   echo ../../../site >"$home/python/Lib/site-packages/site.pth"
   (
@@ -29,7 +29,7 @@ if [ ! -e "$home/.complete" ]; then
   )
   library=$home/prefix/drive_c/windows/system32/bcryptprimitives.dll
   [ -e "$library" ] || x86_64-w64-mingw32-gcc -shared -o "$library" "$here/prng.c" -ladvapi32
-  # pip chooses dependencies for the system that it runs on, so colorama and tzdata are named.
+  # pip resolves dependencies for the host system, so list the Windows-only colorama and tzdata explicitly.
   install colorama confluent-kafka pandas polars pyarrow pytest pytest-timeout tzdata
   touch "$home/.complete"
 fi

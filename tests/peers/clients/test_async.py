@@ -1,4 +1,4 @@
-"""Tests of our asyncio clients with either broker, in asyncio and uvloop."""
+"""Tests of our asyncio clients against both brokers, on asyncio and uvloop."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
@@ -12,7 +12,7 @@ from support.compare import Transcript, side_by_side
 
 
 def run(scenario: Callable[[str], Coroutine[Any, Any, Transcript]]) -> Transcript:
-    """Run a coroutine in a loop of each kind, with a unique prefix for the names of its topics."""
+    """Run a scenario on asyncio and on uvloop, passing the loop's name to keep its topic names unique."""
     return [asyncio.run(scenario("asyncio")), uvloop.run(scenario("uvloop"))]
 
 

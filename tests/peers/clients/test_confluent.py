@@ -1,4 +1,4 @@
-"""Tests with confluent-kafka, which is librdkafka: producing, consuming, and metadata."""
+"""Tests with confluent-kafka (librdkafka): producing, consuming and metadata."""
 
 import time
 
@@ -19,7 +19,7 @@ FIRST = 1_600_000_000_000
 
 
 def fields(message: Message) -> list[object]:
-    """Return a message without values that change between runs."""
+    """Return a message's fields, omitting those that change between runs."""
     error = message.error()
     if error is not None:
         return ["error", error.name()]
@@ -45,7 +45,7 @@ def read(bootstrap: str, topic: str, count: int, **settings: object) -> list[Mes
 
 
 def failure(error: KafkaException) -> list[object]:
-    """Return the text of an error."""
+    """Return an error's name and message."""
     return [error.args[0].name(), error.args[0].str()]
 
 
@@ -187,7 +187,7 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
             producer.produce(topic, on_delivery=on_delivery, **record)
             producer.flush(60)
         except KafkaException as refused:
-            # If the metadata arrives within this very call, librdkafka refuses the record here.
+            # If the metadata arrives during this call, librdkafka rejects the record here instead of in the callback.
             same = {"_UNKNOWN_TOPIC": "TOPIC_EXCEPTION"}
             delivered[name] = [same.get(refused.args[0].name(), refused.args[0].name()), None]
 
@@ -203,7 +203,7 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
     produce("to no partition", plain, value="x", partition=9)
     produce("to a name that is none", "no/such/name", value="x")
     produce("acks 1", plain, {"acks": 1}, value="x")
-    # This record comes last, because nothing shows when the broker has appended it.
+    # Sent last: with acks=0, there is no way to tell when the broker has appended the record.
     produce("acks 0", plain, {"acks": 0}, value="x")
     return delivered
 

@@ -1,6 +1,6 @@
-"""Tests with confluent-kafka's admin client: topics, configs, offsets, and refused requests.
+"""Tests with confluent-kafka's admin client: topics, configs, offsets and rejected requests.
 
-Apache Kafka responds when a change is committed, and applies it a moment later. So the scenarios wait for changes.
+Apache Kafka responds once a change is committed but applies it slightly later, so the scenarios poll for each change.
 """
 
 from collections.abc import Callable
@@ -24,7 +24,7 @@ from support.topics import at, create, fill
 
 
 def outcome(call: Callable[[], dict[Any, Any]]) -> object:
-    """Return the results of the futures of a call, or the names of their errors."""
+    """Return the outcome of each future that an admin call returns: success, or the error name."""
     found = {}
     try:
         futures = call()
@@ -119,9 +119,8 @@ def described(admin: AdminClient, resource: ConfigResource) -> dict[str, Any]:
     return entries
 
 
-# Topic configs that both brokers describe in the same way with default settings. min.insync.replicas is left out,
-# because Apache Kafka stores it in the config of the cluster when it formats a data dir. The keys for tiered storage
-# and replication are left out too.
+# Topic configs that both brokers describe identically with default settings. Excludes min.insync.replicas, which Apache
+# Kafka stores as a cluster-wide config when it formats a data directory, and the tiered storage and replication keys.
 KEYS = (
     "cleanup.policy",
     "compression.type",
@@ -214,8 +213,7 @@ def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
     return found
 
 
-# Values such as "*," and "0:99999999999" are left out: Apache Kafka's validation accepts them, and its broker then
-# fails.
+# Values such as "*," and "0:99999999999" are omitted: they pass Apache Kafka's validation, but its broker then fails.
 THROTTLED_REPLICAS = (
     "*",
     "0:1",
@@ -243,7 +241,7 @@ def test_throttled_replicas_are_pairs_or_all(bootstrap: str) -> Transcript:
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
 
     def without_blanks(value: str | None) -> str:
-        # Apache Kafka removes blanks in a list, and our broker returns it as it was set.
+        # Apache Kafka strips spaces from lists, while our broker returns the value verbatim.
         return (value or "").replace(" ", "")
 
     found: dict[str, object] = {}

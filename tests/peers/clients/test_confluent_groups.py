@@ -12,7 +12,7 @@ from support.topics import at, create, fill
 
 
 def member(bootstrap: str, group: str, **settings: object) -> Consumer:
-    """Return a member of a group that commits only on request."""
+    """Return a consumer group member with auto-commit disabled."""
     base = {
         **at(bootstrap),
         "group.id": group,

@@ -1,4 +1,4 @@
-"""Consumer groups of the new protocol (KIP-848): librdkafka, Java's consumer and Kafka's tools."""
+"""Tests of the KIP-848 consumer group protocol with librdkafka, the Java consumer and Kafka's tools."""
 
 import re
 
@@ -12,7 +12,7 @@ from support.waiting import until
 
 
 def member(bootstrap: str, group: str, **settings: object) -> Consumer:
-    """Return a member that uses the new protocol and commits only on request."""
+    """Return a group member that uses the KIP-848 protocol, with auto-commit disabled."""
     base = {
         **at(bootstrap),
         "group.id": group,
@@ -53,7 +53,7 @@ def test_the_next_consumer_continues_after_the_last_commit(bootstrap: str) -> Tr
     read = [first.consume(1, 60)[0].offset() for _ in range(4)]
     first.commit(asynchronous=False)
     first.close()
-    # A consumer of the old protocol takes over the empty group, and back.
+    # A classic-protocol consumer takes over the empty group, and then a KIP-848 consumer takes it back.
     second = member(bootstrap, "new-commit", **{"group.protocol": "classic"})
     second.subscribe([topic])
     read.append(second.consume(1, 60)[0].offset())
@@ -81,7 +81,7 @@ def test_members_change_their_protocol_one_by_one(bootstrap: str) -> Transcript:
         return consumer
 
     def shared(members: list[Consumer]) -> bool:
-        """Read with all members, and return whether they share all partitions equally."""
+        """Poll every member, and return whether the partitions are evenly assigned."""
         for consumer in members:
             for message in consumer.consume(100, 0):
                 assert message.error() is None, message.error()

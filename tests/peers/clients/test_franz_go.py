@@ -1,4 +1,4 @@
-"""Members of a consumer group by franz-go, which are killed, paused and stopped."""
+"""Tests with franz-go consumer group members that are killed, paused and stopped."""
 
 import queue
 import signal
@@ -17,7 +17,7 @@ RECORDS = 20
 
 
 class Group:
-    """The members, and what they have read."""
+    """A group of franz-go consumer processes, with their assignments and the records they have read."""
 
     def __init__(self, program: Path, bootstrap: str, name: str, topic: str) -> None:
         self._command = [str(program), bootstrap, name, topic]
@@ -38,7 +38,7 @@ class Group:
             self._lines.put((index, line.split()))
 
     def until(self, shares: dict[int, int], records: int) -> None:
-        """Wait until these members have as many partitions, each another, and `records` records have been read."""
+        """Wait until member `i` owns `shares[i]` partitions, with no overlap, and `records` records were read."""
         while True:
             assigned = [self.assigned.get(index, set()) for index in shares]
             is_disjoint = len(set().union(*assigned)) == sum(map(len, assigned)) == PARTITIONS
@@ -55,7 +55,7 @@ class Group:
                 self.read.add((partition, offset))
 
     def stop(self) -> None:
-        """End all members."""
+        """Kill all members."""
         for member in self.members:
             member.kill()
             member.wait()
@@ -83,13 +83,13 @@ def test_members_join_die_pause_and_leave(bootstrap: str, tools: Tools, franz_go
         group.until({0: 2, 1: 2, 2: 2}, write())
         group.members[0].kill()
         group.until({1: 3, 2: 3}, write())
-        # Longer than the session: the others get its partitions, and it joins again when it goes on.
+        # Pause a member past its session timeout: its partitions are reassigned, and it rejoins when it resumes.
         group.members[1].send_signal(signal.SIGSTOP)
         group.until({2: 6}, write())
         group.members[1].send_signal(signal.SIGCONT)
         group.until({1: 3, 2: 3}, write())
         group.members[2].terminate()
-        # What it reads last is the end of each partition, so its commit leaves nothing.
+        # The last member reads every partition to the end, so its final commit leaves no lag.
         group.until({1: 6}, write())
         group.members[1].terminate()
         exit_codes = [group.members[index].wait(60) for index in (2, 1)]

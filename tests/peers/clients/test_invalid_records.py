@@ -1,4 +1,4 @@
-"""An invalid record fails alone, with our producer and either broker."""
+"""With our producer and either broker, an invalid record fails without affecting the rest of its batch."""
 
 import pickle
 import time
@@ -10,13 +10,13 @@ import strandline as sl
 from support.compare import Transcript, side_by_side
 
 COUNT = 1500
-# The first record, neighbors, more than a whole batch, and the last record.
+# Covers the first record, adjacent records, a run longer than one batch, and the last record.
 KEYLESS = {0, 7, 8, 130, *range(400, 520), 900, COUNT - 1}
 TOO_OLD = {3, 131, 700}
 
 
 def stored(client: sl.Client, topic: sl.Topic) -> list[tuple[int, int]]:
-    """Return the offset and the number of each record."""
+    """Return each record's offset and the number in its value."""
     with client.consumer(topic.name, start="earliest", stop_at_end=True) as consumer:
         return [(message.offset, message.json()) for message in consumer]
 

@@ -23,14 +23,14 @@ def outcome(call: Callable[[], Any]) -> Any:
 
 
 def settle(consumers: list[KafkaConsumer], shares: list[int]) -> None:
-    """Poll each consumer in its own thread until each has its partitions."""
+    """Poll each consumer in its own thread until their assignment sizes match `shares`."""
 
     def are_shared() -> bool:
         return [len(consumer.assignment()) for consumer in consumers] == shares
 
     def poll(consumer: KafkaConsumer) -> None:
         def polled() -> bool:
-            # A poll that times out while the member joins would start the rebalance again, so its timeout is long.
+            # Use a long timeout: a poll that times out while the member is joining restarts the rebalance.
             if not are_shared():
                 consumer.poll(timeout_ms=1000)
             return are_shared()
@@ -101,7 +101,7 @@ def test_a_group_of_three(bootstrap: str) -> Transcript:
             enable_auto_commit=False,
             heartbeat_interval_ms=300,
         )
-        # The client must know the topic before it joins. Otherwise it may become the leader and assign no partitions.
+        # Fetch the topic's metadata before joining, or this client may become group leader and assign no partitions.
         assert consumer.partitions_for_topic(topic) == set(range(6))
         consumer.subscribe([topic])
         return consumer
@@ -153,7 +153,7 @@ def test_records_that_are_refused(bootstrap: str) -> Transcript:
     compacted = create(bootstrap, "kp-compacted", cleanup_policy="compact")
 
     def send(topic: str, **record: Any) -> Any:
-        # A producer for each record, because this client refuses all records after a refused batch.
+        # Use a new producer for each record, because kafka-python fails all records that follow a rejected batch.
         producer = KafkaProducer(bootstrap_servers=bootstrap, max_block_ms=60_000)
         try:
             return outcome(lambda: producer.send(topic, **record).get(60).offset)

@@ -1,4 +1,4 @@
-"""Kafka Streams: word counts whose process is killed while it counts."""
+"""Tests with Kafka Streams word count applications whose process is killed mid-stream."""
 
 import subprocess
 from collections import defaultdict
@@ -15,11 +15,11 @@ from support.topics import at, create
 from support.waiting import until
 
 WORDS = ["alpha", "beta", "gamma", "delta"]
-# The process is killed once, and more often in `make soak`.
+# The process is killed mid-stream once, or more often in `make soak`.
 ROUNDS = 1 + TIMES
 LINES = 50
-# The applications that count, with their processing guarantees and group protocols. The broker distributes the tasks of
-# the last one.
+# The word count applications, with each one's processing guarantee and group protocol. With the `streams` protocol, the
+# broker assigns the tasks.
 ONCE, LEAST, GROUP = "streams-once", "streams-least", "streams-group"
 COUNTS = {
     ONCE: ("exactly_once_v2", "classic"),
@@ -29,9 +29,9 @@ COUNTS = {
 
 
 def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
-    """Count words while the process is killed in each round but the last.
+    """Run the word counts, killing the process midway through every round except the last.
 
-    Returns for each application all counts of each word, in order.
+    Returns the sequence of counts emitted for each word, by application.
     """
     create(bootstrap, "streams-lines", 2)
     for name in COUNTS:
@@ -45,7 +45,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
 
     def read_until(ready: Callable[[], bool]) -> None:
         while not ready():
-            # A JVM must start, and the group must rebalance, before the first count comes.
+            # Allow time for JVM startup and a rebalance before the first count arrives.
             message = reader.poll(200)
             assert message is not None, f"the counts are {counts}"
             assert message.error() is None, message.error()
@@ -65,7 +65,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
                 producer.produce("streams-lines", " ".join(WORDS), partition=line % 2)
             assert producer.flush(60) == 0
             last = number == ROUNDS - 1
-            # All but the last are killed in the middle of their work.
+            # Except in the last round, kill the process as soon as it has made some progress.
             read_until(lambda total=number * LINES + (LINES if last else 1): have(total))
         finally:
             process.kill()
@@ -77,8 +77,8 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
 @pytest.mark.soak
 @side_by_side
 def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools: Tools, side: str) -> Transcript:
-    # The tasks of the killed process are free when its session has ended. On a busy machine, Apache Kafka can evict
-    # a live member after 1.5 s, which shuts down the application.
+    # The killed process's tasks are reassigned only after its session expires. Apache Kafka needs a longer timeout: on
+    # a busy machine it can evict a live member after 1.5 s, which shuts down the application.
     session_timeout = f"streams.session.timeout.ms={6000 if side == 'kafka' else 1500}"
     group = ("--entity-type", "groups", "--entity-name", GROUP, "--add-config", session_timeout)
     tools.java("configs", "--bootstrap-server", bootstrap, "--alter", *group).ok()

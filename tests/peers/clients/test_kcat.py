@@ -1,4 +1,4 @@
-"""Tests with kcat from Debian, which includes librdkafka 2.0."""
+"""Tests with Debian's kcat, which uses librdkafka 2.0."""
 
 import json
 

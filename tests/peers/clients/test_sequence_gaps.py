@@ -1,4 +1,4 @@
-"""The retriable errors for sequence gaps do not exhaust the retries of a Java producer."""
+"""Retriable errors for sequence gaps must not exhaust a Java producer's retries."""
 
 import os
 import subprocess
@@ -24,7 +24,7 @@ def test_java_with_three_retries_recovers_from_a_permanent_gap(tmp_path: Path) -
 
             assert [send("known"), send("known"), send("unknown")] == [0, 1, 0]
 
-            # A power loss removes the producer's last batch from one log, and its only batch from the other.
+            # Simulate a power loss that drops the producer's last batch from one log and its only batch from the other.
             [broker] = cluster.brokers
             broker.kill()
             for topic in ("known", "unknown"):

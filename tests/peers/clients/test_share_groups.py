@@ -16,7 +16,7 @@ from support.waiting import until
 
 
 def begin(bootstrap: str, name: str, count: int = 6) -> str:
-    """Create a topic with records, and a group of the same name that reads them from the first one on."""
+    """Create a topic with records, and configure a share group of the same name to start at the earliest offset."""
     create(bootstrap, name)
     fill(bootstrap, name, count)
     with sl.connect(bootstrap) as client:
@@ -26,7 +26,7 @@ def begin(bootstrap: str, name: str, count: int = 6) -> str:
 
 
 def member(bootstrap: str, tools: Tools, name: str, *steps: str, **configs: object) -> list[str]:
-    """Let Java's share consumer follow a script (`java/ShareMember.java`), and return what it prints."""
+    """Run a script of steps in the Java share consumer (`java/ShareMember.java`), and return its output."""
     settings = {"client_id": "member", **configs}
     pairs = ",".join(f"{key.replace('_', '.')}={value}" for key, value in settings.items())
     return tools.java("ShareMember", bootstrap, name, name, pairs, *steps).ok().lines
@@ -48,7 +48,7 @@ def test_javas_share_consumer(bootstrap: str, tools: Tools) -> Transcript:
             tools,
             explicit_topic,
             *("read=6", "accept=v0,v5", "release=v1,v2", "reject=v3", "renew=v4", "commit="),
-            # Java's client returns renewed records again, and nothing else with them.
+            # The Java client redelivers renewed records, in a poll that returns no other records.
             *("read=1", "accept=v4", "commit=", "read=2", "accept=v1,v2", "commit="),
             **explicit,
         ),
@@ -102,7 +102,7 @@ def test_librdkafkas_share_consumers_share_a_partition(bootstrap: str) -> Transc
 
             def has_read_all() -> bool:
                 values.extend(message.value() for message in consumer.poll(0.2))
-                # Without this, the records of the last poll are released, and the other reader gets them.
+                # Without this commit, the last poll's records are released and redelivered to the other reader.
                 consumer.commit_sync()
                 return len(values) >= 200
 
@@ -136,7 +136,7 @@ def test_our_queue(bootstrap: str) -> Transcript:
             worked = running.result()
         [letter] = client.consumer(dead, auto_offset_reset="earliest", stop_at_end=True)
         with client.queue(topic, group_id=topic) as queue:
-            # Jobs that were not finished would come before the new job of their partition.
+            # Any unfinished job would be delivered ahead of the new job in its partition.
             with client.producer() as producer:
                 for partition in range(3):
                     producer.send(topic, "last", partition=partition)

@@ -1,4 +1,4 @@
-"""Transactions of other clients, on both brokers: what is committed, what is aborted, and which errors are returned."""
+"""Tests of third-party clients' transactions on both brokers: commits, aborts and error codes."""
 
 import asyncio
 from typing import Any
@@ -16,7 +16,7 @@ from support.transactions import transactional, until_complete, values
 
 
 def both(bootstrap: str, topic: str, *transactional_ids: str) -> dict[str, list[Any]]:
-    """Return the values at both isolation levels, after the markers of these producers were written."""
+    """Wait for these producers' transaction markers, then return the values visible at each isolation level."""
     until_complete(bootstrap, *transactional_ids)
     return {level: values(bootstrap, topic, level) for level in ("read_committed", "read_uncommitted")}
 
@@ -40,7 +40,7 @@ def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
     producer.produce(topic, "open", partition=0)
     assert producer.flush(60) == 0
     found["open"] = both(bootstrap, topic, "txn-rd")
-    # Another producer with the same id aborts it.
+    # A new producer with the same transactional id aborts the open transaction.
     successor = transactional(bootstrap, "txn-rd")
     try:
         producer.commit_transaction(60)

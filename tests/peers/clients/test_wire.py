@@ -1,4 +1,4 @@
-"""Requests that no client would send, and some of old clients, with the responses of both brokers."""
+"""Compare both brokers' responses to malformed requests and to old request versions."""
 
 import time
 
@@ -9,7 +9,7 @@ from support.wire import Connection, Reader, array, ask, batch, i8, i16, i32, i6
 
 
 def answered(reply: bytes | str, *kinds: str) -> object:
-    """Return the first fields of a response (`i16`, `i32` ...), the correlation id first, or `closed` or `silence`."""
+    """Return a response's correlation id and leading fields (`i16`, `i32`, ...), or `closed` or `silence`."""
     if isinstance(reply, str):
         return reply
     reader = Reader(reply)
@@ -41,7 +41,7 @@ def test_api_versions_of_every_version(bootstrap: str) -> Transcript:
             tags.append(reader.uvarint())
             reader.take(reader.uvarint())
         own = [key for key in keys if key[0] == wire.API_VERSIONS]
-        # The lists of features differ as long as ours has fewer, and so do the tagged fields that contain them.
+        # Our broker supports fewer features, so the tagged fields that list them differ. Only their order is checked.
         in_order = keys == sorted(keys) and tags == sorted(tags)
         found[str(version)] = [head, own, in_order, throttle, len(reader.data)]
     return found
@@ -113,7 +113,7 @@ def test_invalid_frames(bootstrap: str) -> Transcript:
 @side_by_side
 def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
     bad = i16(3) + b"a\xff\xfe"
-    cut = i16(5) + b"\xf0\x9f\x8c\xc3z"  # the beginnings of two characters
+    cut = i16(5) + b"\xf0\x9f\x8c\xc3z"  # two truncated UTF-8 sequences
     wake_groups(bootstrap)
     return {
         "Metadata cut short": ask(bootstrap, request(wire.METADATA, 4, i32(2) + string("a"))),
@@ -159,7 +159,7 @@ def test_batches_that_are_damaged(bootstrap: str) -> Transcript:
     two = [record(0, b"k", b"v"), record(1, b"k", b"w")]
     good = batch(one)
     legacy = i64(0) + i32(14 + 4) + i32(0) + i8(0) + i8(0) + i32(-1) + i32(4) + b"data"
-    # Null records are left out, because Apache Kafka never answers such a request.
+    # Null records are not tested, because Apache Kafka never responds to such a request.
     cases = {
         "good": good,
         "good again": good,
@@ -194,7 +194,7 @@ def test_batches_that_are_damaged(bootstrap: str) -> Transcript:
     found = {}
     for name, records in cases.items():
         found[name] = wire.produced(ask(bootstrap, request(wire.PRODUCE, 7, wire.produce("wire-batch", records))))
-    # Apache Kafka answers these with UNKNOWN_SERVER_ERROR. Only the refusal matters.
+    # Apache Kafka returns UNKNOWN_SERVER_ERROR for these cases, so compare only whether the batch is rejected.
     for name in ("unknown codec", "codec that is not so"):
         found[name] = ["refused" if error else "taken" for _, error, *_ in found[name]]
     return found
@@ -227,7 +227,7 @@ def test_produce_to_missing_topics_and_partitions(bootstrap: str) -> Transcript:
 def test_sequences_of_an_idempotent_producer(bootstrap: str) -> Transcript:
     create(bootstrap, "wire-sequence")
     error = -1
-    while error in (-1, 14):  # COORDINATOR_LOAD_IN_PROGRESS: the first block of ids is on its way
+    while error in (-1, 14):  # COORDINATOR_LOAD_IN_PROGRESS: the first producer id block is pending
         reply = ask(bootstrap, request(22, 0, string(None) + i32(60_000)))
         assert isinstance(reply, bytes), reply
         reader = Reader(reply)
@@ -389,7 +389,7 @@ def test_create_topics_with_invalid_arguments(bootstrap: str) -> Transcript:
             return reply
         reader = Reader(reply)
         reader.take(8)
-        # The name, the error, and whether there is a message. The messages differ between the brokers.
+        # Return the name, the error code, and whether there is a message. The message text differs between brokers.
         return [[reader.string(), reader.i16(), reader.string() is not None] for _ in range(reader.i32())]
 
     def assigned(*rows: tuple[int, list[int]]) -> bytes:

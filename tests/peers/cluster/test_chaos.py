@@ -1,7 +1,7 @@
-"""Three broker processes are killed, stopped and suspended in turn under traffic: none loses an acknowledged record.
+"""Kill, stop and suspend three brokers in turn under traffic, and check that no acknowledged record is lost.
 
-No client may get an error, and a program that copies records in transactions must copy each one exactly once. In
-`make soak` the faults are repeated, Java's producer writes too, and the same script runs against Apache Kafka.
+No client may see an error, and a transactional copier must copy each record exactly once. `make soak` repeats the
+faults, adds the Java producer, and runs the same script against Apache Kafka.
 """
 
 import random

@@ -1,4 +1,4 @@
-"""Kafka's own tools with clusters of three brokers: their output for ours must be that for Apache Kafka's."""
+"""Kafka's CLI tools must print the same output for our three-broker cluster as for Apache Kafka's."""
 
 import json
 import re
@@ -27,7 +27,7 @@ def ours(folder: Path) -> Iterator[Ours]:
 
 
 class Part(NamedTuple):
-    """A partition, with the names of the brokers."""
+    """A partition's leader, replicas and ISR, with each broker written as a one-letter name."""
 
     leader: str | None
     replicas: str
@@ -35,7 +35,7 @@ class Part(NamedTuple):
 
 
 class Stand:
-    """A cluster with its tools."""
+    """A cluster under test, with helpers that run Kafka's tools against it."""
 
     def __init__(self, three: Three, tools: Tools) -> None:
         self.three = three
@@ -44,7 +44,7 @@ class Stand:
         self.running = dict(enumerate(self.addresses))
 
     def run(self, tool: str, *args: str, where: str = "--bootstrap-server") -> tuple[int, list[str]]:
-        """Return the output of a tool, with the names of the brokers."""
+        """Run a tool, and return its exit code and its output with brokers identified by name."""
         ran = self.tools.java(tool, where, self.three.bootstrap, *args)
         return ran.code, named(self.three, ran.out + ran.err)
 
@@ -52,11 +52,11 @@ class Stand:
         return self.run("topics", *args)
 
     def nodes(self, places: str) -> list[int]:
-        """Return the node ids of brokers by their names."""
+        """Convert one-letter broker names to node ids."""
         return [self.three.nodes[NAMES.index(name)] for name in places]
 
     def create(self, topic: str, *replicas: str) -> None:
-        """Create a topic with these replicas of its partitions, given by the names of the brokers."""
+        """Create a topic with one replica assignment per partition, each a string of broker names such as "abc"."""
         assignment = ",".join(":".join(map(str, self.nodes(names))) for names in replicas)
         code, output = self.topics("--create", "--topic", topic, "--replica-assignment", assignment)
         assert code == 0, output
@@ -66,11 +66,11 @@ class Stand:
         )
 
     def rows(self, topic: str) -> list[str]:
-        """Return the partitions of a topic as the tool describes them."""
+        """Return the partition lines of `kafka-topics --describe` for a topic."""
         return self.topics("--describe", "--topic", topic)[1][1:]
 
     def parts(self, *topics: str) -> list[Part]:
-        """Return the partitions of topics as every running broker sees them, each with the names of the brokers."""
+        """Return the topics' partitions as seen by each running broker, in one flat list."""
         names = dict(zip(self.three.nodes, NAMES, strict=True))
         found = []
         for address in self.running.values():
@@ -87,7 +87,7 @@ class Stand:
         self.three.stop(place)
 
     def start(self, place: int) -> None:
-        """Start a broker again."""
+        """Restart a stopped broker."""
         self.three.start(place)
         self.running[place] = self.addresses[place]
 
@@ -101,7 +101,7 @@ class Stand:
         return str(path)
 
     def replicas(self, pairs: str) -> list[str]:
-        """Return pairs of partition and broker, with the names of the brokers."""
+        """Parse a list of `partition:node` pairs, and return them sorted, with broker names instead of node ids."""
         names = dict(zip(map(str, self.three.nodes), NAMES, strict=True))
         found = (pair.split(":") for pair in pairs.split(",") if pair)
         return sorted(f"{partition}:{names[node]}" for partition, node in found)
@@ -110,7 +110,7 @@ class Stand:
         return self.run("reassign", *args)
 
     def strandline(self, *args: str) -> str:
-        """Return the output of our own command for this cluster."""
+        """Run the `strandline` CLI against this cluster, and return its output."""
         command = [sys.executable, "-m", "strandline", *args, "-b", self.three.bootstrap]
         ran = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert ran.returncode == 0, ran.stderr
@@ -149,7 +149,7 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     for option in ("under-replicated", "at-min-isr", "under-min-isr", "unavailable"):
         found[option] = stand.topics("--describe", "--topic", "away", f"--{option}-partitions")
     found["alone"] = stand.topics("--describe", "--topic", "away-alone", "--unavailable-partitions")
-    # A replica that leaves below min.insync.replicas stays eligible.
+    # A replica that leaves the ISR and takes it below min.insync.replicas remains an eligible leader.
     found["eligible"] = [stand.rows("eligible"), stand.rows("eligible-alone")]
     found["stuck"] = stuck(stand)
     stand.start(1)
@@ -165,7 +165,7 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     found["back"] = [
         re.findall(r"Elr: .*", row) for topic in ("eligible", "eligible-alone") for row in stand.rows(topic)
     ]
-    # This config is the same for all brokers: it can be neither removed nor set for a single broker.
+    # With ELR enabled, min.insync.replicas is cluster-wide: it cannot be removed or set for a single broker.
     one_broker = ("--entity-type", "brokers", "--entity-name", str(stand.three.nodes[0]))
     alter = ("configs", "--alter", *one_broker, "--add-config", "min.insync.replicas=2")
     found["one broker"] = [line for line in stand.run(*alter)[1] if "ELR" in line]
@@ -178,7 +178,7 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
 
 def stuck(stand: Stand) -> Transcript:
     """Move a partition to the stopped broker b, and cancel the move."""
-    # Kafka's own tool does not start a move to a stopped broker.
+    # Use our CLI, because Kafka's tool does not start a reassignment to a stopped broker.
     moving = stand.strandline(
         "topics", "reassign", "stuck", "--replicas", ",".join(map(str, stand.nodes("ab"))), "--json"
     )
@@ -190,7 +190,7 @@ def stuck(stand: Stand) -> Transcript:
             for name, names in (("replicas", "abc"), ("adding", "b"), ("removing", "c"))
         ],
         "list": stand.reassign("--list"),
-        # No broker runs whose throttle could be changed.
+        # The target broker is down, so its throttle cannot be changed.
         "verify": stand.reassign("--verify", "--preserve-throttles", "--reassignment-json-file", plan),
         "describe": stand.topics("--describe", "--topic", "stuck"),
         "under-replicated": stand.topics("--describe", "--topic", "stuck", "--under-replicated-partitions"),
@@ -205,7 +205,7 @@ def test_features_are_raised_and_lowered(stand: Stand) -> Transcript:
     name = "eligible.leader.replicas.version"
 
     def level(wanted: int) -> object:
-        # Apache Kafka answers before all of its brokers have applied a change.
+        # Apache Kafka responds before all its brokers have applied a change.
         def rows() -> list[str]:
             described = stand.run("features", "describe")[1]
             return [row.partition(" Epoch")[0] for row in described if name in row]
@@ -285,7 +285,7 @@ def test_partitions_are_reassigned(stand: Stand) -> Transcript:
 @side_by_side_in_soak
 def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     topic = "throttled"
-    # A follower fetches two of these records at once, so at the slow rate the move would take minutes.
+    # A follower fetches two of these records per request, so the reassignment would take minutes at the slow rate.
     slow, fast = "50000", "100000000"
     stand.create(topic, "ab")
     producer = Producer(at(stand.three.bootstrap))
@@ -310,7 +310,7 @@ def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
         return found_configs
 
     def settled(rate: str | None) -> object:
-        # Apache Kafka answers before all of its brokers have applied a change.
+        # Apache Kafka responds before all its brokers have applied a change.
         until(
             "the throttle has changed",
             lambda: (f"'{rate}'" in str(throttles())) if rate else "throttled" not in str(throttles()),
@@ -329,7 +329,7 @@ def test_a_reassignment_is_throttled(stand: Stand) -> Transcript:
     found["verify"] = verify()
     found["lifted"] = settled(None)
 
-    # The partition is moved back with our own command.
+    # Move the partition back with our CLI.
     ours = ("topics", "reassign", topic)
     back = ("--replicas", ",".join(map(str, stand.nodes("ab"))))
     found["ours moves"] = len(stand.strandline(*ours, *back, "--throttle", slow).splitlines())
@@ -350,7 +350,7 @@ def test_an_unclean_leader_is_elected(stand: Stand) -> Transcript:
     stand.create("unclean", "ab")
     unclean = ("--election-type", "unclean", "--topic", "unclean", "--partition", "0")
     found = {"where one leads": stand.run("leader-election", *unclean)}
-    # Only broker b has all records, and is stopped.
+    # Only broker `b` has all the records, and it stays down while broker `a` restarts.
     stand.stop(0)
     stand.stop(1)
     stand.start(0)
@@ -368,8 +368,8 @@ def test_configs_and_versions_of_brokers_are_described(stand: Stand) -> Transcri
     everyone = ("--entity-type", "brokers", "--entity-default")
 
     def found_configs(key: str, entity_args: tuple[str, ...], there: bool = True) -> object:
-        # Apache Kafka answers before all of its brokers have applied a change, so the next answer may be older, or
-        # have the new synonyms with the old value.
+        # Apache Kafka responds before all its brokers have applied a change, so the next response may be stale, or
+        # combine the new synonyms with the old value.
         outputs: list[object] = []
 
         def is_applied() -> bool:

@@ -1,6 +1,6 @@
-"""The controller that brokers report to clients.
+"""Tests of the controller id that brokers report to clients.
 
-librdkafka's admin client sends its changes only there, and waits for it.
+librdkafka's admin client sends changes only to that node, and waits until it is available.
 """
 
 import json
@@ -20,7 +20,7 @@ Isolation: TypeAlias = Literal["thread", "process"]
 
 
 def active_controller(cluster: sl.Cluster) -> int:
-    """Return the id of the quorum's leader according to our own command."""
+    """Return the quorum leader's id, as reported by `strandline cluster status`."""
     command = [sys.executable, "-m", "strandline", "cluster", "status", "--json", "-b", cluster.bootstrap_servers]
     described = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
     status: dict[str, Any] = json.loads(described)
@@ -39,13 +39,13 @@ def controller_address(cluster: sl.Cluster, active: int) -> str:
 
 
 def create_topic_after_kill(admin: AdminClient, topic: str) -> None:
-    """Create a topic with a client that may not have noticed the end of its connection to the killed broker."""
+    """Create a topic, retrying once in case the client has not yet noticed that the killed broker is gone."""
     for _ in range(2):
         try:
             admin.create_topics([NewTopic(topic, 3, 2)])[topic].result(60)
             return
         except KafkaException as failure:
-            # The client had sent the request to the killed broker, and does not try another one.
+            # librdkafka sent the request to the killed broker, and does not retry it on another broker.
             if failure.args[0].code() != KafkaError._TRANSPORT:
                 raise
     raise AssertionError("the second request went to the killed broker as well")
@@ -59,7 +59,7 @@ def test_admin_client_survives_killing_the_active_controller(
     with sl.Cluster(brokers=3, isolation=isolation) as cluster:
         cluster.wait_healthy()
         active = active_controller(cluster)
-        # All timeouts are librdkafka's defaults: a request may take a minute.
+        # Keep librdkafka's default timeouts, which allow a request to take a minute.
         admin = AdminClient(at(broker_to_use(cluster, active)))
         described = admin.describe_cluster().result(60)
         ids = {broker.id for broker in cluster.brokers}

@@ -1,4 +1,4 @@
-"""`serve --from-env` gives the settings of the file that the image apache/kafka writes for the same variables."""
+"""`serve --from-env` must derive the same settings from the environment as the apache/kafka Docker image."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.peer
 
 
 def settings(*arguments: str | Path, variables: dict[str, str]) -> dict[str, str | None]:
-    """Start a broker, and return the settings that it was given."""
+    """Start a broker, and return its static configs."""
     command = [strandline_binary(), "serve", *arguments]
     with subprocess.Popen(command, env=os.environ | variables, stdout=subprocess.PIPE) as broker:
         try:

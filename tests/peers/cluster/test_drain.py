@@ -1,4 +1,4 @@
-"""Balance, drain and the unregistration of nodes with three brokers of Apache Kafka, and the same answers from ours."""
+"""Tests of balance, drain and controller unregistration against Apache Kafka, compared with our broker."""
 
 import struct
 from collections import Counter
@@ -17,7 +17,7 @@ from support.waiting import until
 def test_kafka_broker_is_drained_and_rebalanced(three: KafkaCluster) -> None:
     with sl.connect(three.bootstrap) as client:
         admin = client.admin()
-        # Earlier tests are done with their topics. Internal topics stay, with fewer replicas than brokers remain.
+        # Delete earlier tests' topics. Internal topics remain, so shrink them to two replicas to allow the drain.
         admin.delete_topics(admin.list_topics())
         until("they are deleted", lambda: not admin.list_topics())
         topics = admin.describe_topics(admin.list_topics(internal=True))
@@ -50,7 +50,7 @@ def test_kafka_broker_is_drained_and_rebalanced(three: KafkaCluster) -> None:
 
 
 def accepts(admin: sl.Admin, topic: str) -> bool:
-    """Return whether broker 3 takes a replica."""
+    """Return whether a replica can be assigned to broker 3."""
     try:
         admin.reassign({(topic, 0): [1, 3]})
     except sl.errors.InvalidReplicaAssignmentError:
@@ -62,7 +62,7 @@ def unregister_controller(address: str, node: int) -> int:
     """Return the error code of UnregisterController."""
     reply = wire.ask(address, wire.request(94, 0, wire.i32(node) + b"\0", flexible=True), seconds=60)
     assert isinstance(reply, bytes)
-    # The correlation id, the tagged fields and the throttle time come first.
+    # Skip the correlation id, the tagged fields and the throttle time.
     return int(struct.unpack_from(">h", reply, 9)[0])
 
 
@@ -72,5 +72,5 @@ def test_an_unknown_controller_is_refused(bootstrap: str) -> Transcript:
 
 
 def test_a_voter_cannot_be_unregistered(strandline: Broker) -> None:
-    """Apache Kafka sometimes accepts one of three static voters, so it is not compared."""
+    """Test only our broker: Apache Kafka sometimes allows unregistering one of three static voters."""
     assert unregister_controller(strandline.bootstrap, 1) == 42

@@ -1,4 +1,4 @@
-"""Five clients with default settings find the new leader, however the old one fails."""
+"""Five clients with default settings must find the new leader, regardless of how the old leader fails."""
 
 import math
 from pathlib import Path
@@ -10,7 +10,7 @@ from support.brokers import JAVA, java_command
 from support.nodes import Kafka, Ours
 from support.outages import FAULTS, Outcome, measure, python_clients
 
-# With these faults the old leader can signal its failure. With the others, third-party clients wait for their timeouts.
+# Faults in which the old leader can signal its failure. In the rest, third-party clients must wait for a timeout.
 SIGNALED = ("killed", "cut-off", "hung-disk")
 IDEMPOTENT = ("strandline", "java", "franz-go")
 
@@ -24,7 +24,7 @@ def all_clients(franz_go: Path) -> dict[str, list[str]]:
 
 
 def check(outcome: Outcome, *, ours: float, others: float = 0) -> None:
-    """Check that the clients resumed within these many seconds of the election, and lost nothing."""
+    """Assert that no record was lost, and that clients resumed within `ours` or `others` seconds of the election."""
     print(f"election: {outcome.election:.1f} s")
     for (name, role), seconds in outcome.outages.items():
         print(f"{name} {role}: {seconds:.1f} s")
@@ -33,7 +33,7 @@ def check(outcome: Outcome, *, ours: float, others: float = 0) -> None:
     for (name, role), seconds in outcome.outages.items():
         assert seconds <= outcome.election + (ours if name == "strandline" else others), f"{name} {role}"
     for client in outcome.clients:
-        # aiokafka defaults to acks=1, which promises nothing if the leader fails.
+        # aiokafka defaults to acks=1, which gives no durability guarantee if the leader fails.
         if client.name == "aiokafka":
             continue
         assert not client.errors, client.name
@@ -46,7 +46,7 @@ def check(outcome: Outcome, *, ours: float, others: float = 0) -> None:
 @apart
 def test_clients_resume_without_waiting_for_their_request_timeouts(tmp_path: Path, fault: str, franz_go: Path) -> None:
     clients = all_clients(franz_go) if fault in SIGNALED else python_clients("strandline")
-    # The bounds leave room for a busy machine.
+    # The bounds are generous, to tolerate a busy machine.
     check(measure(tmp_path, Ours, fault, clients), ours=15, others=40)
 
 

@@ -1,6 +1,7 @@
-"""Each fault of a cluster is named by all that report health: /readyz, metrics, `cluster status`, console and doctor.
+"""Every cluster fault must be reported by /readyz, the metrics, `cluster status`, the console and the doctor.
 
-The nodes are processes from `strandline init`, with networks whose packets the kernel drops, and disks that fill up.
+The nodes are processes configured by `strandline init`. Faults are injected by dropping packets in the kernel and by
+filling disks.
 """
 
 import json
@@ -28,7 +29,7 @@ SETTINGS = {
     "broker.session.timeout.ms": "4000",
     "broker.heartbeat.interval.ms": "500",
     "offsets.topic.num.partitions": "3",
-    # The default would shrink with the disk, which is how these disks are filled.
+    # Fix the reserve: these disks are filled by shrinking them, and the default reserve scales with the disk size.
     "log.dir.reserve.bytes": str(8 << 20),
 }
 
@@ -97,7 +98,7 @@ class Site:
         return int(self.status()["controller"])
 
     def until_reported_everywhere(self, node: int, cause: str, code: int, words: str) -> None:
-        """Wait until all five name a problem of a node."""
+        """Wait until all five health reports show the given problem for a node."""
 
         def has(answer: dict[str, Any]) -> bool:
             return any((problem["node"], problem["cause"]) == (node, cause) for problem in answer.get("problems", []))
@@ -142,7 +143,7 @@ def test_every_health_report_names_each_fault(tmp_path: Path, fault: str) -> Non
                 site.until_reported_everywhere(controller, "no-quorum", 503, "contact")
                 assert "kafka_topic_partition_leader{" not in site.ask(controller, "/metrics")[1]
         elif fault == "majority":
-            # The console has connected to the first node, and has no metadata yet.
+            # The console is connected to the first node, but has not fetched metadata yet.
             for node in (1, 2):
                 site.processes[node].send_signal(signal.SIGSTOP)
             site.until_reported_everywhere(3, "no-quorum", 503, "contact")
@@ -167,7 +168,7 @@ def test_every_health_report_names_each_fault(tmp_path: Path, fault: str) -> Non
 
 
 def reaches_leader(client: sl.Client, topic: str, value: str) -> bool:
-    """Send a record once. Return false if the leader has moved, and raise any other error."""
+    """Send a record without retries. Return false if the leader has moved, and raise on any other error."""
     with client.producer(retries=0, enable_idempotence=False) as producer:
         try:
             producer.send(topic, value).result()
@@ -196,7 +197,7 @@ def test_cluster_recovers_from_full_disks(tmp_path: Path) -> None:
         site.run("cluster", "status", "--wait", *site.admin)
         with site.disks[1].full(1 << 20), site.disks[2].full(1 << 20), site.disks[3].full(1 << 20):
             until("all disks are full", lambda: all("disk-full" in site.causes(node) for node in IDS))
-            # The first broker to notice its full disk may still be handing over its leadership.
+            # The first broker to detect its full disk may still be transferring leadership.
             with pytest.raises(sl.errors.KafkaStorageError, match="is full"):
                 until("the record reaches the leader", lambda: reaches_leader(client, "small", "refused"))
             with client.consumer("small", group_id="g", auto_offset_reset="earliest", stop_at_end=True) as consumer:
@@ -214,7 +215,7 @@ def test_retention_below_segment_size_keeps_small_disk_writable(tmp_path: Path, 
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     disk = Disk(tmp_path / "data")
     value = os.urandom(250_000)
-    # A full disk has room for a copy of only half of its reserve, which is 4 MiB.
+    # A full disk can only copy data up to half the size of its reserve, that is, 4 MiB.
     limit = 1_000_000 if is_limited_late else 4_000_000
     with disk.full(64 << 20), sl.Cluster(disk.at) as cluster:
         topic = cluster.create_topic("readings", retention_bytes=-1 if is_limited_late else limit)

@@ -38,7 +38,7 @@ def test_manifest_objects_are_consistent() -> None:
 
 @contextmanager
 def load(bootstrap: str) -> Iterator[list[object]]:
-    """Produce records with consecutive keys. Yields the delivery errors so far, with `None` for each success."""
+    """Produce records with consecutive keys, and yield a live list of delivery errors (`None` for a success)."""
     results: list[object] = []
     stopping = threading.Event()
     settings = {"enable.idempotence": True, "reconnect.backoff.max.ms": 500, "log_level": 0}
@@ -84,7 +84,7 @@ def restart(pods: StatefulSet, ordinal: int, results: list[object], *, empties_v
 
 
 def cold_start(pods: StatefulSet) -> None:
-    """Start one pod before the names of the others resolve, and then the others."""
+    """Start one pod before the other pods' DNS names resolve, then start the rest."""
     first, *others = pods.ordinals
     pods.start(first)
     until("the first pod has started", lambda: pods.passes(first, "startupProbe"))

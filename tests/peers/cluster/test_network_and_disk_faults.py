@@ -1,4 +1,4 @@
-"""Brokers with network faults and full disks under traffic, in their own namespaces.
+"""Inject network faults and full disks under traffic, with each broker in its own namespace.
 
 In `make soak` the faults are repeated, and the same script also runs against Apache Kafka's brokers.
 """
@@ -15,7 +15,8 @@ from support.apart import Disk, Network, apart
 from support.nodes import Node, Nodes, Ours, alive
 from support.traffic import TOPICS, Traffic, traffic
 
-# How long the controller is suspended, in sessions: one pause ends just after they have expired, the other long after.
+# Controller pause lengths, in session timeouts. One pause ends just after the broker sessions expire, the other long
+# after.
 PAUSES = (1.2, 2.0)
 
 
@@ -45,7 +46,7 @@ def test_network_cuts_and_full_disks_cause_no_loss_or_client_errors(tmp_path: Pa
 
     faults = {**partitions.faults(network, rng), "full disk": full}
     data_dirs = {number: disk.at / "data" for number, disk in disks.items()}
-    # The default would shrink with the disk, which is how these disks are filled.
+    # Fix the reserve: these disks are filled by shrinking them, and the default reserve scales with the disk size.
     reserve = {"log.dir.reserve.bytes": str(64 << 20)}
     with chaos.running(tmp_path, kind, reserve, places=network.places, data_dirs=data_dirs) as nodes:
         chaos.create(nodes)
@@ -63,7 +64,7 @@ def leader_epochs(node: Node) -> dict[str, int]:
     }
 
 
-# A broker that misses a session because the machine is busy is fenced, so this test needs an idle machine.
+# This test needs an idle machine: under load, a broker could miss its session timeout and be fenced.
 @pytest.mark.alone
 @pytest.mark.long
 @pytest.mark.parametrize("kind", [chaos.OURS, chaos.KAFKA])
@@ -81,7 +82,7 @@ def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kin
         def gone(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
             with network.cut(controller_links):
                 traffic.until("the controller has given all brokers up", has_given_them_up)
-                # The other brokers continue without it.
+                # The brokers keep serving clients without the controller.
                 yield
 
         @contextmanager
@@ -89,8 +90,8 @@ def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kin
             with network.cut(controller_links):
                 node.kill()
                 traffic.until("the controller has given all brokers up", has_given_them_up)
-            # The last broker that was removed from the ISR may be the killed one. The one before is eligible (KIP-966),
-            # and leads.
+            # The killed broker may have been the last one removed from the ISR. The broker removed before it is then an
+            # eligible leader replica (KIP-966), and is elected.
             yield
             nodes.start(node)
 
@@ -104,10 +105,12 @@ def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kin
                 workload.wait(pause * chaos.SESSION)
                 controller.resume()
                 workload.until("the controller serves", lambda: len(alive(controller.place.address)) == len(nodes.all))
-                # A broker whose session expired when the controller woke would soon lose its leaderships.
+                # If a session had expired when the controller resumed, that broker would lose leadership during this
+                # wait.
                 workload.wait(chaos.SESSION / 2)
                 print(f"{pause} sessions: felt for {workload.load.gap:.2f} s", flush=True)
-            # Apache Kafka fences some brokers when it wakes. Clients get no error when others take over then.
+            # Apache Kafka fences some brokers when its controller resumes, although clients see no errors during the
+            # failover.
             if kind is Ours:
                 assert [leader_epochs(broker) for broker in brokers] == before
             chaos.play(nodes, workload, faults, len(faults) * chaos.rounds(kind), rng, brokers)

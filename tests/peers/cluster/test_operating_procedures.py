@@ -1,8 +1,8 @@
-"""The reference deployment: each procedure of the operating pages runs from the page's own commands, under traffic.
+"""Run the commands of each documented operating procedure against the reference deployment, under traffic.
 
-It has three processes from `strandline init`, with TLS, users, ACLs, a tiered topic and a table. The hosts of the
-pages are the folders of the nodes on this machine, so nothing runs `ssh` or `scp`. Their name is one that certificates
-have without its address, as real host names are.
+The deployment is three processes configured by `strandline init`, with TLS, users, ACLs, a tiered topic and an Iceberg
+table. Each host in the documentation maps to a local node directory, so `ssh` and `scp` never run. As with real host
+names, the certificates contain the nodes' host name but not its IP address.
 """
 
 import os
@@ -45,7 +45,7 @@ offsets.topic.num.partitions=3
 
 
 def commands(heading: str) -> list[str]:
-    """Return the commands of the section of the operating pages that has this heading."""
+    """Return the shell commands under this heading in the operations documentation."""
     pages = "".join(
         (ROOT / "docs" / page).read_text()
         for page in ("operations/cluster-maintenance.md", "operations/backup-and-restore.md")
@@ -56,7 +56,7 @@ def commands(heading: str) -> list[str]:
 
 
 def to_local_commands(line: str) -> list[str]:
-    """Return the commands that do here what a command does on one of the hosts."""
+    """Translate a command for a remote host into equivalent local commands."""
     remote = re.match(r"ssh kafka-(\d) (.*)", line)
     if remote is None:
         return [line.replace("--add kafka-4", "--add localhost --port 9092")]
@@ -68,7 +68,7 @@ def to_local_commands(line: str) -> list[str]:
 
 
 class Operator:
-    """Types commands, and waits for what a person at the terminals would wait for."""
+    """Runs commands like a human operator, waiting for nodes to start or stop before continuing."""
 
     def __init__(self, folder: Path, host: str) -> None:
         self.folder, self.host = folder, host
@@ -77,7 +77,7 @@ class Operator:
         self.ports = dict(zip(range(9092, 9100), self.consecutive_ports(8), strict=True))
         self.nodes: list[subprocess.Popen[bytes]] = []
         self.starting: list[subprocess.Popen[bytes]] = []
-        # The folder `secure` stands for /srv/kafka, so the place to which a command copies must have the same files.
+        # The `secure` directory stands in for /srv/kafka, so `scp` only checks that the destination has the same files.
         self.functions = 'scp() { shift $(($# - 2)); diff -r "$1" "secure${2#*:/srv/kafka}/${1##*/}" || exit; }\n'
 
     @staticmethod
@@ -89,12 +89,12 @@ class Operator:
         return ports
 
     def install(self, program: Path) -> None:
-        """Make this the `strandline` of later commands."""
+        """Use this binary as `strandline` in subsequent commands."""
         (self.folder / "bin/strandline").unlink(missing_ok=True)
         (self.folder / "bin/strandline").symlink_to(program)
 
     def run(self, *lines: str) -> None:
-        """Run commands in their order. A node that is started keeps running."""
+        """Run commands in order. Nodes that they start keep running in the background."""
         for line in (local for remote in lines for local in to_local_commands(remote)):
             command = re.sub(r"\b909\d\b", lambda port: str(self.ports[int(port[0])]), line)
             command = command.replace("localhost", self.host)
@@ -147,7 +147,7 @@ class Operator:
 def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operator]:
     """Start the reference deployment, in which alice may write and read the topic `flights`."""
     is_released = getattr(request, "param", None) == "released"
-    # The nodes of the last release reach each other only by a name whose address is in the certificates too.
+    # Nodes of the last release can connect to each other only if the certificates also contain the host's IP address.
     operator = Operator(tmp_path, "localhost" if is_released else HOST)
     operator.install(released_binary() if is_released else strandline_binary())
     (tmp_path / "log").touch()
@@ -172,7 +172,7 @@ def operator(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operato
 
 @contextmanager
 def traffic(operator: Operator, acknowledged: list[int]) -> Iterator[None]:
-    """Send numbers as alice during a block. Each of them must be acknowledged."""
+    """Produce consecutive numbers as alice for the duration of the block, and require every send to succeed."""
     stopping, errors = threading.Event(), list[Exception]()
 
     def send(producer: sl.Producer) -> None:
@@ -206,7 +206,7 @@ def stored(operator: Operator) -> list[int]:
 
 
 def numbers_in_table(operator: Operator) -> list[int]:
-    """Return the numbers in the table of the running cluster."""
+    """Return the numbers stored in the running cluster's Iceberg table."""
     cluster_id = operator.output("sed -n s/^cluster.id=//p secure/node-2/data/meta.properties").strip()
     files = operator.folder.glob(f"store/tables/{cluster_id}/flights-*/metadata/*.metadata.json")
     newest = max(files, key=lambda file: int(re.findall(r"\d+", file.name)[0]), default=None)
@@ -225,7 +225,7 @@ def until_all_present_their_certificates(operator: Operator) -> None:
 def test_ca_rotation_keeps_all_acknowledged_records(operator: Operator) -> None:
     acknowledged: list[int] = []
     steps, old = commands("Rotate the CA"), (operator.folder / "secure/ca.pem").read_text()
-    # Each block has a new client, with the properties of that time.
+    # Each block creates a new client, which picks up the current properties file.
     for first in range(0, len(steps), 2):
         with traffic(operator, acknowledged):
             operator.run(*steps[first : first + 2])

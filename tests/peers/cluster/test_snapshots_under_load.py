@@ -1,8 +1,8 @@
-"""Copies of a cluster of three processes under load: a broker is killed while each copy is made.
+"""Fork and snapshot a three-process cluster under load, killing a broker during each operation.
 
-librdkafka writes records, and copies them to another topic in transactions that also commit its offsets. Each copy of
-the cluster must have all records that were acknowledged before the call, none that was sent after its end, and whole
-transactions.
+librdkafka produces records and copies them to another topic, committing its offsets in the same transactions. Each fork
+or snapshot must contain every record acknowledged before the call, no record sent after the call returned, and no
+partial transaction.
 """
 
 import random
@@ -22,10 +22,10 @@ SETTINGS = {**chaos.SETTINGS, "min.insync.replicas": "2", "offsets.topic.num.par
 
 
 class Writer:
-    """A producer that writes without pauses, in a thread."""
+    """A producer that writes continuously in a background thread."""
 
     def __init__(self, bootstrap: str, dice: random.Random) -> None:
-        """Start it."""
+        """Start the producer thread."""
         self.load = Load(bootstrap, LOAD, dice)
         self.ending = threading.Event()
         self.thread = threading.Thread(target=self._write)
@@ -36,11 +36,11 @@ class Writer:
             self.load.turn(50)
 
     def acknowledged(self) -> Acknowledged:
-        """Return what is acknowledged by now."""
+        """Return a copy of the acknowledgements received so far."""
         return [partition.copy() for partition in self.load.acknowledged]
 
     def end(self) -> None:
-        """Wait until everything is acknowledged."""
+        """Stop producing, and wait until every record is acknowledged."""
         self.ending.set()
         self.thread.join()
         self.load.end()
@@ -48,7 +48,7 @@ class Writer:
 
 @contextmanager
 def killed_during(broker: sl.Broker, after: float) -> Iterator[None]:
-    """Kill a broker during a block, and start it after it."""
+    """Kill a broker `after` seconds into the block, and restart it on exit."""
     killing = threading.Timer(after, broker.kill)
     killing.start()
     try:
@@ -59,7 +59,7 @@ def killed_during(broker: sl.Broker, after: float) -> Iterator[None]:
 
 
 def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
-    """Compare a copy with what was acknowledged before it was made, and with how many records were sent after it."""
+    """Verify a copy, given the records acknowledged before it began and the number sent by the time it finished."""
     rows = copy.topic(LOAD).scan(value_format="utf8", columns=["partition", "offset", "value"]).to_pyarrow().to_pylist()
     found = {(row["partition"], int(row["value"].split()[0])): row["offset"] for row in rows}
     assert len(found) == len(rows), "a record is there twice"
@@ -70,7 +70,7 @@ def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
             known = found.get((partition, number))
             assert known is not None, f"record {number} of partition {partition} is missing"
             assert offset in (None, known), number
-    # The offsets were committed in the transactions of the records, so both are there or neither.
+    # Offsets and copied records are committed in the same transaction, so the copy must contain both or neither.
     values = copy.topic(COPY).scan(value_format="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
     copied: dict[int, list[int]] = {partition: [] for partition in range(PARTITIONS)}
     for _, partition, offset in map(str.split, values):

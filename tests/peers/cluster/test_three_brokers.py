@@ -1,4 +1,4 @@
-"""Our clients with three brokers of Apache Kafka: topics with six partitions, each with two replicas."""
+"""Tests of our clients against three Apache Kafka brokers, using topics with six partitions and two replicas."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -19,7 +19,7 @@ from support.waiting import until
 from support.workers import read_by_workers, three_workers
 
 PARTITIONS = 6
-# How long clients wait for each other, in seconds.
+# Timeout for the barriers that synchronize the clients, in seconds.
 PATIENCE = 300
 
 
@@ -30,7 +30,7 @@ def client(three: KafkaCluster) -> Iterator[sl.Client]:
 
 
 def send(client: sl.Client, three: KafkaCluster, name: str, rows: int, width: int = 20) -> sl.Topic:
-    """Create a topic, and send a table with this number of rows to its partitions in turn."""
+    """Create a topic, and send it `rows` rows, distributed round-robin across the partitions."""
     topic = client.topic(create(three.bootstrap, name, PARTITIONS, replicas=2))
     table = pl.DataFrame({"n": range(rows)}).with_columns(
         p=pl.col("n") % PARTITIONS, v=pl.col("n").cast(pl.String).str.pad_start(width, ".")
@@ -58,7 +58,7 @@ def test_new_topic_accepts_records_immediately(client: sl.Client, three: KafkaCl
     records = wire.batch([wire.record(0, None, b"first")])
     for number in range(3):
         topic = client.create_topic(f"three-new-{number}", PARTITIONS, 2)
-        # These requests are written by hand, because a client would hide a refusal by its retries.
+        # Build the requests by hand, because a client's retries would hide a rejection.
         for index, partition in enumerate(topic.describe().partitions):
             request = wire.request(wire.PRODUCE, 7, wire.produce(topic.name, records, partition=index, acks=1))
             assert wire.produced(wire.ask(addresses[partition.leader], request)) == [[index, 0, 0, False, 0]]
@@ -87,7 +87,7 @@ def test_table_round_trips_through_scan_splits_and_stream(client: sl.Client, thr
 
 
 class Restart:
-    """A clean stop and a new start of one broker. Each happens when all clients have come to it."""
+    """A clean stop and restart of one broker, each triggered once all clients have reached its barrier."""
 
     def __init__(self, three: KafkaCluster, node: int, clients: int) -> None:
         self.node = node
@@ -95,14 +95,14 @@ class Restart:
         self.start = Barrier(clients, lambda: three.start(node), PATIENCE)
 
     async def wait_for_other_clients(self) -> None:
-        """Wait until all other clients wait for the stop."""
+        """Wait until all other clients are waiting at the stop barrier."""
         barrier = self.stop
         await asyncio.to_thread(
             until, "the others wait", lambda: barrier.n_waiting >= barrier.parties - 1 or barrier.broken
         )
 
     def run(self, client: Callable[["Restart"], None]) -> None:
-        """Run a client. If it fails, the others must not wait for it."""
+        """Run a client, and abort the barriers if it fails so that the other clients do not block."""
         try:
             client(self)
         except BaseException:
@@ -112,7 +112,7 @@ class Restart:
 
 
 def test_clients_keep_working_during_a_broker_restart(client: sl.Client, three: KafkaCluster) -> None:
-    # More records than are fetched ahead from the first partition.
+    # Send more records than the scan prefetches, so that it is still fetching when the broker stops.
     scanned = send(client, three, "three-stopped", 60_000, width=1_000)
     last = scanned.describe().partitions[-1].leader
     assert last is not None
@@ -132,7 +132,7 @@ def test_clients_keep_working_during_a_broker_restart(client: sl.Client, three: 
 
 
 def scan_and_stream(client: sl.Client, topic: sl.Topic, restart: Restart) -> None:
-    """Read a topic by a scan and by a stream, both of which have begun when the broker stops."""
+    """Read a topic with a scan and a stream, both started before the broker stops."""
     batches = topic.scan(key_format="int64", batch_rows=1_000).to_batches()
     read = [next(batches)]
     with topic.stream("earliest", key_format="int64", batch_rows=1_000, max_wait=0) as stream:
@@ -140,7 +140,7 @@ def scan_and_stream(client: sl.Client, topic: sl.Topic, restart: Restart) -> Non
         restart.stop.wait()
         read += batches
         assert numbers(*read) == list(range(60_000))
-        # Records that are sent during the restart are returned too.
+        # The stream also returns records that are sent while the broker is down.
         with client.producer() as producer:
             late = pl.DataFrame({"n": range(60_000, 60_060), "p": [n % PARTITIONS for n in range(60)], "v": "late"})
             assert producer.send_table(topic.name, late, key="n", value="v", partition="p").rows == 60
@@ -152,7 +152,7 @@ def scan_and_stream(client: sl.Client, topic: sl.Topic, restart: Restart) -> Non
 
 
 def awaits(three: KafkaCluster, restart: Restart) -> None:
-    """Send and read by awaited calls, of which some are under way when the broker stops."""
+    """Produce and consume with the asyncio clients, with some calls in flight when the broker stops."""
     topic = create(three.bootstrap, "three-awaited", PARTITIONS, replicas=2)
 
     async def play() -> None:
@@ -186,7 +186,7 @@ def awaits(three: KafkaCluster, restart: Restart) -> None:
 
 
 def consume_without_duplicates(client: sl.Client, three: KafkaCluster, restart: Restart) -> None:
-    """Read nothing twice: the client asks the new leaders for the end of the old epoch, and they have all records."""
+    """Check that a leader change causes no duplicates: epoch validation finds that the new leaders have all records."""
     topic = create(three.bootstrap, "moving", PARTITIONS, replicas=3)
     options: dict[str, Any] = {"group_id": "moving", "auto_offset_reset": "earliest", "metadata_max_age_ms": 1000}
 

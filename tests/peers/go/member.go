@@ -1,4 +1,4 @@
-// A member of a consumer group of the new protocol, by franz-go. It prints what it reads and which partitions it has.
+// A franz-go consumer group member using the KIP-848 protocol. It prints the records it reads and its assignment.
 //
 // member BOOTSTRAP GROUP TOPIC, until SIGTERM
 // member --defaults BOOTSTRAP TOPIC runs the clients of the fault matrix instead
@@ -17,13 +17,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// assignment is the set of partitions that the member has.
+// assignment is the set of partitions currently assigned to the member.
 type assignment struct {
 	sync.Mutex
 	partitions map[int32]bool
 }
 
-// change adds or removes partitions, and prints all that are left.
+// change adds or removes partitions, and prints the resulting assignment.
 func (a *assignment) change(topics map[string][]int32, has bool) {
 	a.Lock()
 	defer a.Unlock()
@@ -71,7 +71,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	// Leaves the group.
+	// Close leaves the group.
 	defer client.Close()
 	until, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()

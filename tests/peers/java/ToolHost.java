@@ -72,7 +72,7 @@ public final class ToolHost {
         System.setErr(new PrintStream(err, true, StandardCharsets.UTF_8));
         int code = 0;
         try {
-            // Scala's Console keeps the streams it saw first, so Scala's tools are told of the new ones.
+            // Scala's Console caches the first streams it sees, so redirect it explicitly for the Scala tools.
             scala.Console.withOut(System.out, () -> scala.Console.withErr(System.err, () -> {
                 invoke(main, args);
                 return null;

@@ -32,12 +32,12 @@ public final class WordCount {
         settings.put(StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         settings.put(StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         settings.put(StreamsConfig.COMMIT_INTERVAL_MS_CONFIG, 100);
-        // Without a cache, every single count is written.
+        // Disable the cache so that every count update is emitted.
         settings.put(StreamsConfig.STATESTORE_CACHE_MAX_BYTES_CONFIG, 0);
         settings.put(StreamsConfig.consumerPrefix("auto.offset.reset"), "earliest");
         settings.put(StreamsConfig.GROUP_PROTOCOL_CONFIG, protocol);
         if (protocol.equals("classic")) {
-            // A process that replaces a killed one takes over its partitions at once.
+            // With static membership, a replacement process takes over the killed process's partitions immediately.
             settings.put(StreamsConfig.consumerPrefix("group.instance.id"), "only");
         }
         settings.put(StreamsConfig.producerPrefix("transaction.timeout.ms"), 10_000);

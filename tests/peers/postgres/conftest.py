@@ -1,4 +1,4 @@
-"""A cluster for all tests of the connectors, and a database for each."""
+"""Fixtures for the PostgreSQL connector tests: one shared cluster, and a fresh database per test."""
 
 from collections.abc import Iterator
 
@@ -29,7 +29,7 @@ def case(cluster: sl.Cluster, db: Database) -> Iterator[Case]:
 
 @pytest.fixture
 def small(case: Case) -> Case:
-    """A capture that has read a table of two rows."""
+    """A capture that has completed its initial read of a two-row table."""
     case.db.table("t", "id int PRIMARY KEY, v int")
     assert case.after("INSERT INTO t VALUES (1, 1), (2, 2)") == "rr"
     return case

@@ -1,4 +1,4 @@
-"""A capture writes each change once, never harms the application, and stops before a gap."""
+"""A capture writes each change exactly once, never disrupts the application, and fails rather than skip changes."""
 
 import math
 import threading

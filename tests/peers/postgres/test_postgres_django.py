@@ -1,4 +1,4 @@
-"""Django migrates its own tables under writes. The events add up, and none is needless."""
+"""Run Django's migrations under concurrent writes: the events must reproduce the tables, with no redundant event."""
 
 import subprocess
 import sys
@@ -13,7 +13,7 @@ from support.postgres import PASSWORD
 from support.waiting import until
 
 USERS = 300
-# Migrates to each target that it reads. Django's settings are global, so it has a process of its own.
+# Migrates to each target read from stdin. It runs in a subprocess because Django's settings are global.
 MIGRATOR = """
 import sys, django
 from django.conf import settings
@@ -39,7 +39,7 @@ TABLES = ["auth_user", "django_content_type"]
 
 
 def log_in(case: Case, done: threading.Event) -> int:
-    """Update one user after another, and return how many."""
+    """Update users one at a time until `done` is set, and return the number of updates."""
     count = 0
     with case.db.connect(autocommit=True, prepare_threshold=None) as db:
         while not done.wait(0.02):

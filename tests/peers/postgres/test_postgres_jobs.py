@@ -1,4 +1,4 @@
-"""The status and deletion of captures and sinks."""
+"""Tests of listing, status reporting and deletion for captures and sinks."""
 
 import subprocess
 

@@ -1,4 +1,7 @@
-"""A migration harms neither the application nor the topics. Each test of a race holds one safeguard of a read."""
+"""Schema migrations must not disrupt the application or corrupt the topics.
+
+Each race test covers one safeguard of the table read, which copies a table in chunks called pieces.
+"""
 
 import json
 import threading
@@ -28,7 +31,7 @@ REWRITE = "ALTER TABLE t ALTER v TYPE int USING v + 10"
 
 
 def once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, action: Callable[[], object], call: int = 1) -> None:
-    """Do something just before one call of a function."""
+    """Patch `owner.name` to run `action` just before its `call`-th invocation."""
     function = getattr(owner, name)
     calls = []
 
@@ -43,7 +46,7 @@ def once(monkeypatch: pytest.MonkeyPatch, owner: Any, name: str, action: Callabl
 
 @pytest.fixture
 def lag(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stream that gets a message only while no read can go on."""
+    """Make the replication stream lag: it delivers messages only while no table read can make progress."""
     messages = replication.Stream.messages
 
     def lagging(stream: replication.Stream, wait: float) -> Iterator[bytes]:
@@ -139,7 +142,7 @@ def test_rows_changed_during_a_table_read_come_from_the_stream(case: Case, monke
     case.db.table("t", "id int PRIMARY KEY, v int, filler char(1000) DEFAULT ''")
     case.after("INSERT INTO t SELECT generate_series(1, 21), 0")
     monkeypatch.setattr(pieces, "FIRST_PAGES", 1)
-    # The row 20 moves beyond the end of the pieces, without another value. The row 19 changes twice.
+    # Row 20 moves past the last piece without changing its value. Row 19 changes twice.
     changes = (
         "UPDATE t SET v = v WHERE id = 20; UPDATE t SET v = 1 WHERE id IN (1, 19); UPDATE t SET v = 2 WHERE id = 19"
     )
@@ -164,7 +167,7 @@ def test_table_read_restarts_when_the_table_is_rewritten(case: Case, monkeypatch
 
 
 def test_row_inserted_and_deleted_during_a_load_emits_both_events(small: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    # Each turn has one batch of one record, so the load outlasts some steps, in which the other table goes on.
+    # Loading one record per turn makes the load span several micro-batches, while the other table keeps streaming.
     small.db.table("u", "id int PRIMARY KEY")
     small.after(tables=["t", "u"])
     monkeypatch.setattr(session, "MICRO_BATCH_SECONDS", 0.0)
@@ -198,7 +201,7 @@ def test_changes_without_replica_identity_full_are_repaired(small: Case, caplog:
 
 
 def test_frozen_table_read_does_not_block_migrations(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The piece is larger than the buffers of the connection.
+    # The piece must be larger than the connection's buffers, so that the server blocks while sending it.
     case.db.table("t", "id int PRIMARY KEY, v text")
     case.db("INSERT INTO t SELECT generate_series(1, 20), repeat('x', 500000)")
     monkeypatch.setattr(pieces, "TIMEOUT", "1min")

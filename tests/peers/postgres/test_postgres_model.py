@@ -1,4 +1,4 @@
-"""Tables change at random, and are migrated, while each part is killed. Then the source, topics and copy agree."""
+"""Kill each component during random writes and migrations, then check that source, topics and copy agree."""
 
 import random
 import subprocess
@@ -22,7 +22,7 @@ ROWS = 3000
 
 
 def change(db: Database, seed: int, done: threading.Event) -> None:
-    """Change the table in transactions that overlap with those of other threads. Each adds a row to `log`."""
+    """Run random transactions concurrently with other threads. Each transaction also inserts a row into `log`."""
     rng = random.Random(seed)
     while not done.is_set():
         with suppress(psycopg.Error), db.connect(autocommit=True) as connection:
@@ -92,7 +92,7 @@ def test_source_topics_and_copy_agree_after_kills(db: Database, tmp_path: Path, 
         spawn("sinks")
         for part in random.Random(seed).sample(["capture", "sinks", "server", "broker"], 4):
             advances()
-            # The kill may then fall into a read.
+            # Rewrite the table, so that the kill may land in the middle of a table read.
             db("ALTER TABLE t ALTER v TYPE int USING v + (id % 10 = 0)::int")
             kill(part)
         advances()

@@ -1,7 +1,7 @@
-"""Between any two turns of a capture, the database does something at random, and the stream falls behind.
+"""Model test that interleaves a capture's work with random database activity and replication lag.
 
 Transactions stay open, commits wait for a missing standby, tables are migrated, and the capture is killed and reset.
-Each transaction moves money, so the sum of all balances is 0 at each state without a table that is being read.
+Every transaction is a transfer, so the balances must sum to 0 at each checkpoint with no table read in progress.
 """
 
 import itertools
@@ -28,7 +28,8 @@ from support.captures import Case, Replay, without_nulls
 from support.postgres import Database, Invisible
 
 ROWS, TURNS = 60, 250
-# `a` has a key of two columns and TOASTed values, `b` chosen columns and a key whose type changes, `p` partitions.
+# Table `a` has a two-column key and TOASTed values. Table `b` is captured with a column subset, and its key changes
+# type. Table `p` is partitioned.
 TABLES = {"a": None, "b": ["id", "balance", "v"], "p": None}
 SCHEMA = f"""
 CREATE TABLE a (id int, region text DEFAULT 'x', balance int DEFAULT 0, v int, big text, PRIMARY KEY (region, id))
@@ -49,11 +50,11 @@ ALTER TABLE p1 REPLICA IDENTITY FULL"""
 
 
 class Killed(Exception):
-    """Ends a run at any place."""
+    """Raised to simulate a crash at an arbitrary point in a run."""
 
 
 class World:
-    """The application. A statement that would wait for a lock fails, because nothing else runs meanwhile."""
+    """The simulated application. Everything runs on one thread, so statements fail instead of waiting for a lock."""
 
     def __init__(self, db: Database, seed: int) -> None:
         self.db = db
@@ -61,10 +62,10 @@ class World:
         self.ids = itertools.count(1000)
         self.connection = self._connect()
         self.turns = 0
-        # A transaction that stays open, and a commit that is not yet visible.
+        # A long-running transaction, and a commit that is not yet visible to other sessions.
         self.long = self._connect()
         self.invisible: Invisible | None = None
-        # The keys of the rows that lived only within a transaction.
+        # The keys of rows that were inserted and deleted within a single transaction.
         self.brief: list[int] = []
         self._lag = 0
 
@@ -105,7 +106,7 @@ class World:
         return f"{self.chance.choice(migrations)}; {self._transfer()}"
 
     def turn(self) -> None:
-        """Do one thing, unless the turns are used up."""
+        """Perform one random action, unless no turns remain."""
         if self.turns == 0:
             return
         self.turns -= 1
@@ -145,19 +146,19 @@ class World:
             self.invisible = Invisible(self.db, f"SET lock_timeout = '1ms'; {statements}")
 
     def lags(self) -> bool:
-        """Return whether the stream gets nothing in this turn."""
+        """Return whether the replication stream should deliver nothing in this turn."""
         self._lag = self._lag - 1 if self._lag else self.chance.choice([0, 0, 0, 3, 12])
         return self._lag > 0 and self.turns > 0
 
     def rest(self) -> None:
-        """End all transactions."""
+        """Complete all open transactions."""
         self.long.commit()
         if self.invisible is not None:
             self._do_invisible()
 
 
 def interleave(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give the world a turn before each part of the capture's work, and make those parts small."""
+    """Run a `World` turn before each unit of the capture's work, and shrink those units."""
     messages, advance = replication.Stream.messages, reads.Read.advance
 
     def lagging(stream: replication.Stream, wait: float) -> Iterator[bytes]:
@@ -225,7 +226,7 @@ def test_events_reproduce_tables_and_checkpoints_are_consistent(
                 rows = [without_nulls(json.loads(text, parse_float=str)) for (text,) in case.db(query)]
                 for found in (replay.rows, replay.copy):
                     assert sorted(map(without_nulls, found.values()), key=id_of) == sorted(rows, key=id_of)
-            # After a reset the changes are held back, and merged.
+            # After a reset, changes are buffered and merged, so short-lived rows may emit no event.
             assert beginning == "a reset" or [key for key in world.brief if created[key] != 1] == []
 
 

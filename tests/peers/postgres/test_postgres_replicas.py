@@ -36,7 +36,7 @@ def export_of(case: Case, path: Path, **options: Any) -> sl.Export:
 
 
 def follow(case: Case, sink: sl.Sink, *patterns: str) -> None:
-    """Run the statement in each expected error, and then the sink."""
+    """For each pattern, expect a matching error and run the SQL that it suggests. Then run the sink to completion."""
     for pattern in patterns:
         case.db(statement_in(failure(sink, pattern)))
     sink.run(until="latest")
@@ -48,7 +48,7 @@ def bag_of(db: Database, query: str) -> Counter[str]:
 
 
 def refresh(case: Case, select: str, key: Any, numbers: dict[int, int | None]) -> sl.Sink:
-    """Change the rows behind a view, run it, and return its sink."""
+    """Update a view's input rows, run the view, and return a sink that replicates it."""
     put(case.cluster, f"{case.name}_rows", {id: n and {"id": id, "n": n} for id, n in numbers.items()})
     query = f"SELECT {select} FROM latest.{case.name}_rows GROUP BY ALL"
     case.cluster.view(f"{case.name}_view", query, key=key).run(until="latest")
@@ -184,7 +184,7 @@ def test_value_unsupported_by_delta_can_be_excluded_or_changed(
     small.after("UPDATE t SET odd = NULL")
     export.run(until="latest")
     assert exported(tmp_path) == bag_of(small.db, "TABLE t")
-    # The first failure was in a snapshot, and this one is in a merge.
+    # The first failure occurred during a snapshot. This one occurs during a merge.
     small.after(f"UPDATE t SET odd = '{value}' WHERE id = 2")
     failure(export, error)
     small.after("ALTER TABLE t ALTER odd TYPE text")

@@ -1,4 +1,4 @@
-"""A sink writes each record once and as it was sent, or says why it cannot."""
+"""A sink writes each record exactly once and unmodified, or reports why it cannot."""
 
 import datetime as dt
 import subprocess
@@ -179,7 +179,7 @@ def test_unresumable_checkpoint_error_suggests_a_reset(case: Case, monkeypatch: 
     case.refuses(r"recreated.*reset\(start=")
     case.sink().reset()
     case.run(key="id")
-    # After two quiet days, a young record shows that no tombstone is missing, and an old one does not.
+    # After two idle days, a recent record proves that no tombstone was compacted away, but an old record does not.
     case.db("UPDATE strandline_state SET unread_since = unread_since - 2 * 86400")
     case.send({"id": 3}, key="3")
     assert case.run(key="id").written == 1
@@ -297,7 +297,7 @@ def test_legacy_checkpoint_resumes_and_suggests_a_fix_after_restore(case: Case) 
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
     case.run()
-    # Earlier releases have only the id there.
+    # Earlier releases stored only the run id in this column.
     case.db("UPDATE strandline_state SET run = split_part(run, '@', 1)")
     restored = case.db.restored()
     case.send({"id": 2})

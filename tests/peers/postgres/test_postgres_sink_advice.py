@@ -1,4 +1,4 @@
-"""Each alternative that a topic sink's errors and warnings recommend leads to the expected rows."""
+"""Every fix suggested by a topic sink's errors and warnings must produce the expected rows."""
 
 from typing import Any
 

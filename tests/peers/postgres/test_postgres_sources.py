@@ -1,4 +1,4 @@
-"""A capture takes a source as administrators give it."""
+"""A capture works with source databases as administrators configure them: roles, publications and partitions."""
 
 from pathlib import Path
 
@@ -67,7 +67,7 @@ def test_partitioned_table_is_captured_under_its_root_name(case: Case) -> None:
     assert case.after("UPDATE t SET id = 12 WHERE id = 2; UPDATE low SET v = 0") == "d-cu"
     assert case.after("ALTER TABLE t ADD tier int DEFAULT 7") == "uuu"
     assert case.after("TRUNCATE low") == "d-"
-    # The columns of this partition have another order.
+    # This partition declares its columns in a different order.
     case.db.table("late", "tier int, v int, id int PRIMARY KEY")
     attach = "ALTER TABLE t ATTACH PARTITION late FOR VALUES FROM (20) TO (30)"
     detach = "ALTER TABLE t DETACH PARTITION late"

@@ -1,4 +1,4 @@
-"""The tables of a capture are tables in SQL, with the database's types and whole transactions."""
+"""Captured tables can be queried in SQL, with their PostgreSQL types and at transaction boundaries."""
 
 import datetime as dt
 import subprocess
@@ -16,7 +16,7 @@ from support.captures import Case
 from support.waiting import until
 
 AT = dt.datetime(2026, 3, 1, 1, 2, 3, 4)
-# The type and the text in PostgreSQL, and the type and the value in SQL.
+# PostgreSQL type, PostgreSQL literal, expected DuckDB type, expected value.
 TYPES = [
     ("smallint", "-3", "SMALLINT", -3),
     ("bigint", "9007199254740993", "BIGINT", 9007199254740993),
@@ -119,7 +119,7 @@ def test_query_reads_all_tables_at_the_same_checkpoint(small: Case, monkeypatch:
     with monkeypatch.context() as patch:
         patch.setattr(job_tables, "locate", after_a_transfer)
         assert small.cluster.sql(query).fetchall() == [(3, -3)]
-    # A reader needs only the brokers.
+    # Querying needs only the brokers, not psycopg.
     code = "import sys; sys.modules['psycopg'] = None; import strandline as sl; "
     code += f"print(sl.connect({small.cluster.bootstrap_servers!r}).sql('SELECT v FROM {small.name}.u').fetchall())"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "[(-5,)]\n"

@@ -1,4 +1,4 @@
-"""A pipeline gives the same rows with either broker, also across a restart."""
+"""A pipeline produces the same rows with either broker, including across a restart."""
 
 import pyarrow as pa
 

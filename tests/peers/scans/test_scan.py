@@ -1,4 +1,4 @@
-"""Topics as tables over a socket: the results of `sl.connect(...).topic(...).scan(...)` with either broker."""
+"""Compare the results of `sl.connect(...).topic(...).scan(...)` over the network on both brokers."""
 
 import datetime as dt
 import json
@@ -38,7 +38,7 @@ def test_every_codec_and_every_kind_of_record(bootstrap: str) -> Transcript:
 def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "scan-bounds", 3)
     produce(bootstrap, topic, "lz4", 90, partitions=3)
-    # Timestamps that are not sorted, as from producers on several machines.
+    # Add out-of-order timestamps, as producers on several machines would.
     fill(bootstrap, topic, 10, partition=1, first_timestamp=FIRST)
     wake_groups(bootstrap)
     consumer = Consumer({**at(bootstrap), "group.id": "scan-group"})

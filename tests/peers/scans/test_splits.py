@@ -15,7 +15,7 @@ from support.workers import read_by_workers, three_workers
 
 @pytest.fixture(scope="module")
 def workers() -> Iterator[Any]:
-    """Three workers for both brokers."""
+    """Three Dask workers, shared by the tests of both brokers."""
     with three_workers() as client:
         yield client
 

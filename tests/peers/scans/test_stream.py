@@ -1,4 +1,4 @@
-"""Followed topics: the results of `sl.connect(...).topic(...).stream(...)` with either broker."""
+"""Compare the results of `sl.connect(...).topic(...).stream(...)` on both brokers."""
 
 from confluent_kafka import Consumer, TopicPartition
 
@@ -9,7 +9,7 @@ from support.topics import at, create, fill, wake_groups
 
 
 def read(stream: sl.Stream, count: int) -> list[dict[str, object]]:
-    """Return this number of rows by partition, because the order between partitions varies."""
+    """Read `count` rows and sort them by partition and offset, because the order across partitions varies."""
     rows: list[dict[str, object]] = []
     while len(rows) < count:
         rows += next(stream).to_pylist()
@@ -57,7 +57,7 @@ def test_a_group_continues_at_its_committed_offsets(bootstrap: str) -> Transcrip
     seen.append(committed())
     with client.topic(topic).stream("latest", **options) as stream:
         seen.append(read(stream, 5))
-        # The request for a further batch commits the last one.
+        # Requesting another batch commits the previous one.
         assert stream.poll(timeout=0.1) is None
     seen.append(committed())
     client.close()

@@ -1,4 +1,4 @@
-"""Our client's tables with both brokers: sent, scanned and copied, and read by librdkafka."""
+"""Send, scan and copy Arrow tables with our client, on both brokers."""
 
 import pyarrow as pa
 

@@ -1,4 +1,4 @@
-"""A view and an export work on Apache Kafka, which answers a commit before its markers are written."""
+"""Views and exports work on Apache Kafka, which acknowledges a commit before writing its transaction markers."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Kafka's own tool for access control lists, with our broker."""
+"""Tests of Kafka's ACL and quota tools against our broker."""
 
 from collections.abc import Iterator
 

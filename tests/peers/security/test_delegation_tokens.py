@@ -1,4 +1,4 @@
-"""Delegation tokens: Kafka's tool, Java's clients and ours do the same with Apache Kafka and with our broker."""
+"""Delegation tokens must behave the same on both brokers, for Kafka's tool, the Java clients and our client."""
 
 import re
 from dataclasses import dataclass
@@ -15,14 +15,14 @@ from support.waiting import until
 
 @dataclass(frozen=True)
 class Secure:
-    """A broker with a login, and a folder for the configurations of clients."""
+    """A broker that requires authentication, and a directory for client config files."""
 
     server: SecureBroker
     folder: Path
     tools: Tools
 
     def config(self, user: str, password: str = "secret", *, is_token: bool = False) -> dict[str, str]:
-        """Return Java's configuration of a client."""
+        """Return a Java client configuration that authenticates with a password or a token."""
         module = "scram.ScramLoginModule" if is_token else "plain.PlainLoginModule"
         option = ' tokenauth="true"' if is_token else ""
         return {
@@ -40,15 +40,15 @@ class Secure:
         )
 
     def admin(self, config: dict[str, str]) -> sl.Admin:
-        """Return our admin client with the same configuration."""
+        """Return our admin client, configured with the given Java client properties."""
         return sl.Admin(self.server.at("SASL_PLAINTEXT"), config=config)
 
     def until_applied(self, hmac: str, *, exists: bool) -> None:
-        """Wait until a change of a token is complete: Apache Kafka answers before its nodes have applied it."""
+        """Wait until a token change has propagated: Apache Kafka responds before its nodes have applied it."""
         app, stranger = self.admin(self.config("app")), self.admin(self.config("stranger"))
 
         def is_applied() -> bool:
-            # The controller answers the first request, and the broker the second one.
+            # Check both roles: the controller handles the renew request, and the broker handles the describe request.
             with pytest.raises(sl.KafkaError) as refused:
                 stranger.renew_delegation_token(hmac)
             is_missing = isinstance(refused.value, sl.errors.DelegationTokenNotFoundError)
@@ -65,7 +65,7 @@ def secure(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 
 
 def created(ran: Ran) -> tuple[str, str]:
-    """Return the id and the HMAC of the token that Kafka's tool has created."""
+    """Parse a new token's id and HMAC from the output of Kafka's tool."""
     found = re.search(r"^(\S{22}) +(\S{88}) +User:app +User:app ", ran.ok().out, re.MULTILINE)
     assert found is not None, ran.out
     return found[1], found[2]

@@ -1,4 +1,4 @@
-"""Kerberos: our client with both brokers, and Java's client and kcat with our broker."""
+"""Kerberos tests: our client against both brokers, and the Java client and kcat against our broker."""
 
 import os
 import socket
@@ -23,7 +23,7 @@ SASL = {"security_protocol": "SASL_PLAINTEXT"}
 
 @pytest.fixture(autouse=True)
 def realm(any_realm: Realm | None, monkeypatch: pytest.MonkeyPatch) -> Realm:
-    """The realm, which this process and its children use."""
+    """The Kerberos realm, configured through the environment for this process and its children."""
     if any_realm is None:
         raise Missing(MISSING)
     for name, value in any_realm.environment.items():
@@ -38,13 +38,13 @@ def broker(request: pytest.FixtureRequest) -> SecureBroker:
 
 
 def user(address: str, **settings: Any) -> str:
-    """Log in, and return who the client is for the broker."""
+    """Log in, and return the principal that the broker assigns to the client."""
     with sl.connect(address, **SASL, **settings) as client:
         return client.admin().create_delegation_token().owner
 
 
 def refusal(address: str, **settings: Any) -> str:
-    """Return the error of a login."""
+    """Attempt a login that must fail, and return the error message."""
     with (
         sl.connect(address, **SASL, **settings) as client,
         pytest.raises(sl.errors.SaslAuthenticationFailedError) as error,
@@ -95,13 +95,13 @@ def test_expired_tickets_are_renewed_from_the_keytab(
     with sl.connect(secure_strandline.at("RENEWING"), **SASL, sasl_kerberos_keytab=realm.keytab("brief")) as client:
         admin = client.admin()
         admin.list_topics()
-        # This ticket outlives the client's first one.
+        # This ticket expires after the client's first ticket, so its expiry implies that the client's has expired too.
         later = realm.kinit("brief", tmp_path / "tickets")
         until("it has expired", lambda: admin.describe_cluster() and not realm.run("klist", "-s", later, check=False))
         issued = realm.tickets_issued("brief")
         until("the client has a new one", lambda: admin.describe_cluster() and realm.tickets_issued("brief") > issued)
         assert admin.create_delegation_token().owner == "User:brief"
-    # The library still accepts a ticket in the second in which it ends.
+    # The Kerberos library still accepts a ticket during the second in which it expires.
     skew(later, 2)
     by_cache = f'Krb5LoginModule required useTicketCache=true ticketCache="{later}";'
     refused = refusal(secure_strandline.at("KERBEROS"), sasl_jaas_config=by_cache)
@@ -158,7 +158,7 @@ def test_login_error_reports_a_wrong_host_name(broker: SecureBroker, realm: Real
     assert "the KDC does not know the service kafka/127.0.0.1" in refused
     assert "connect by the host name" in refused
     assert user(by_address, sasl_kerberos_keytab=keytab, sasl_kerberos_domain_name="localhost") == "User:alice"
-    # The KDC knows this one, and the broker lacks its key.
+    # The KDC knows this service principal, but the broker's keytab has no key for it.
     refused = refusal(by_address, sasl_kerberos_keytab=keytab, sasl_kerberos_domain_name="elsewhere.test")
     assert "its keytab needs the current key of kafka/elsewhere.test" in refused
     assert broker.broker.name != "strandline" or "the ticket is for another service or host name" in refused
@@ -202,7 +202,7 @@ def test_login_error_reports_an_unreachable_kdc(
 
 
 def status(broker: SecureBroker, realm: Realm) -> subprocess.CompletedProcess[str]:
-    """Log in with the command line, which is a new process."""
+    """Run `strandline cluster status` with a keytab, which logs in from a new process."""
     command = [str(strandline_binary()), "cluster", "status", "-b", broker.at("KERBEROS")]
     command += ["-X", "security.protocol=SASL_PLAINTEXT", "-X", f"sasl.kerberos.keytab={realm.keytab('alice')}"]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
@@ -322,7 +322,7 @@ def test_process_exits_cleanly_while_a_login_waits_for_the_kdc(
         (tmp_path / "krb5.conf").write_text("\n".join(changed))
         monkeypatch.setenv("KRB5_CONFIG", str(tmp_path / "krb5.conf"))
         with subprocess.Popen(command, stdout=PIPE) as program:
-            # The library gives up after 18 s.
+            # The Kerberos library times out after 18 s.
             with suppress(subprocess.TimeoutExpired):
                 program.wait(26)
             output, _ = program.communicate(timeout=60)

@@ -1,4 +1,4 @@
-"""The clients of other projects against our broker with TLS and authentication."""
+"""Tests of third-party clients against our broker with TLS and authentication."""
 
 import asyncio
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from support.tools import Tools
 
 @pytest.fixture(scope="module")
 def secure() -> Iterator[sl.Cluster]:
-    """Our broker, in this process."""
+    """An in-process broker with TLS and one user."""
     with sl.Cluster(tls=True, users={"app": "secret"}) as cluster:
         for topic in ("librdkafka", "aiokafka", "kafka-python", "java"):
             cluster.create_topic(topic)
@@ -24,7 +24,7 @@ def secure() -> Iterator[sl.Cluster]:
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[bytes | None]:
-    """The values of a topic."""
+    """Return all record values in a topic."""
     with cluster.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         return [message.value for message in consumer]
 

@@ -29,7 +29,7 @@ def passes(kafka: SecureBroker, listener: str, **security: Any) -> None:
 
 
 def refused(kafka: SecureBroker, listener: str, **security: Any) -> str:
-    """Return the error of the first request. A client that retried it would hang, because its timeout is a day."""
+    """Return the first request's error. The one-day timeout makes the test hang if the client retries it."""
     with (
         sl.connect(kafka.at(listener), default_api_timeout_ms=86_400_000, **security) as client,
         pytest.raises(sl.KafkaError) as error,
@@ -39,7 +39,7 @@ def refused(kafka: SecureBroker, listener: str, **security: Any) -> str:
 
 
 def login(mechanism: str = "PLAIN", user: str = "app", password: str = "secret") -> dict[str, str]:
-    """The arguments of a login."""
+    """Return the SASL keyword arguments for a login."""
     return {"sasl_mechanism": mechanism, "sasl_username": user, "sasl_password": password}
 
 
@@ -113,8 +113,8 @@ def test_expiring_session_reauthenticates_on_the_same_connection(kafka: SecureBr
     with sl.connect(kafka.at("SHORT"), security_protocol="SASL_PLAINTEXT", **login()) as client:
         client.create_topic("renewed")
         with client.producer(linger_ms=0, retries=0, enable_idempotence=False) as producer:
-            # The broker ends sessions by its own clock. The sends go on for more than two sessions, however many they
-            # are. Without retries a closed connection would be an error.
+            # The broker expires sessions by wall-clock time, so keep sending for longer than two session lifetimes.
+            # With retries disabled, a closed connection would fail a send.
             producer.send("renewed", "x").result(60)
             end = time.monotonic() + 3.5
             until("two sessions are over", lambda: producer.send("renewed", "x").result(60) and time.monotonic() > end)
@@ -141,7 +141,7 @@ def test_tls_and_sasl_errors_explain_the_misconfiguration(kafka: SecureBroker) -
     for expected, (listener, security) in cases.items():
         error = refused(kafka, listener, **security)
         assert any(part in error for part in expected.split("|")), f"{expected}: {error}"
-    # The switch for the name.
+    # An empty identification algorithm disables host name verification.
     other = {"ssl_ca_location": kafka.keys.pem("other"), "ssl_endpoint_identification_algorithm": ""}
     passes(kafka, "OTHERNAME", security_protocol="SSL", **other)
 

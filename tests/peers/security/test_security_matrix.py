@@ -1,4 +1,4 @@
-"""Every client with each protocol and mechanism, on our broker and on Apache Kafka with the same configuration."""
+"""Test every client with each protocol and mechanism, against both brokers with the same configuration."""
 
 from dataclasses import replace
 
@@ -21,7 +21,7 @@ MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
 
 def prepare(broker: SecureBroker) -> None:
-    """Create the topics, and entries so that only the user `boss` may use what is named `secret`."""
+    """Create the topics, and ACLs that restrict the topic and group named `secret` to the user `boss`."""
     plain = broker.at("PLAINTEXT")
     create(plain, "open")
     create(plain, "secret")
@@ -49,13 +49,13 @@ def test_client_logins_succeed_and_fail_as_on_kafka(pair: list[SecureBroker], to
     kinds = [("SSL", None), *((kind, way) for kind in ("SASL_SSL", "SASL_PLAINTEXT") for way in MECHANISMS)]
 
     def right(broker: SecureBroker) -> dict[str, Login]:
-        # In one group they would wait for each other.
+        # Use a separate group per login, because members of one group would wait for each other's rebalances.
         return {f"{kind} {way}": Login(broker, kind, way, group=f"{name} {kind} {way}") for kind, way in kinds}
 
     def wrong(broker: SecureBroker) -> dict[str, Login]:
         login = Login(broker, "SASL_SSL", "PLAIN")
         logins = {way: replace(login, mechanism=way, password="guess") for way in MECHANISMS[:3]}
-        # Java's client checks the token itself, and aiokafka does not read why its token is refused.
+        # Skip two clients: Java validates the token locally, and aiokafka ignores the reason for a rejected token.
         if name not in ("java", "aiokafka"):
             logins["expired token"] = replace(login, mechanism="OAUTHBEARER", seconds=-600)
         return {**logins, "topic": replace(login, topic="secret"), "group": replace(login, group="secret")}

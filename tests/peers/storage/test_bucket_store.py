@@ -1,4 +1,4 @@
-"""A data dir in SeaweedFS, behind a proxy that fails on purpose."""
+"""Tests of a data directory stored in SeaweedFS, behind a fault-injecting proxy."""
 
 import contextlib
 import itertools
@@ -60,7 +60,7 @@ def test_records_survive_machine_loss_and_lost_store_responses(
 
 @pytest.mark.soak
 def test_store_hang_blocks_clients_but_keeps_group_membership(s3: Seaweed, proxy: StoreProxy, url: str) -> None:
-    # The store hangs for longer than the sessions of the broker and of the member.
+    # Use short timeouts, so that the store outage outlasts both the broker's session and the consumer's.
     short: dict[str, Any] = {"broker_session_timeout_ms": 2000, "broker_heartbeat_interval_ms": 500}
     with sl.Cluster(url, object_store_options=keys(s3, proxy), **short) as cluster, ThreadPoolExecutor(3) as pool:
         producer = cluster.producer(transactional_id="job", transaction_timeout_ms=900_000)
@@ -119,7 +119,8 @@ def test_data_dir_uses_startup_credentials_instead_of_stored_ones(s3: Seaweed, p
 def test_slow_uplink_uploads_a_table_without_repeating_requests(
     s3: Seaweed, proxy: StoreProxy, url: str, size: int, max_uploads: int
 ) -> None:
-    # However the rounds fall, a record of 1 MiB goes straight into a chunk. Smaller ones may pass through the journal.
+    # A 1 MiB record always goes straight into a chunk. Depending on timing, smaller records may also be uploaded to the
+    # journal first.
     values = [os.urandom(size) for _ in range(4 * MIB * TIMES // size)]
     writes: list[str] = []
 
@@ -143,7 +144,7 @@ def test_slow_uplink_uploads_a_table_without_repeating_requests(
 
 
 def bytes_in(folder: Path) -> int:
-    """Return the size of the files in a folder, of which some may be removed meanwhile."""
+    """Return the total size of the files under a directory, tolerating concurrent deletions."""
     size = 0
     for parent, _, names in os.walk(folder):
         for name in names:
@@ -153,7 +154,7 @@ def bytes_in(folder: Path) -> int:
 
 
 def anonymous_rss(pid: int | None) -> int:
-    """Return the resident bytes of a process, without the pages of files."""
+    """Return a process's anonymous resident memory in bytes, which excludes file-backed pages."""
     status = Path(f"/proc/{pid}/status").read_text()
     return 1024 * int(status.partition("RssAnon:")[2].split()[0])
 
@@ -178,7 +179,7 @@ def test_compacting_and_scanning_a_gigabyte_bounds_memory_and_cache(
             assert bytes_in(cache) < 256 * MIB
 
         for step in range(100):
-            # The last tenth of the steps replaces the keys of the first tenth.
+            # The last ten steps overwrite the keys written by the first ten.
             names = [f"{step % 90}-{number}" for number in range(len(values))]
             assert not producer.send_table("rows", pa.table({"k": names, "v": values}), key="k", value="v").failed
             check_bounds()

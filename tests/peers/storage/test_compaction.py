@@ -1,4 +1,4 @@
-"""The log cleaners of both brokers keep the same records of the same log."""
+"""Given the same log, both brokers' log cleaners must keep the same records."""
 
 from collections.abc import Callable
 
@@ -62,7 +62,7 @@ def test_the_same_records_survive(broker: Broker, tools: Tools) -> Transcript:
         topic = f"compacted-{codec}"
         create(broker.bootstrap, topic, **SETTINGS)
         send(broker, topic, LOG, TIME, **{"compression.type": codec})
-        # Only the active segment, which has the last batch, may contain older records of a key.
+        # Compaction skips only the active segment, which holds the last batch.
         before = sum(len(batch) for batch in LOG[:-1])
 
         def once(found: list[Row], before: int = before) -> bool:
@@ -72,7 +72,7 @@ def test_the_same_records_survive(broker: Broker, tools: Tools) -> Transcript:
         until_cleaned_to(broker, topic, before)
         transcript += wait_for(broker, topic, once)
         dumped = dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log", "--deep-iteration"))
-        # The client decides how records are distributed over batches.
+        # Compare only the record lines, because batch boundaries depend on the client.
         transcript += [line for line in dumped if "| offset:" in line]
         for index in files_of(broker, topic, ".index", ".timeindex"):
             if int(index.stem) < before:
@@ -90,7 +90,7 @@ def test_tombstones_are_removed_after_delete_retention_ms(broker: Broker, tools:
     ]
     send(broker, topic, start, TIME)
     first = wait_for(broker, topic, lambda found: ("gone", "1", 0) not in found)
-    # The first run that finds a tombstone always keeps it. The next run may remove it.
+    # The first cleaner pass over a tombstone always keeps it. The next pass may remove it.
     send(broker, topic, [[("more", "1")], [("other", "2")]], TIME + 10_000)
     second = wait_for(broker, topic, lambda found: all(key != "gone" for key, _, _ in found))
     until_cleaned_to(broker, topic, 6)

@@ -1,4 +1,4 @@
-"""Apache Kafka's data dir after a clean stop and after a kill: our broker opens it, and `open_log` reads it."""
+"""Our broker and `open_log` must read an Apache Kafka data directory, after a clean stop or a kill."""
 
 import datetime as dt
 import hashlib
@@ -21,12 +21,13 @@ from support.scans import CODECS, FIRST, OPEN, produce, transact
 from support.tools import Tools
 from support.topics import at, create, fill, wake_groups
 
-# A killed Kafka leaves two indexes of this size for each of its hundred partitions. Usually they take gigabytes.
+# A killed Kafka leaves two preallocated indexes for each of its hundred partitions, which at the default size would
+# take gigabytes.
 SMALL_INDEXES = {"log.index.size.max.bytes": "65536"}
 
 
 def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
-    """Return every file in a folder with its size, modification time and content."""
+    """Return the size, modification time and content hash of every entry under a directory."""
     found = {}
     for path in sorted(folder.rglob("*")):
         stat = path.lstat()
@@ -36,7 +37,7 @@ def listing(folder: Path) -> dict[str, tuple[int, int, str]]:
 
 
 def populate_broker(kafka: Broker) -> list[str]:
-    """Create topics with every codec, several segments and transactions, one without its first records, and a group."""
+    """Create topics that cover every codec, multiple segments, transactions and deleted records, plus a group."""
     topics = []
     for codec in CODECS:
         topics.append(create(kafka.bootstrap, f"dir-{codec}", 2, retention_ms="-1"))
@@ -61,7 +62,7 @@ def populate_broker(kafka: Broker) -> list[str]:
 
 
 def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
-    """Return the tables of a topic, for each way to read it."""
+    """Scan a topic by isolation level, time and offset, and return all the results."""
     found: list[object] = []
     for isolation in ("read_uncommitted", "read_committed"):
         scan = topic.scan(isolation_level=isolation)
@@ -73,7 +74,7 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
             warnings.filterwarnings("ignore", "ranges may include rows")
             found += [scan.ranges, scan.to_pyarrow()]
     with warnings.catch_warnings():
-        # Some topics lack these offsets.
+        # Some topics do not contain these offsets.
         warnings.filterwarnings("ignore", "end offset|.*the requested range is incomplete|topic .* is compacted")
         scan = topic.scan(start=2_345, end=2_350, columns=["offset", "key"])
     found += [scan.ranges, scan.to_pyarrow()]
@@ -81,7 +82,7 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
 
 
 def answers(bootstrap: str, tools: Tools) -> dict[str, Transcript]:
-    """Return everything that a client finds on a broker that `furnish` has filled."""
+    """Return what kcat and Kafka's tools report about the test topics and group."""
     form = "%p %o %T %k %s %h\n"
     found: dict[str, Transcript] = {}
     for topic in (*(f"dir-{codec}" for codec in CODECS), "dir-cut"):
@@ -89,7 +90,7 @@ def answers(bootstrap: str, tools: Tools) -> dict[str, Transcript]:
         found[topic] = tools.kcat("-b", bootstrap, *options).ok().lines
     server = ("--bootstrap-server", bootstrap)
     described = tools.java("topics", *server, "--describe", "--topic", "dir-.*").ok()
-    # The order of the configs differs, and Apache Kafka has one more.
+    # The brokers list configs in different orders, and only Apache Kafka lists min.insync.replicas.
     found["topics"] = [
         [head, sorted(set(configs.split(",")) - {"min.insync.replicas=1"})]
         for head, _, configs in (line.partition("Configs: ") for line in described.lines)
@@ -101,7 +102,7 @@ def answers(bootstrap: str, tools: Tools) -> dict[str, Transcript]:
 
 @dataclass(frozen=True)
 class Kept:
-    """The data dirs, and what the broker answered before it ended."""
+    """Apache Kafka's data directories, and the results that it returned while it was running."""
 
     dirs: dict[str, Path]
     tables: dict[str, list[object]]
@@ -110,7 +111,7 @@ class Kept:
 
 @pytest.fixture(scope="module")
 def kept(folder: Path, tools: Tools) -> Kept:
-    """The data dir of a broker that was stopped, and a copy of what a kill would have left."""
+    """The data directory of a cleanly stopped Kafka broker, and a copy in the state that a kill would leave."""
     kafka = start_kafka(folder / "data-dirs", SMALL_INDEXES)
     killed = folder / "data-dirs" / "killed"
     try:
@@ -120,7 +121,7 @@ def kept(folder: Path, tools: Tools) -> Kept:
         before = answers(kafka.bootstrap, tools)
         with pytest.raises(sl.errors.KafkaStorageError, match=f"in use by the broker of process {kafka.process.pid},"):
             sl.open_log(kafka.data_dir)
-        # While it is suspended, its files are those that SIGKILL would leave.
+        # The files of a suspended broker are identical to those that SIGKILL would leave.
         os.kill(kafka.process.pid, signal.SIGSTOP)
         shutil.copytree(kafka.data_dir, killed)
     finally:
@@ -141,7 +142,7 @@ def test_open_log_on_kafka_data_dir_matches_the_live_broker(end: str, kept: Kept
     assert set(kept.tables) <= set(data.topics())
     for name, expected in kept.tables.items():
         if (end, name) == ("killed", "dir-cut"):
-            # The log start offset is checkpointed once a minute, so a killed broker may forget it.
+            # The log start offset is checkpointed only once a minute, so a killed broker may lose it.
             continue
         topic = data.topic(name)
         has_open_transaction = topic.scan().ranges != topic.scan(isolation_level="read_uncommitted").ranges
@@ -160,7 +161,7 @@ def test_our_broker_opens_a_kafka_data_dir(end: str, kept: Kept, tmp_path: Path,
         after = answers(ours.bootstrap, tools)
     finally:
         ours.stop()
-    # A killed broker may forget the log start offset here too.
+    # A killed broker may lose its log start offset, so skip the results that depend on it.
     forgotten = ("dir-cut", "times") if end == "killed" else ()
     before, after = ({name: found[name] for name in found if name not in forgotten} for found in (kept.answers, after))
     if before != after:

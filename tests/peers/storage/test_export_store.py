@@ -1,4 +1,4 @@
-"""Exports to SeaweedFS, behind a proxy that fails on purpose."""
+"""Tests of exports to SeaweedFS, behind a fault-injecting proxy."""
 
 import itertools
 import os
@@ -60,7 +60,7 @@ def test_failed_store_requests_cause_no_loss_or_duplicates(
 def test_delta_export_survives_a_store_outage(
     cluster: sl.Cluster, s3: Seaweed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: set[str]
 ) -> None:
-    # An outage must not depend on the few retries for unclassified errors, nor on those inside deltalake.
+    # Surviving an outage must not rely on the few retries for unclassified errors, or on deltalake's own retries.
     monkeypatch.setattr("strandline.export._runner._RETRIES", 0)
     lake = Lake(cluster, f"s3://bucket/{tmp_path.name}", "delta")
     lake.send([1])

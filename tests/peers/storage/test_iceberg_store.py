@@ -1,4 +1,4 @@
-"""Tables in an S3 store, and in another catalog: SeaweedFS is both."""
+"""Tests of Iceberg tables in an S3 store and an external catalog, both provided by SeaweedFS."""
 
 import datetime as dt
 
@@ -35,7 +35,7 @@ def test_query_engines_and_external_catalog_match_a_scan(s3: Seaweed) -> None:
         cluster.admin().alter_configs(topic="flights", set={"iceberg.target.lag.ms": 100})
         cluster.clock.advance("1s")
         send('{"delay": 1}')
-        # The other catalog gets this commit when there is a new token.
+        # This commit reaches the external catalog only after the expired token is replaced.
         outside.expired.add("first")
         send('{"delay": 2, "carrier": "UA"}')
         assert outside.with_expired_key > 0

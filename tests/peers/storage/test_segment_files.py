@@ -1,4 +1,4 @@
-"""The files on disk: Kafka's dump tool reads ours like its own."""
+"""Kafka's dump tool must read our on-disk files exactly as it reads its own."""
 
 import re
 from pathlib import Path
@@ -17,7 +17,7 @@ from support.wire import ask, batch, record, request
 
 
 def send(broker: Broker, topic: str, data: bytes) -> None:
-    """Append batches that were built by hand, so that every byte of the log is known."""
+    """Append hand-built batches, so that every byte of the log is known."""
     output = wire.produced(ask(broker.bootstrap, request(wire.PRODUCE, 7, wire.produce(topic, data))))
     assert isinstance(output, list), output
     assert output[0][1] == 0, output
@@ -47,7 +47,7 @@ def test_both_log_tools_print_the_same(broker: Broker, tools: Tools) -> Transcri
 
 @side_by_side
 def test_segments_and_indexes_are_valid_for_both_tools(broker: Broker, tools: Tools) -> Transcript:
-    """Several segments with their indexes and snapshots, written by a normal client."""
+    """Write several segments, and check them along with their indexes and producer snapshots."""
     create(broker.bootstrap, "file-segments", segment_bytes="1048576", index_interval_bytes="4096")
     for n in range(400):
         records = [record(m, b"%d" % m, bytes(1000)) for m in range(8)]
@@ -95,14 +95,14 @@ def test_groups_are_kept_in_kafkas_record_format(broker: Broker, tools: Tools) -
 
 
 def mask_volatile_fields(line: str) -> str:
-    """Return a payload without times, member ids and topic ids."""
+    """Replace the timestamps, member ids and topic ids in a payload with placeholders."""
     line = re.sub(r'"topicId":"[^"]{22}"', '"topicId":"ID"', line)
     line = re.sub(r'("?\w*[tT]imestamp"?[:=])\d+', r"\1T", line)
     return re.sub(r"teller-[0-9a-f-]{36}", "teller-ID", line)
 
 
 def test_kafka_dump_tool_reads_our_metadata_snapshot(folder: Path, tools: Tools) -> None:
-    """A snapshot is written when the last one is old. The test has its own broker with a short interval."""
+    """Use a dedicated broker with a short snapshot interval, so that a metadata snapshot is written promptly."""
     ours = start_strandline(folder / "snapshot", {"metadata.log.max.snapshot.interval.ms": "200"})
     try:
         create(ours.bootstrap, "snapshot", 3, retention_ms="1234")

@@ -1,4 +1,4 @@
-"""Remote records and tables in SeaweedFS, behind a proxy that fails on purpose and lets keys expire."""
+"""Tests of tiered storage and Iceberg tables in SeaweedFS, behind a proxy that injects faults and expires keys."""
 
 import json
 import random
@@ -21,7 +21,7 @@ from support.topics import at
 from support.waiting import until
 
 TOPIC = "flights"
-#: Each record has about 64 KiB, so a segment has 16.
+#: Makes each record about 64 KiB, so a segment holds 16 records.
 PADDING = "x" * (1 << 16)
 CONFIGS = {
     "remote.storage.enable": "true",
@@ -45,7 +45,7 @@ def options(proxy: StoreProxy, s3: Seaweed, key: str) -> str:
 
 @pytest.fixture
 def cluster(proxy: StoreProxy, s3: Seaweed, tmp_path: Path) -> Iterator[sl.Cluster]:
-    """A broker whose topic is tiered and a table. Readers of the table do not use the proxy."""
+    """A broker with a topic that is both tiered and an Iceberg table. Table readers bypass the proxy."""
     with sl.Cluster(
         tmp_path,
         iceberg=True,
@@ -72,7 +72,7 @@ def local_segments(cluster: sl.Cluster) -> int:
 
 
 def consumed(cluster: sl.Cluster, count: int) -> list[int]:
-    """Return the keys of the first records, as librdkafka reads them."""
+    """Read the first `count` records with librdkafka, and return their keys."""
     consumer = Consumer({**at(cluster.bootstrap_servers), "group.id": "c"})
     consumer.assign([TopicPartition(TOPIC, 0, 0)])
     messages = consumer.consume(count, 60)
@@ -86,7 +86,7 @@ def table(cluster: sl.Cluster) -> pa.Table:
 
 
 def check_all_records(cluster: sl.Cluster, count: int) -> None:
-    """Wait until the store has the records, and check that a consumer, a scan and the table have each of them once."""
+    """Wait for the uploads, then check that a consumer, a scan and the table each return every record once."""
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
     until("the table has all records", lambda: table(cluster).num_rows >= count)
     with warnings.catch_warnings():
@@ -99,7 +99,7 @@ def check_all_records(cluster: sl.Cluster, count: int) -> None:
 
 def test_no_records_are_lost_under_every_kind_of_store_fault(cluster: sl.Cluster, proxy: StoreProxy) -> None:
     faults, choices = [Fault.SLOW, Fault.REFUSED, Fault.RESPONSE_LOST, Fault.CUT], random.Random(1)
-    # The first segment is uploaded in parts, and the first attempt of each step of that fails.
+    # The first segment needs a multipart upload. Fail the first attempt at each of its steps.
     steps = {"uploads": Fault.RESPONSE_LOST, "partNumber=1": Fault.CUT, "partNumber=2": Fault.RESPONSE_LOST}
     steps["uploadId"] = Fault.RESPONSE_LOST
 
@@ -137,7 +137,7 @@ def test_expired_credentials_can_be_replaced_at_runtime(cluster: sl.Cluster, pro
     catalog = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url)
     assert catalog.load_table(f"topics.{TOPIC}").io.properties["s3.access-key-id"] == SECOND_KEY
 
-    # The properties of the broker still have the expired keys.
+    # Restart to check that the dynamic config overrides the expired keys in the broker's static properties.
     cluster.brokers[0].stop()
     cluster.brokers[0].start()
     send(cluster, range(80, 120))
@@ -160,7 +160,7 @@ def test_invalid_options_are_rejected_without_leaking_secrets(
     key: str, value: str, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID", raising=False)
-    # No topic uses the store, so it gets no request.
+    # No topic uses the store, so this endpoint is never contacted.
     keys = "aws_access_key_id=a,aws_secret_access_key=b,aws_endpoint=http://127.0.0.1:1"
     with sl.Cluster(object_store_url="s3://bucket", object_store_options=keys) as cluster:
         for resource in ({"all_brokers": True}, {"broker": cluster.brokers[0].id}):
@@ -170,7 +170,7 @@ def test_invalid_options_are_rejected_without_leaking_secrets(
 
 
 def test_queue_delivers_local_records_while_remote_reads_hang(cluster: sl.Cluster, proxy: StoreProxy) -> None:
-    # A table that lags would read the old records into the cache.
+    # Disable the table, because a lagging table would load the old records into the cache.
     cluster.admin().alter_configs(topic=TOPIC, delete=["iceberg.mode"])
     send(cluster, range(40))
     until("all closed segments have left the disk", lambda: local_segments(cluster) == 1)
@@ -179,7 +179,7 @@ def test_queue_delivers_local_records_while_remote_reads_hang(cluster: sl.Cluste
     cluster.create_topic("live")
     with cluster.producer() as producer:
         producer.send("live", "new")
-    # The store hangs until the test ends, so the job can only come if it does not wait for the old records.
+    # The store hangs until the test ends, so a job arrives only if the fetch does not wait for the old records.
     with cluster.queue(TOPIC, "live", group_id="workers") as queue:
         job = queue.next(timeout=60)
         assert job is not None
@@ -196,7 +196,7 @@ def test_broker_stops_while_a_table_waits_for_remote_records(cluster: sl.Cluster
     proxy.choose = lambda _method, path: Fault.HANGS if "/0/00000000" in path else Fault.NONE
     cluster.admin().alter_configs(topic=TOPIC, set={"iceberg.mode": "json"})
     until("the table needs remote records", lambda: proxy.faults[Fault.HANGS])
-    # The store hangs until the broker has ended.
+    # The store keeps hanging until the broker has stopped.
     with ThreadPoolExecutor(1) as pool:
         ending = pool.submit(getattr(cluster.brokers[0], end))
         try:
@@ -232,7 +232,7 @@ def test_readers_do_not_mistake_an_empty_remote_fetch_for_end_of_log(cluster: sl
     }
     found = {}
     for name, reader in readers.items():
-        # The cache is empty again.
+        # Restart the broker to clear its cache.
         cluster.brokers[0].stop()
         cluster.brokers[0].start()
         with sl.connect(cluster.bootstrap_servers) as client:

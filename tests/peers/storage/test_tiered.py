@@ -1,4 +1,4 @@
-"""Clients of others read a topic of which nearly everything is in an object store: SeaweedFS, with S3's protocol."""
+"""Third-party clients read a topic that is almost entirely tiered to SeaweedFS, an S3-compatible store."""
 
 import contextlib
 import subprocess
@@ -17,16 +17,17 @@ from support.tools import Tools
 from support.topics import at
 from support.waiting import until
 
-#: After the times of the transactions' markers, which a search by time finds too. The tests before may take minutes.
+#: First record timestamp. It must be later than the transaction markers, which a timestamp lookup also matches. The
+#: margin allows for earlier tests that take minutes.
 FIRST = int(time.time() * 1000) + 3_000_000
 TOPIC = "flights"
-#: Records of 4 KiB, the last of which are on the broker.
+#: The number of 4 KiB records. Only the last few stay on the broker's disk.
 COUNT = 4_000
 
 
 @pytest.fixture(scope="module")
 def cluster(s3: Seaweed) -> Iterator[sl.Cluster]:
-    """A broker with a topic whose first 95 % are only in the store, one transaction of which was aborted."""
+    """A broker with a topic whose first 95% exists only in the store and includes one aborted transaction."""
     settings = {
         "remote_log_storage_system_enable": True,
         "object_store_url": "s3://bucket/folder",
@@ -45,7 +46,7 @@ def cluster(s3: Seaweed) -> Iterator[sl.Cluster]:
                 producer.abort_transaction()
             else:
                 producer.commit_transaction()
-        # The broker copies, then deletes what is copied.
+        # Advance the clock so that the broker uploads the segments, and then deletes the local copies.
         cluster.clock.advance("31s")
         cluster.clock.advance("5m")
         assert local_start(cluster) > 0.95 * COUNT
@@ -103,7 +104,7 @@ def test_old_librdkafka_reads_tiered_records(cluster: sl.Cluster, tools: Tools) 
     assert [int(line) for line in done.lines] == [*range(500), *range(600, COUNT)]
 
 
-# Prints how much memory a scan needs at most, in MiB, and its rows.
+# Prints a scan's peak memory growth in MiB, and its row count.
 SCAN = """
 import sys, pyarrow, strandline as sl
 
@@ -159,7 +160,7 @@ def test_reading_tiered_records_uses_bounded_memory_and_disk(s3: Seaweed, tmp_pa
     records, memory, disk = zip(*samples, strict=True)
     assert sum(records) == count
     assert max(memory) < 150 << 20
-    # Chunks that are being sent, or will be overwritten, are not in the cache any more.
+    # Allow extra space for evicted chunks that are still being sent or are waiting to be overwritten.
     assert 0 < max(disk) <= cache + (48 << 20)
     assert cached() == 0
     options = [f"{name}={value}" for name, value in s3.options().items()]

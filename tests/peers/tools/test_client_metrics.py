@@ -1,4 +1,4 @@
-"""The metrics that clients push to brokers: Kafka's tools for subscriptions, and the clients of other projects."""
+"""Tests of client metrics (KIP-714) with Kafka's subscription tools and third-party clients."""
 
 import polars as pl
 from confluent_kafka import Producer
@@ -13,7 +13,7 @@ TOPIC = "flights"
 
 
 def by_name(answer: tuple[int, list[str]], header: str = "") -> tuple[int, list[str]]:
-    """Sort the subscriptions, which start with `header`: the tool lists them in the order of a hash map."""
+    """Sort the output blocks that start with `header`, because the tool lists subscriptions in hash map order."""
     code, lines = answer
     starts = [index for index, line in enumerate(lines) if line.startswith(header)]
     blocks = [lines[index:end] for index, end in zip(starts, [*starts[1:], len(lines)], strict=True)]
@@ -66,7 +66,7 @@ def test_clients_push_metrics_that_match_a_subscription(tools: Tools) -> None:
         cluster.create_topic(TOPIC)
         clients = ("billing", "other")
         producers = [Producer({"bootstrap.servers": where[1], "client.id": client}) for client in clients]
-        # It writes until it is killed.
+        # Request enough records that the Java producer keeps writing until it is killed.
         size = ("--num-records", "1000000", "--throughput", "50", "--record-size", "10")
 
         def pushed() -> pl.DataFrame:

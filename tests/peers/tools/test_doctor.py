@@ -1,4 +1,4 @@
-"""`strandline doctor` finds the same on Apache Kafka as on our broker."""
+"""`strandline doctor` must report the same findings for Apache Kafka as for our broker."""
 
 import json
 import re
@@ -16,7 +16,7 @@ from support.topics import at, create, fill, wake_groups
 
 
 def doctor_findings(bootstrap: str, *args: str) -> tuple[int, list[list[str]]]:
-    """Return the exit code of the command, and its findings without addresses, times and ids."""
+    """Run the doctor, and return its exit code and its findings with addresses, times and ids masked."""
     command = [str(strandline_binary()), "doctor", bootstrap, "--json", *args]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.stderr == ""
@@ -80,7 +80,7 @@ def test_an_open_transaction(bootstrap: str) -> Transcript:
 
 @pytest.mark.peer
 def test_doctor_reports_an_unreachable_advertised_address(tmp_path: Path) -> None:
-    """`tests/rust/doctor.rs` has the same test with our broker."""
+    """Run against Apache Kafka only: `tests/rust/doctor.rs` covers our broker."""
     nowhere = f"127.0.0.1:{free_port()}"
     broker = start_kafka(tmp_path, {"advertised.listeners": f"PLAINTEXT://{nowhere}"})
     try:

@@ -1,4 +1,4 @@
-"""Tests with Kafka's own command-line tools, and thereby its Java clients."""
+"""Tests with Kafka's command-line tools, which also exercise its Java clients."""
 
 import json
 import re
@@ -239,7 +239,7 @@ def test_consumer_group_command_while_one_consumes(bootstrap: str, tools: Tools)
 
     while "Stable" not in (state := groups("--describe", "--group", "jg-live", "--state")).out:
         assert consuming.is_alive(), state
-    # Without the coordinator's address and the group's name, the output must be the same.
+    # Apart from the coordinator's address and the group name, the output must be identical.
     found["state"] = result(state)
     found["members"] = result(groups("--describe", "--group", "jg-live", "--members", "--verbose"))
     found["reset"] = result(
@@ -322,7 +322,7 @@ def test_metadata_quorum_command(bootstrap: str, tools: Tools) -> Transcript:
         described["CurrentObservers"].strip(),
         header,
         [[row[0], int(row[2]) > 0, row[3], row[-1]] for row in rows],
-        # The messages differ: Apache Kafka's voters are set in its configuration here, and cannot be removed.
+        # Compare only the exit code. The messages differ because Apache Kafka uses static voters here.
         unknown.code,
     ]
 
@@ -331,6 +331,6 @@ def test_metadata_quorum_command(bootstrap: str, tools: Tools) -> Transcript:
 def test_api_versions_command(bootstrap: str, tools: Tools) -> Transcript:
     ran = tools.java("api-versions", "--bootstrap-server", bootstrap).ok()
     ranges = dict(re.findall(r"^\s*(\w+)\(\d+\): (.*?) \[usable", ran.out, re.MULTILINE))
-    # Our broker lacks this API, with which Kafka Streams uploads a description of its topology.
+    # Our broker does not implement this API, which Kafka Streams uses to upload its topology description.
     ranges.pop("StreamsGroupTopologyDescriptionUpdate", None)
     return ranges

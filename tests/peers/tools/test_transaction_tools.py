@@ -1,4 +1,4 @@
-"""Kafka's own tools for transactions: a copier that is killed while it copies, and the dump of what they write."""
+"""Tests with Kafka's transaction tools: the transactional copier, killed mid-copy, and the log dump tool."""
 
 import itertools
 import re
@@ -21,8 +21,8 @@ def test_a_killed_copier_copies_each_record_once(bootstrap: str, tools: Tools) -
         *("--broker-list", bootstrap, "--input-topic", source, "--input-partition", "0", "--output-topic", target),
         *("--consumer-group", "copier", "--transactional-id", "copier", "--transaction-size", "20"),
         *("--enable-random-aborts", "--use-group-metadata"),
-        # A copier that is killed between its offsets and its commit holds up the next one for this long, because that
-        # one asks for stable offsets before it ends the transaction.
+        # A copier killed after sending its offsets but before committing blocks its successor for this long, because
+        # the successor fetches stable offsets before it aborts the open transaction.
         *("--transaction-timeout", "5000"),
     )
     for progress in (3, 6):
@@ -46,7 +46,7 @@ def test_the_dump_tool_reads_markers_and_the_log_of_transactions(broker: Broker,
             producer.commit_transaction(60)
         else:
             producer.abort_transaction(60)
-    # The next one starts after the last marker was written.
+    # Initializing a new producer waits until the last marker has been written.
     transactional(broker.bootstrap, "txn-dump")
     records = dump(tools, *files_of(broker, topic, ".log"), options=("--print-data-log",))
     markers = re.findall(r"endTxnMarker: (\w+)", "\n".join(records))
