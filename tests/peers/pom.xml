@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Kafka and its tools, which the broker is held against. `make peers` copies the jars to .peers/lib. -->
+<!-- Apache Kafka and its tools, the reference for the peer tests. `make peers` copies the jars to .peers/lib. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>strandline</groupId>

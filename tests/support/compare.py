@@ -31,7 +31,7 @@ Scenario = Callable[..., Transcript]
 TRANSCRIPTS = ROOT / "tests" / "peers" / "transcripts"
 WRITE = "STRANDLINE_TRANSCRIPTS"
 # A list that exceeds both of these limits is stored as a digest.
-MOST_ITEMS, MOST_CHARACTERS = 24, 3000
+MAX_ITEMS, MAX_CHARACTERS = 24, 3000
 WIDTH = 100
 
 
@@ -53,7 +53,7 @@ def shortened(value: Transcript) -> Transcript:
     if not isinstance(value, list):
         return value
     text = json.dumps(value, sort_keys=True)
-    if len(value) <= MOST_ITEMS or len(text) <= MOST_CHARACTERS:
+    if len(value) <= MAX_ITEMS or len(text) <= MAX_CHARACTERS:
         return [shortened(item) for item in value]
     digest = hashlib.sha256(text.encode()).hexdigest()[:32]
     return {"items": len(value), "first": shortened(value[:2]), "last": shortened(value[-1]), "sha256": digest}

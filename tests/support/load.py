@@ -80,9 +80,9 @@ class Load:
         now = time.monotonic()
         return max(self.longest + [now - last for last in self.last])
 
-    def turn(self, most: int = 1000) -> None:
-        """Top up the producer's queue with at most `most` records, and process its delivery reports."""
-        for _ in range(min(most, 1000 - len(self.producer))):
+    def turn(self, max_records: int = 1000) -> None:
+        """Top up the producer's queue with at most `max_records` records, and process its delivery reports."""
+        for _ in range(min(max_records, 1000 - len(self.producer))):
             value = b"%d %s" % (self.sent, b"x" * self.dice.randrange(300))
             self.producer.produce(self.topic, value, partition=self.sent % PARTITIONS, on_delivery=self.delivered)
             self.sent += 1
@@ -155,20 +155,20 @@ class Reader:
                 self.is_committing = True
                 self.consumer.commit(asynchronous=True)
 
-    def _take(self, topic_partition: tuple[str, int], offset: int, number: int) -> None:
-        expected = self.expected[topic_partition]
-        min_offset = self.committed[topic_partition] if topic_partition in self.reassigned else expected
-        self.reassigned.discard(topic_partition)
+    def _take(self, partition: tuple[str, int], offset: int, number: int) -> None:
+        expected = self.expected[partition]
+        min_offset = self.committed[partition] if partition in self.reassigned else expected
+        self.reassigned.discard(partition)
         if not min_offset <= offset <= expected:
             self.failed.append(
-                f"{topic_partition}: the reader was given {offset}, and has read until {expected}, from {min_offset}"
+                f"{partition}: the reader was given {offset}, and has read until {expected}, from {min_offset}"
             )
-        if self.found[topic_partition].setdefault(offset, number) != number:
+        if self.found[partition].setdefault(offset, number) != number:
             self.failed.append(
-                f"{topic_partition}: record {number} lies where {self.found[topic_partition][offset]} was read: at {offset}"
+                f"{partition}: record {number} lies where {self.found[partition][offset]} was read: at {offset}"
             )
         self.read_again += max(0, expected - offset)
-        self.expected[topic_partition] = offset + 1
+        self.expected[partition] = offset + 1
 
     @property
     def count(self) -> int:

@@ -132,55 +132,57 @@ class World:
     def tick(self, times: int = 1, length: int = 6 * MINUTE) -> None:
         """Advance all clocks. The default step is long enough for every background task to run."""
         for _ in range(times):
-            self.now = max(self.now, *(life.cluster.clock.timestamp for life in self.lives)) + length
-            for life in self.lives:
-                life.cluster.clock.advance((self.now - life.cluster.clock.timestamp) / 1000)
+            self.now = max(self.now, *(instance.cluster.clock.timestamp for instance in self.lives)) + length
+            for instance in self.lives:
+                instance.cluster.clock.advance((self.now - instance.cluster.clock.timestamp) / 1000)
 
-    def add(self, cluster: sl.Cluster, topics: dict[str, Topic], least: dict[str, list[Record]] | None = None) -> Life:
+    def add(
+        self, cluster: sl.Cluster, topics: dict[str, Topic], required_rows: dict[str, list[Record]] | None = None
+    ) -> Life:
         """Add a new cluster, check it against the model, and produce more records to it.
 
-        Each table named in `least` must contain at least the listed rows, but may be missing the model's other rows.
+        Each table named in `required_rows` must contain the listed rows, but may be missing the model's other rows.
         """
-        life = Life(cluster, copy.deepcopy(topics))
-        self.lives.append(life)
+        instance = Life(cluster, copy.deepcopy(topics))
+        self.lives.append(instance)
         for name in CONFIGS:
             if name not in topics:
-                self.create(life, name)
+                self.create(instance, name)
         for _, output in CHAIN:
             cluster.create_topic(output, retention_ms=-1, exist_ok=True)
-        for topic in life.topics.values():
+        for topic in instance.topics.values():
             topic.finished = [(0, count) for _, count in topic.finished[-1:]]
         self.tick()
-        for name, rows in (least or {}).items():
+        for name, rows in (required_rows or {}).items():
             found = rows_of(table(cluster, name))
-            assert set(rows) <= set(found) <= set(life.topics[name].rows), f"the table of {name}"
-            life.topics[name].rows = sorted(set(found))
-        self.check(life)
-        self.produce(life)
-        return life
+            assert set(rows) <= set(found) <= set(instance.topics[name].rows), f"the table of {name}"
+            instance.topics[name].rows = sorted(set(found))
+        self.check(instance)
+        self.produce(instance)
+        return instance
 
-    def create(self, life: Life, name: str) -> None:
-        life.topics[name] = Topic()
+    def create(self, instance: Life, name: str) -> None:
+        instance.topics[name] = Topic()
         config = {**CONFIGS[name], "max.message.bytes": Topic.max_message_bytes}
-        life.cluster.create_topic(name, num_partitions=PARTITIONS[name], config=config)
+        instance.cluster.create_topic(name, num_partitions=PARTITIONS[name], config=config)
 
-    def content(self, life: Life, name: str) -> tuple[bytes, bytes]:
+    def content(self, instance: Life, name: str) -> tuple[bytes, bytes]:
         """Return the key and the value of a new record. No two records have the same value."""
         number = next(self.numbers)
         if name != "events":
             return b"%d" % self.chance.randrange(4), b"%d" % number
         schema = {"type": "record", "name": "Event", "fields": [{"name": f"f{number}", "type": "string"}]}
-        known = registry(life.cluster, f"/subjects/s{number}/versions", {"schema": json.dumps(schema)})
+        known = registry(instance.cluster, f"/subjects/s{number}/versions", {"schema": json.dumps(schema)})
         text = b"%d" % number
         return b"f" + text, known["id"].to_bytes(5, "big") + bytes([2 * len(text)]) + text
 
-    def send(self, life: Life, producer: sl.Producer, names: tuple[str, ...] = ORDERED) -> list[tuple[str, Record]]:
+    def send(self, instance: Life, producer: sl.Producer, names: tuple[str, ...] = ORDERED) -> list[tuple[str, Record]]:
         """Send a few records to each topic, and return them."""
-        sent, now = [], life.cluster.clock.timestamp
+        sent, now = [], instance.cluster.clock.timestamp
         for name in names:
             timestamp = now + self.chance.choice(UNORDERED.get(name, (0,)))
             for _ in range(1 if name == "events" else self.chance.randrange(1, 5)):
-                (key, value), partition = self.content(life, name), self.chance.randrange(PARTITIONS[name])
+                (key, value), partition = self.content(instance, name), self.chance.randrange(PARTITIONS[name])
                 self.sent_at[value] = now
                 with warnings.catch_warnings(record=True) as caught:
                     warnings.filterwarnings("always", "a record for topic sales .* retention may delete it")
@@ -192,50 +194,50 @@ class World:
         return [(name, Record(metadata.partition, metadata.offset, *rest)) for name, metadata, rest in done]
 
     @staticmethod
-    def keep(life: Life, records: list[tuple[str, Record]]) -> None:
+    def keep(instance: Life, records: list[tuple[str, Record]]) -> None:
         for name, record in records:
-            life.topics[name].records.append(record)
-            life.topics[name].rows.append(record)
+            instance.topics[name].records.append(record)
+            instance.topics[name].rows.append(record)
 
-    def produce(self, life: Life, names: tuple[str, ...] = tuple(CONFIGS)) -> None:
-        with life.cluster.producer() as producer:
-            self.keep(life, self.send(life, producer, names))
+    def produce(self, instance: Life, names: tuple[str, ...] = tuple(CONFIGS)) -> None:
+        with instance.cluster.producer() as producer:
+            self.keep(instance, self.send(instance, producer, names))
 
-    def produce_everywhere(self, life: Life) -> None:
+    def produce_everywhere(self, instance: Life) -> None:
         """Produce until no partition is empty, because an empty tiered partition waits for the correct store."""
-        self.produce(life)
-        while empty := tuple(name for name in CONFIGS if 0 in life.cluster.topic(name).latest_offsets()):
-            self.produce(life, empty)
+        self.produce(instance)
+        while empty := tuple(name for name in CONFIGS if 0 in instance.cluster.topic(name).latest_offsets()):
+            self.produce(instance, empty)
 
     @contextlib.contextmanager
-    def open_transaction(self, life: Life) -> Iterator[dict[str, Topic]]:
+    def open_transaction(self, instance: Life) -> Iterator[dict[str, Topic]]:
         """Hold open a transaction that overlaps a committed one, then randomly commit or abort it on exit.
 
         Yields the expected model for a copy made during the block, in which the open transaction is aborted.
         """
-        with life.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
-            with life.cluster.producer(transactional_id="whole") as other, other.transaction():
-                records = self.send(life, other)
-                undecided = self.send(life, producer)
-            self.keep(life, records)
-            yield copy.deepcopy(life.topics)
+        with instance.cluster.producer(transactional_id="open") as producer, producer.transaction() as transaction:
+            with instance.cluster.producer(transactional_id="whole") as other, other.transaction():
+                records = self.send(instance, other)
+                undecided = self.send(instance, producer)
+            self.keep(instance, records)
+            yield copy.deepcopy(instance.topics)
             if self.chance.random() < 0.7:
-                self.keep(life, undecided)
+                self.keep(instance, undecided)
             else:
                 transaction.abort()
 
-    def close(self, life: Life) -> None:
-        life.cluster.close()
-        life.is_closed = True
-        self.lives.remove(life)
+    def close(self, instance: Life) -> None:
+        instance.cluster.close()
+        instance.is_closed = True
+        self.lives.remove(instance)
 
-    def retire(self, life: Life) -> None:
+    def retire(self, instance: Life) -> None:
         """Close a cluster, and make sure that none of its segments remain in the store."""
-        self.check(life)
-        if not life.is_temporary:
-            life.cluster.topic("orders").delete()
+        self.check(instance)
+        if not instance.is_temporary:
+            instance.cluster.topic("orders").delete()
             self.tick(2)
-        self.close(life)
+        self.close(instance)
 
     def check_records(self, name: str, found: list[Record], model: Topic) -> None:
         """Check that the only missing records are those that compaction or retention may have removed."""
@@ -251,10 +253,10 @@ class World:
             expected = expected[min(len(list(expired)), max(len(expected) - len(found), 0)) :]
         assert found == expected, f"the records of {name}"
 
-    def check(self, life: Life) -> None:
+    def check(self, instance: Life) -> None:
         """Compare a cluster, its groups, its schemas, its tables and its part of the store with the model."""
-        cluster, orders = life.cluster, life.topics["orders"]
-        for name, topic in life.topics.items():
+        cluster, orders = instance.cluster, instance.topics["orders"]
+        for name, topic in instance.topics.items():
             self.check_records(name, scanned(cluster, name), topic)
         name = self.chance.choice(list(CONFIGS))
         options = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
@@ -263,19 +265,21 @@ class World:
                 Record(message.partition, message.offset, message.timestamp, message.key, message.value)
                 for message in consumer
             )
-        self.check_records(name, consumed, life.topics[name])
-        expected = {(name, index): at for name, topic in life.topics.items() for index, at in topic.committed.items()}
+        self.check_records(name, consumed, instance.topics[name])
+        expected = {
+            (name, index): at for name, topic in instance.topics.items() for index, at in topic.committed.items()
+        }
         assert {tuple(key): at.offset for key, at in cluster.admin().committed_offsets("readers").items()} == expected
-        jobs = life.topics["jobs"]
+        jobs = instance.topics["jobs"]
         if jobs.finished and (count := jobs.finished[-1][1]) and jobs.is_listed:
             start = cluster.group("workers").jobs()["jobs", 0].start
             assert [record for record in jobs.records if record.offset < start] == jobs.records[:count]
         assert cluster.topic("orders").configs()["max.message.bytes"].value == str(orders.max_message_bytes)
-        for record in life.topics["events"].records[-8:]:
+        for record in instance.topics["events"].records[-8:]:
             schema = registry(cluster, f"/schemas/ids/{int.from_bytes(record.value[:5], 'big')}")["schema"]
             assert json.loads(schema)["fields"][0]["name"] == record.key.decode(), "the schema of an event"
         for name in TABLES:
-            assert rows_of(table(cluster, name)) == sorted(life.topics[name].rows), f"the table of {name}"
+            assert rows_of(table(cluster, name)) == sorted(instance.topics[name].rows), f"the table of {name}"
         try:
             stored = sl.open_log(self.store, cluster_id(cluster)).topic("orders")
         except (ValueError, sl.errors.UnknownTopicOrPartitionError):
@@ -285,14 +289,14 @@ class World:
             copied = [record for record in orders.records if record.offset < ends.get(record.partition, 0)]
             assert rows_of(stored.scan().to_pyarrow()) == sorted(copied), "the records in the store"
 
-    def run_pipelines(self, life: Life) -> None:
+    def run_pipelines(self, instance: Life) -> None:
         """Run the pipeline chain, and check that each input record appears exactly once in each output."""
-        expected = {record.value.decode() for record in life.topics["clicks"].records}
+        expected = {record.value.decode() for record in instance.topics["clicks"].records}
         for source, output in CHAIN:
             is_first = source == "clicks"
             query = f"SELECT {'value' if is_first else 'click'} AS click FROM records"
             inputs = {"records": sl.rows(source, value_format="text" if is_first else "json")}
-            life.cluster.pipeline(f"to-{output}", query, inputs=inputs, output=output).run(until="latest")
-            found = Counter(json.loads(record.value)["click"] for record in scanned(life.cluster, output))
+            instance.cluster.pipeline(f"to-{output}", query, inputs=inputs, output=output).run(until="latest")
+            found = Counter(json.loads(record.value)["click"] for record in scanned(instance.cluster, output))
             assert expected <= set(found), f"the records of {output}"
             assert set(found.values()) <= {1}, f"duplicates in {output}"

@@ -52,7 +52,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
             name = message.topic().removesuffix("-counts")
             counts[name][message.key().decode()].append(int(message.value()))
 
-    def have(total: int) -> bool:
+    def all_reached(total: int) -> bool:
         return all(found[word] and max(found[word]) >= total for found in counts.values() for word in WORDS)
 
     applications = [argument for name, options in COUNTS.items() for argument in (name, *options)]
@@ -66,7 +66,7 @@ def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
             assert producer.flush(60) == 0
             last = number == ROUNDS - 1
             # Except in the last round, kill the process as soon as it has made some progress.
-            read_until(lambda total=number * LINES + (LINES if last else 1): have(total))
+            read_until(lambda total=number * LINES + (LINES if last else 1): all_reached(total))
         finally:
             process.kill()
             process.wait()

@@ -15,7 +15,7 @@ from support.topics import at, create, fill
 from support.transactions import transactional, until_complete, values
 
 
-def both(bootstrap: str, topic: str, *transactional_ids: str) -> dict[str, list[Any]]:
+def values_by_isolation(bootstrap: str, topic: str, *transactional_ids: str) -> dict[str, list[Any]]:
     """Wait for these producers' transaction markers, then return the values visible at each isolation level."""
     until_complete(bootstrap, *transactional_ids)
     return {level: values(bootstrap, topic, level) for level in ("read_committed", "read_uncommitted")}
@@ -35,11 +35,11 @@ def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
             producer.commit_transaction(60)
         else:
             producer.abort_transaction(60)
-    found["closed"] = [both(bootstrap, topic, "txn-rd"), values(bootstrap, topic, "read_committed", 1)]
+    found["closed"] = [values_by_isolation(bootstrap, topic, "txn-rd"), values(bootstrap, topic, "read_committed", 1)]
     producer.begin_transaction()
     producer.produce(topic, "open", partition=0)
     assert producer.flush(60) == 0
-    found["open"] = both(bootstrap, topic, "txn-rd")
+    found["open"] = values_by_isolation(bootstrap, topic, "txn-rd")
     # A new producer with the same transactional id aborts the open transaction.
     successor = transactional(bootstrap, "txn-rd")
     try:
@@ -49,7 +49,7 @@ def test_librdkafka_commits_and_aborts(bootstrap: str) -> Transcript:
     successor.begin_transaction()
     successor.produce(topic, "after", partition=0)
     successor.commit_transaction(60)
-    found["after"] = both(bootstrap, topic, "txn-rd")
+    found["after"] = values_by_isolation(bootstrap, topic, "txn-rd")
     return found
 
 
@@ -80,7 +80,7 @@ def test_offsets_are_committed_with_the_records(bootstrap: str) -> Transcript:
             producer.abort_transaction(60)
         found.append([p.offset for p in consumer.committed([TopicPartition(source, 0)], timeout=60)])
         consumer.close()
-    return [found, both(bootstrap, target, "txn-copy")]
+    return [found, values_by_isolation(bootstrap, target, "txn-copy")]
 
 
 @side_by_side
@@ -116,7 +116,7 @@ def test_aiokafka_and_kafka_python(bootstrap: str) -> Transcript:
         consumer = Consumer({**at(bootstrap), "group.id": group_id})
         groups[group_id] = consumer.committed([TopicPartition(topic, 0)], timeout=60)[0].offset
         consumer.close()
-    return [groups, both(bootstrap, topic, "txn-ai", "txn-kp")]
+    return [groups, values_by_isolation(bootstrap, topic, "txn-ai", "txn-kp")]
 
 
 @side_by_side
@@ -135,6 +135,6 @@ def test_our_own_producer(bootstrap: str) -> Transcript:
             admin = client.admin()
             (described,) = admin.describe_transactions(["txn-own"])
             found["open"] = [described.state, described.timeout, described.partitions == [(topic, 0)]]
-    found["values"] = both(bootstrap, topic, "txn-own")
+    found["values"] = values_by_isolation(bootstrap, topic, "txn-own")
     found["scanned"] = client.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist()
     return found

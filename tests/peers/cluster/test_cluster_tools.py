@@ -151,7 +151,7 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     found["alone"] = stand.topics("--describe", "--topic", "away-alone", "--unavailable-partitions")
     # A replica that leaves the ISR and takes it below min.insync.replicas remains an eligible leader.
     found["eligible"] = [stand.rows("eligible"), stand.rows("eligible-alone")]
-    found["stuck"] = stuck(stand)
+    found["stuck"] = cancel_stuck_reassignment(stand)
     stand.start(1)
     until(
         "all replicas are in sync",
@@ -176,7 +176,7 @@ def test_topics_are_described_moved_and_led_while_a_broker_is_away(stand: Stand)
     return found
 
 
-def stuck(stand: Stand) -> Transcript:
+def cancel_stuck_reassignment(stand: Stand) -> Transcript:
     """Move a partition to the stopped broker b, and cancel the move."""
     # Use our CLI, because Kafka's tool does not start a reassignment to a stopped broker.
     moving = stand.strandline(

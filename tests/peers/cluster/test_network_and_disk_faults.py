@@ -75,13 +75,13 @@ def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kin
     with chaos.running(tmp_path, kind, places=network.places, voters=[0]) as nodes:
         controller, *brokers = nodes.all
 
-        def has_given_them_up() -> bool:
+        def all_brokers_expired() -> bool:
             return alive(controller.place.address) == {controller.number}
 
         @contextmanager
         def gone(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
             with network.cut(controller_links):
-                traffic.until("the controller has given all brokers up", has_given_them_up)
+                traffic.until("the controller has given all brokers up", all_brokers_expired)
                 # The brokers keep serving clients without the controller.
                 yield
 
@@ -89,7 +89,7 @@ def test_paused_or_isolated_sole_controller_fences_no_broker(tmp_path: Path, kin
         def gone_while_one_is_killed(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
             with network.cut(controller_links):
                 node.kill()
-                traffic.until("the controller has given all brokers up", has_given_them_up)
+                traffic.until("the controller has given all brokers up", all_brokers_expired)
             # The killed broker may have been the last one removed from the ISR. The broker removed before it is then an
             # eligible leader replica (KIP-966), and is elected.
             yield

@@ -20,7 +20,7 @@ from support.workers import read_by_workers, three_workers
 
 PARTITIONS = 6
 # Timeout for the barriers that synchronize the clients, in seconds.
-PATIENCE = 300
+BARRIER_TIMEOUT = 300
 
 
 @pytest.fixture
@@ -91,8 +91,8 @@ class Restart:
 
     def __init__(self, three: KafkaCluster, node: int, clients: int) -> None:
         self.node = node
-        self.stop = Barrier(clients, lambda: three.stop_cleanly(node), PATIENCE)
-        self.start = Barrier(clients, lambda: three.start(node), PATIENCE)
+        self.stop = Barrier(clients, lambda: three.stop_cleanly(node), BARRIER_TIMEOUT)
+        self.start = Barrier(clients, lambda: three.start(node), BARRIER_TIMEOUT)
 
     async def wait_for_other_clients(self) -> None:
         """Wait until all other clients are waiting at the stop barrier."""

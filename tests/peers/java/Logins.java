@@ -16,9 +16,9 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 
 /**
- * Writes a record and reads one back with each of the given configurations, and prints a line for each.
+ * Writes and reads a record with each given properties file, and prints one outcome per line.
  *
- * <p>A file has the configuration of both clients, and the {@code topic}.
+ * <p>Each file configures both the producer and the consumer, and sets the extra key {@code topic}.
  */
 public final class Logins {
     private static final int AT_ONCE = 4;

@@ -11,14 +11,14 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 /**
- * A member of a share group that follows a script, and prints what it gets.
+ * A share group member that runs a script of steps, and prints each step's result.
  *
- * <p>Arguments: bootstrap servers, topic, group, configs as {@code KEY=VALUE} by comma, and the steps:
+ * <p>Arguments: bootstrap servers, topic, group, comma-separated {@code KEY=VALUE} configs, and the steps:
  * <ul>
- *   <li>{@code read=N}: polls until N records have come, and prints them with the number of their delivery
- *   <li>{@code poll=MS}: polls once, and prints what came
- *   <li>{@code accept=VALUES}, {@code release=}, {@code reject=}, {@code renew=}: acknowledges records of the last poll
- *   <li>{@code commit=}: sends that, and prints the result
+ *   <li>{@code read=N}: polls until N records have arrived, and prints them with their delivery counts
+ *   <li>{@code poll=MS}: polls once, and prints the records
+ *   <li>{@code accept=VALUES}, {@code release=}, {@code reject=}, {@code renew=}: acknowledges records by value
+ *   <li>{@code commit=}: sends the acknowledgements, and prints the result
  * </ul>
  */
 public final class ShareMember {
@@ -62,7 +62,7 @@ public final class ShareMember {
             case "commit":
                 List<String> results = new ArrayList<>();
                 consumer.commitSync().values()
-                    .forEach(error -> results.add(error.map(it -> it.getClass().getSimpleName()).orElse("stored")));
+                    .forEach(error -> results.add(error.map(cause -> cause.getClass().getSimpleName()).orElse("stored")));
                 return results;
             default:
                 AcknowledgeType type = AcknowledgeType.valueOf(step[0].toUpperCase(java.util.Locale.ROOT));

@@ -11,21 +11,21 @@ import java.util.Base64;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /**
- * Runs the main classes of Kafka's tools one after another in one JVM, which saves a start of a second and a half each.
+ * Runs Kafka's tools sequentially in one JVM, which saves about 1.5 s of startup time per call.
  *
- * <p>A line in is a call: fields in base64, separated by a blank: the main class, what its standard input holds, its
- * arguments. A line out is its end: the exit code, and what it wrote to standard output and to standard error in base64.
- * A tool that leaves by {@code Exit} comes back here; one that calls {@code System.exit} must be run on its own.
+ * <p>Each input line is one call, as space-separated base64 fields: the main class, its standard input, and its
+ * arguments. Each output line is one result: the exit code, then standard output and standard error in base64.
+ * Exits through Kafka's {@code Exit} class are intercepted. A tool that calls {@code System.exit} needs its own JVM.
  */
 public final class ToolHost {
-    /** Unwinds a tool that has left. */
+    /** Thrown to unwind the stack of a tool that called {@code Exit}. */
     private static final class Left extends Error {
         Left() {
             super(null, null, false, false);
         }
     }
 
-    /** How a call ends. */
+    /** The exit code and output of a call. */
     private record End(int code, byte[] out, byte[] err) {
         @Override
         public String toString() {
@@ -35,7 +35,7 @@ public final class ToolHost {
 
     private static ByteArrayOutputStream out;
     private static ByteArrayOutputStream err;
-    /** The end of the call that runs, once it has left. Some tools catch the unwinding and would leave once more. */
+    /** The result at the current call's first exit. Some tools catch {@code Left} and then exit a second time. */
     private static End end;
 
     private ToolHost() {}

@@ -10,8 +10,8 @@ import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThr
  * Counts words with Kafka Streams: reads lines from the topic {@code streams-lines}, and writes each new count to
  * {@code ID-counts}. It runs until it is killed.
  *
- * <p>Arguments: bootstrap servers, folder for its state, and for each application that counts: its id, processing
- * guarantee and group protocol.
+ * <p>Arguments: bootstrap servers, state directory, and then each application's id, processing guarantee and
+ * group protocol.
  */
 public final class WordCount {
     private WordCount() {}

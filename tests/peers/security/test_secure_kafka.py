@@ -16,7 +16,7 @@ def kafka(secure_kafka: SecureBroker) -> SecureBroker:
     return secure_kafka
 
 
-def passes(kafka: SecureBroker, listener: str, **security: Any) -> None:
+def assert_round_trip(kafka: SecureBroker, listener: str, **security: Any) -> None:
     """Write a record and read it back over a listener."""
     topic = f"through-{listener.lower()}"
     with sl.connect(kafka.at(listener), **security) as client:
@@ -50,7 +50,7 @@ def test_trusted_certificates_load_from_every_format(kafka: SecureBroker) -> Non
     stores += [{"ssl_truststore_location": keys.folder / "clients-of-server.pkcs12", "ssl_truststore_password": STORE}]
     stores += [{"ssl_ca_location": pem}, {"ssl_cafile": pem}, {"ssl_truststore_certificates": pem.read_text()}]
     for store in stores:
-        passes(kafka, "SSL", security_protocol="SSL", **store)
+        assert_round_trip(kafka, "SSL", security_protocol="SSL", **store)
 
 
 def test_client_certificate_loads_from_every_format(kafka: SecureBroker) -> None:
@@ -70,16 +70,16 @@ def test_client_certificate_loads_from_every_format(kafka: SecureBroker) -> None
         },
     ]
     for identity in identities:
-        passes(kafka, "MUTUAL", **tls, **identity)
+        assert_round_trip(kafka, "MUTUAL", **tls, **identity)
     assert "requires a client certificate" in refused(kafka, "MUTUAL", **tls)
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 def test_password_login_succeeds_only_with_the_right_password(kafka: SecureBroker, mechanism: str) -> None:
     tls = {"ssl_ca_location": kafka.keys.pem("server")}
-    passes(kafka, "SASL_SSL", security_protocol="SASL_SSL", **tls, **login(mechanism))
+    assert_round_trip(kafka, "SASL_SSL", security_protocol="SASL_SSL", **tls, **login(mechanism))
     plain = {"security_protocol": "sasl_plaintext"}
-    passes(kafka, "SASL_PLAINTEXT", **plain, **login(mechanism))
+    assert_round_trip(kafka, "SASL_PLAINTEXT", **plain, **login(mechanism))
     error = refused(kafka, "SASL_PLAINTEXT", **plain, **login(mechanism, password="wrong"))
     assert error.startswith(f"SaslAuthenticationFailedError: login at localhost:PORT as app by {mechanism}: "), error
     assert "wrong" not in error
@@ -99,7 +99,7 @@ def test_oauth_token_provider_callback_supplies_tokens(kafka: SecureBroker) -> N
         return ".".join([*texts, ""]), now + 600
 
     tls = {"ssl_ca_location": kafka.keys.pem("server"), "sasl_mechanism": "OAUTHBEARER"}
-    passes(kafka, "SASL_SSL", security_protocol="SASL_SSL", sasl_oauth_token_provider=token, **tls)
+    assert_round_trip(kafka, "SASL_SSL", security_protocol="SASL_SSL", sasl_oauth_token_provider=token, **tls)
     assert calls
 
     def broken() -> str:
@@ -143,7 +143,7 @@ def test_tls_and_sasl_errors_explain_the_misconfiguration(kafka: SecureBroker) -
         assert any(part in error for part in expected.split("|")), f"{expected}: {error}"
     # An empty identification algorithm disables host name verification.
     other = {"ssl_ca_location": kafka.keys.pem("other"), "ssl_endpoint_identification_algorithm": ""}
-    passes(kafka, "OTHERNAME", security_protocol="SSL", **other)
+    assert_round_trip(kafka, "OTHERNAME", security_protocol="SSL", **other)
 
 
 def test_plaintext_client_on_a_tls_port_gets_an_error_about_tls(kafka: SecureBroker) -> None:
