@@ -196,7 +196,7 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
 
 def main(megabytes: int, gigabytes: int, only_large: bool, only_default_producer: bool, write: bool) -> None:
     """Print the table."""
-    with tempfile.TemporaryDirectory() as folder, seaweed(Path(folder)) as s3, store_proxy(s3.endpoint) as proxy:
+    with tempfile.TemporaryDirectory() as directory, seaweed(Path(directory)) as s3, store_proxy(s3.endpoint) as proxy:
         s3.await_conditional_writes()
         site = Site(s3, proxy)
         if only_default_producer:

@@ -134,11 +134,11 @@ def their_to_arrow(cluster: sl.Cluster) -> float:
         parts = []
         for messages in batches:
             columns = {
-                "partition": pa.array([it.partition() for it in messages], pa.int32()),
-                "offset": pa.array([it.offset() for it in messages], pa.int64()),
-                "timestamp": pa.array([it.timestamp()[1] for it in messages], pa.timestamp("ms", "UTC")),
-                "key": pa.array([it.key() for it in messages], pa.binary()),
-                "value": pa.array([it.value() for it in messages], pa.binary()),
+                "partition": pa.array([message.partition() for message in messages], pa.int32()),
+                "offset": pa.array([message.offset() for message in messages], pa.int64()),
+                "timestamp": pa.array([message.timestamp()[1] for message in messages], pa.timestamp("ms", "UTC")),
+                "key": pa.array([message.key() for message in messages], pa.binary()),
+                "value": pa.array([message.value() for message in messages], pa.binary()),
             }
             parts.append(pa.record_batch(columns))
         return rate(len(pa.Table.from_batches(parts)), began)

@@ -77,9 +77,9 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
     with sl.Cluster(isolation="process") as cluster:
 
         def run(job: str, rows: int) -> tuple[float, float]:
-            with tempfile.TemporaryDirectory() as folder:
+            with tempfile.TemporaryDirectory() as directory:
                 python = str(peer) if job == "quix" else sys.executable
-                return cost(python, job, cluster.bootstrap_servers, folder, next(names), rows, script=__file__)
+                return cost(python, job, cluster.bootstrap_servers, directory, next(names), rows, script=__file__)
 
         for rows in (FEW, count, 10 * count):
             run("fill", rows)
@@ -90,7 +90,12 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
                 larger = [] if job == "quix" else [run(job, 10 * count)[1]]
                 lines.append(
-                    [title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory), cell(larger)]
+                    [
+                        title,
+                        cell([(seconds - start) * 1e6 / (count - FEW) for seconds in cpu]),
+                        cell(memory),
+                        cell(larger),
+                    ]
                 )
                 print(*lines[-1], sep=" | ", file=sys.stderr)
     heads = [f"{count:,} rows", "CPU per million rows (s)", "Memory (MB)", "Memory with 10x the rows (MB)"]

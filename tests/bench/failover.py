@@ -35,8 +35,10 @@ LIMIT = 120
 
 def measure_one(broker: str, fault: str) -> dict[str, float]:
     """Return the time until the election, and the outage of each client, in seconds."""
-    with tempfile.TemporaryDirectory() as folder:
-        outcome = measure(Path(folder), BROKERS[broker], fault, python_clients("strandline", "librdkafka"), limit=LIMIT)
+    with tempfile.TemporaryDirectory() as directory:
+        outcome = measure(
+            Path(directory), BROKERS[broker], fault, python_clients("strandline", "librdkafka"), limit=LIMIT
+        )
     outages = {f"{name} {role}": seconds for (name, role), seconds in outcome.outages.items()}
     return {"election": outcome.election, **outages}
 

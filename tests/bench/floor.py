@@ -24,18 +24,18 @@ BUDGETS = {"baseline caches 64 MiB": (64, 64), "baseline uses the broker's cache
 LOADS = {"One broker": 1, "Three replicas": 3}
 
 
-def of_floor(floor: Path, replicas: int, gigabytes: float, budgets: tuple[int, int]) -> float:
+def measure_floor(floor: Path, replicas: int, gigabytes: float, budgets: tuple[int, int]) -> float:
     """Return the CPU seconds of the floor for a GB."""
     command = [floor, floor.parent, *map(str, (replicas - 1, BATCH, gigabytes, *budgets))]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return float(output.split()[-1])
 
 
-def of_brokers(replicas: int, gigabytes: float, settings: dict[str, str]) -> float:
+def measure_brokers(replicas: int, gigabytes: float, settings: dict[str, str]) -> float:
     """Return the CPU seconds of all brokers for a GB."""
     with (
-        tempfile.TemporaryDirectory(prefix="bench-floor-") as folder,
-        sl.Cluster(brokers=replicas, isolation="process", data_dir=folder, config=settings) as cluster,
+        tempfile.TemporaryDirectory(prefix="bench-floor-") as directory,
+        sl.Cluster(brokers=replicas, isolation="process", data_dir=directory, config=settings) as cluster,
     ):
         cluster.create_topic("floor", 1, replicas)
         cluster.wait_healthy()
@@ -45,16 +45,16 @@ def of_brokers(replicas: int, gigabytes: float, settings: dict[str, str]) -> flo
         return (sum(map(cpu_seconds, pids)) - before) / gigabytes
 
 
-def in_turn(floor: Path, replicas: int, gigabytes: float, settings: dict[str, str]) -> Figures:
+def measure_all(floor: Path, replicas: int, gigabytes: float, settings: dict[str, str]) -> Figures:
     """Measure the floor with each budget, and the brokers."""
     figures = {}
     for label in [*BUDGETS, "ours"]:
         # Otherwise this run would wait while the file system frees the blocks of the one before it.
         os.sync()
         if label == "ours":
-            figures[label] = of_brokers(replicas, gigabytes, settings)
+            figures[label] = measure_brokers(replicas, gigabytes, settings)
         else:
-            figures[label] = of_floor(floor, replicas, gigabytes, BUDGETS[label])
+            figures[label] = measure_floor(floor, replicas, gigabytes, BUDGETS[label])
     print(figures, file=sys.stderr)
     return figures
 
@@ -66,18 +66,18 @@ def main() -> None:
     parser.add_argument("--gb", type=float, default=2.0, help="how much each run produces")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
     parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
-    chosen = parser.parse_args()
-    settings = dict(setting.split("=", 1) for setting in chosen.set)
+    options = parser.parse_args()
+    settings = dict(setting.split("=", 1) for setting in options.set)
     rows = []
-    with tempfile.TemporaryDirectory(prefix="bench-floor-") as folder:
-        floor = Path(folder, "floor")
+    with tempfile.TemporaryDirectory(prefix="bench-floor-") as directory:
+        floor = Path(directory, "floor")
         subprocess.run(["cc", "-O2", "-msse4.2", Path(__file__).with_suffix(".c"), "-o", floor], check=True)
         for name, replicas in LOADS.items():
-            found = collected(in_turn(floor, replicas, chosen.gb, settings) for _ in range(chosen.runs))
+            results = collected(measure_all(floor, replicas, options.gb, settings) for _ in range(options.runs))
             for budget in BUDGETS:
-                rows.append([f"{name}; {budget}", cell(found[budget]), times(found["ours"], found[budget])])
-    heads = [f"{chosen.gb:g} GB of 1 KiB records", "Baseline CPU (s/GB)", "Strandline CPU relative to baseline"]
-    publish("floor", table(heads, rows), write=chosen.write)
+                rows.append([f"{name}; {budget}", cell(results[budget]), times(results["ours"], results[budget])])
+    heads = [f"{options.gb:g} GB of 1 KiB records", "Baseline CPU (s/GB)", "Strandline CPU relative to baseline"]
+    publish("floor", table(heads, rows), write=options.write)
 
 
 if __name__ == "__main__":

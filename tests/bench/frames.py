@@ -26,8 +26,8 @@ def main() -> None:
     """Print the table."""
     with zipfile.ZipFile(demo.source()) as archive:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA")
-    with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "flights.jsonl")
+    with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "flights.jsonl")
         flights.write_ndjson(path)
 
         def send(topic: str) -> None:
@@ -57,7 +57,7 @@ def main() -> None:
             row(
                 "Write the DataFrame as JSON",
                 lambda: send("out"),
-                polars=lambda: flights.write_ndjson(Path(folder, "out.jsonl")),
+                polars=lambda: flights.write_ndjson(Path(directory, "out.jsonl")),
             ),
             row(
                 'Read 400 MB of 10 kB values into Arrow without copying (`binary="view"`)',

@@ -161,8 +161,8 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
 
 def main() -> int:
     """Print the counts beside the stored ones, and return whether one is too high."""
-    with tempfile.TemporaryDirectory() as folder, sl.Cluster() as cluster:
-        counts = counted(Path(folder), cluster.bootstrap_servers)
+    with tempfile.TemporaryDirectory() as directory, sl.Cluster() as cluster:
+        counts = counted(Path(directory), cluster.bootstrap_servers)
     if REPLICATED in counts:
         print(f"{REPLICATED:30}{counts.pop(REPLICATED):9,} instructions")
     if "--write" in sys.argv:

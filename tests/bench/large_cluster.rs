@@ -43,9 +43,9 @@ fn main() {
 }
 
 fn median(mut measure: impl FnMut() -> f64) -> f64 {
-    let mut found: Vec<f64> = (0..ROUNDS).map(|_| measure()).collect();
-    found.sort_by(f64::total_cmp);
-    found[ROUNDS / 2]
+    let mut samples: Vec<f64> = (0..ROUNDS).map(|_| measure()).collect();
+    samples.sort_by(f64::total_cmp);
+    samples[ROUNDS / 2]
 }
 
 /// Returns the resident memory of this process in bytes.

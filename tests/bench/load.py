@@ -47,8 +47,10 @@ def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[i
         waiting = step
         while waiting:
             taken = producer.produce_batch(topic, waiting, partition=0, on_delivery=on_delivery)
-            refused = taken < len(waiting)
-            waiting = [message for message in waiting if message.pop("_error", None) is not None] if refused else []
+            any_rejected = taken < len(waiting)
+            waiting = (
+                [message for message in waiting if message.pop("_error", None) is not None] if any_rejected else []
+            )
             producer.poll(0.001 if waiting else 0)
     left = producer.flush(600)
     seconds = time.monotonic() - start

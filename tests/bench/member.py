@@ -7,7 +7,7 @@ from support import wire
 
 HEARTBEAT = 68
 # Errors after which a member tries again: the coordinator or the topic is not there yet.
-PASSING = (14, 15, 16)
+RETRIABLE_ERRORS = (14, 15, 16)
 
 
 def varint(value: int) -> bytes:
@@ -63,7 +63,7 @@ class Member:
         reply.i32()
         error = reply.i16()
         message = reply.take(max(reply.uvarint() - 1, 0))
-        if error in PASSING:
+        if error in RETRIABLE_ERRORS:
             return 0.05
         if error:
             raise RuntimeError(f"heartbeat of {self.group}: error {error} {message.decode()}")

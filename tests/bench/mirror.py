@@ -101,10 +101,10 @@ def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Fig
 
 
 def once(copier: Copier, megabytes: int) -> Figures:
-    with tempfile.TemporaryDirectory() as folder:
-        source = start_kafka(Path(folder) / "kafka", jvm=["-Xmx1G", *SERVER_JVM])
+    with tempfile.TemporaryDirectory() as directory:
+        source = start_kafka(Path(directory) / "kafka", jvm=["-Xmx1G", *SERVER_JVM])
         try:
-            return measure(copier, source, Path(folder) / "copy", megabytes)
+            return measure(copier, source, Path(directory) / "copy", megabytes)
         finally:
             source.kill()
 

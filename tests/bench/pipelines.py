@@ -69,7 +69,7 @@ def quix(bootstrap: str, job: str, topic: str, count: int) -> None:
         if job == "filter":
             events = events.filter(lambda row: row["kind"] == "view")
             events = events.apply(
-                lambda row: {it: row[it] for it in ("id", "ts", "user")} | {"doubled": row["amount"] * 2}
+                lambda row: {column: row[column] for column in ("id", "ts", "user")} | {"doubled": row["amount"] * 2}
             )
         elif job == "window":
             windows = events.tumbling_window(60_000, grace_ms=5_000).agg(total=Sum("amount"), n=Count())
@@ -120,7 +120,7 @@ def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
 
 def latency(client: Any) -> float:
     """Return the median milliseconds from sending a row until a reader of the output has it, for 40 rows."""
-    found = []
+    latencies_ms = []
     with client.producer(linger_ms=0) as producer:
         output = client.create_topic("quick-out").stream("earliest", max_wait=0)
         producer.send("quick", {"n": -1}).result()
@@ -132,8 +132,8 @@ def latency(client: Any) -> float:
                 began = time.perf_counter()
                 producer.send("quick", {"n": number})
                 next(output)
-                found.append(1e3 * (time.perf_counter() - began))
-    return statistics.median(found)
+                latencies_ms.append(1e3 * (time.perf_counter() - began))
+    return statistics.median(latencies_ms)
 
 
 def latencies() -> Figures:
@@ -151,7 +151,7 @@ def shares() -> dict[str, float]:
     """Return the share of a core that a pipeline, its broker and its producer take, at rest and in a steady stream."""
     import strandline as sl
 
-    found = {}
+    usage = {}
     with sl.Cluster() as client, client.producer(linger_ms=0) as producer:
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
@@ -163,8 +163,8 @@ def shares() -> dict[str, float]:
                         if rate:
                             producer.send("quick", {"n": 0})
                         time.sleep(1 / (rate or 1))
-                found[f"CPU usage {label} (% of a core)"] = 100 * (time.process_time() - cpu) / elapsed
-    return found
+                usage[f"CPU usage {label} (% of a core)"] = 100 * (time.process_time() - cpu) / elapsed
+    return usage
 
 
 def pace(runs: int, more: Sequence[Figures] = ()) -> str:

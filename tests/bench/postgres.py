@@ -32,10 +32,10 @@ def ours(job: str, bootstrap: str, url: str, name: str, count: int) -> None:
 
     client = sl.connect(bootstrap)
     if job == "sink":
-        made = sl.Sink(client, name, f"rows-{count}", url, table=name)
+        connector = sl.Sink(client, name, f"rows-{count}", url, table=name)
     else:
-        made = sl.Capture(client, name, url, tables=[name])
-    assert made.run(until="latest").written == count
+        connector = sl.Capture(client, name, url, tables=[name])
+    assert connector.run(until="latest").written == count
 
 
 def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
@@ -114,7 +114,7 @@ def main(count: int, runs: int, peer: str | None, only: list[str], write: bool) 
                 # The first run of a program compiles its modules.
                 start = min(run(job, FEW)[0] for _ in range(2))
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
-                lines.append([title, cell([(it - start) * 1e6 / (count - FEW) for it in cpu]), cell(memory)])
+                lines.append([title, cell([(seconds - start) * 1e6 / (count - FEW) for seconds in cpu]), cell(memory)])
                 print(*lines[-1], sep=" | ", file=sys.stderr)
     heads = [f"{count:,} rows", "CPU per million rows (s)", "Memory (MB)"]
     publish("postgres", table(heads, lines), write=write)

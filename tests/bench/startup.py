@@ -19,7 +19,7 @@ MEMORY = "Idle resident memory (MiB)"
 RECOVERY = "Recovery time after `kill -9` with 1 GB just written (s)"
 
 
-def await_answer(broker: Broker, request: bytes, error_at: int) -> None:
+def await_response(broker: Broker, request: bytes, error_at: int) -> None:
     """Wait until the broker answers a request without an error."""
     deadline = time.monotonic() + 300
     while time.monotonic() < deadline:
@@ -36,7 +36,7 @@ def await_end_offset(broker: Broker, topic: str) -> None:
     partition = wire.i32(0) + wire.i32(-1) + wire.i64(-1)
     body = wire.i32(-1) + wire.i8(0) + wire.array([wire.string(topic) + wire.array([partition])])
     # The error follows the correlation id, the throttle time, two lengths, the topic and the partition's index.
-    await_answer(broker, wire.request(wire.LIST_OFFSETS, 5, body), 20 + len(wire.string(topic)))
+    await_response(broker, wire.request(wire.LIST_OFFSETS, 5, body), 20 + len(wire.string(topic)))
 
 
 def measure(system: str, settings: dict[str, str]) -> Runs:
@@ -47,7 +47,7 @@ def measure(system: str, settings: dict[str, str]) -> Runs:
         def start() -> Broker:
             broker = start_broker(system, Path(directory), settings)
             stack.callback(broker.kill)
-            await_answer(broker, wire.request(wire.API_VERSIONS, 0), 4)
+            await_response(broker, wire.request(wire.API_VERSIONS, 0), 4)
             return broker
 
         # The first startup formats the data directory.

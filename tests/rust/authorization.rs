@@ -126,9 +126,9 @@ impl Server {
     }
 
     /// Allows a user something, such as `READ TOPIC t`.
-    pub(crate) async fn allow(&self, user: &str, right: &str) {
-        let words: Vec<&str> = right.split(' ').collect();
-        let [operation, kind, name] = words[..] else { panic!("{right}") };
+    pub(crate) async fn allow(&self, user: &str, permission: &str) {
+        let words: Vec<&str> = permission.split(' ').collect();
+        let [operation, kind, name] = words[..] else { panic!("{permission}") };
         let creation = AclCreation {
             resource_type: kind.parse::<strandline_protocol::acl::ResourceKind>().unwrap() as i8,
             resource_name: name.into(),
@@ -139,7 +139,7 @@ impl Server {
             ..Default::default()
         };
         let request = CreateAclsRequest { creations: vec![creation] };
-        assert_eq!(self.client("admin").codes(&request, 3).await, BTreeSet::from([ErrorCode::NONE]), "{right}");
+        assert_eq!(self.client("admin").codes(&request, 3).await, BTreeSet::from([ErrorCode::NONE]), "{permission}");
     }
 }
 
@@ -188,15 +188,15 @@ pub(crate) fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: 
 
 /// Sends a request without any right, and again with the permissions that it needs. The first response must have the code
 /// `denied`, and the second one no code for a missing right.
-async fn check<R: Request>(server: &Server, request: R, version: i16, denied: ErrorCode, rights: &[&str]) {
-    let user = format!("user-of-{}-{version}-{}", R::KEY, rights.concat().replace(' ', "-"));
+async fn check<R: Request>(server: &Server, request: R, version: i16, denied: ErrorCode, permissions: &[&str]) {
+    let user = format!("user-of-{}-{version}-{}", R::KEY, permissions.concat().replace(' ', "-"));
     let client = server.client(&user);
     assert_eq!(client.codes(&request, version).await, BTreeSet::from([denied]), "{} {version}", R::KEY);
-    for right in rights {
-        server.allow(&user, right).await;
+    for permission in permissions {
+        server.allow(&user, permission).await;
     }
     let codes = client.codes(&request, version).await;
-    assert!(codes.iter().all(|code| !DENIED.contains(code)), "{} {version} with {rights:?}: {codes:?}", R::KEY);
+    assert!(codes.iter().all(|code| !DENIED.contains(code)), "{} {version} with {permissions:?}: {codes:?}", R::KEY);
 }
 
 const TOPIC: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
@@ -222,7 +222,7 @@ fn fetch() -> FetchRequest {
 }
 
 #[tokio::test]
-async fn records_and_topics_need_the_rights_of_kafkas_table() {
+async fn topic_apis_require_the_same_acls_as_kafka() {
     let server = Server::with_authorizer().await;
     let server = &server;
     check(server, produce(-1), 9, TOPIC, &["WRITE TOPIC t"]).await;
@@ -251,7 +251,7 @@ async fn records_and_topics_need_the_rights_of_kafkas_table() {
 }
 
 #[tokio::test]
-async fn groups_need_the_rights_of_kafkas_table() {
+async fn group_apis_require_the_same_acls_as_kafka() {
     let server = Server::with_authorizer().await;
     let server = &server;
     let find = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
@@ -275,7 +275,7 @@ async fn groups_need_the_rights_of_kafkas_table() {
 }
 
 #[tokio::test]
-async fn the_cluster_needs_the_rights_of_kafkas_table() {
+async fn cluster_apis_require_the_same_acls_as_kafka() {
     let server = Server::with_authorizer().await;
     let server = &server;
     const ALTER: &[&str] = &["ALTER CLUSTER kafka-cluster"];
@@ -318,7 +318,7 @@ async fn the_cluster_needs_the_rights_of_kafkas_table() {
 }
 
 #[tokio::test]
-async fn transactions_need_the_rights_of_kafkas_table() {
+async fn transaction_apis_require_the_same_acls_as_kafka() {
     const ID: ErrorCode = ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
     const WRITE: &str = "WRITE TRANSACTIONAL_ID x";
     let server = Server::with_authorizer().await;
@@ -379,7 +379,7 @@ impl ForRequest for Sample {
 }
 
 #[tokio::test]
-async fn every_api_that_names_its_permissions_refuses_a_client_without_any() {
+async fn apis_that_declare_permissions_reject_clients_without_acls() {
     let server = Server::with_authorizer().await;
     let client = server.client("nobody");
     for api in ApiKey::ALL.iter().filter(|api| !api.is_internal() && !api.spec().needs.is_empty()) {
@@ -392,7 +392,7 @@ async fn every_api_that_names_its_permissions_refuses_a_client_without_any() {
 }
 
 #[tokio::test]
-async fn what_a_client_may_not_see_is_left_out_of_lists() {
+async fn listings_omit_unauthorized_topics_and_groups() {
     let server = Server::with_authorizer().await;
     let client = server.client("alice");
     let names = async |client: &Client<'_>| -> Vec<Str> {
@@ -415,7 +415,7 @@ async fn what_a_client_may_not_see_is_left_out_of_lists() {
 }
 
 #[tokio::test]
-async fn responses_report_the_operations_that_a_client_may_carry_out() {
+async fn responses_report_authorized_operations() {
     let server = Server::with_authorizer().await;
     let operations = async |user: &str| {
         let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
@@ -431,7 +431,7 @@ async fn responses_report_the_operations_that_a_client_may_carry_out() {
 }
 
 #[tokio::test]
-async fn a_forwarded_request_has_the_rights_of_its_client() {
+async fn forwarded_request_uses_the_original_clients_permissions() {
     let server = Server::with_authorizer().await;
     // Sends what the broker `node` forwards for `user`.
     let forward = async |node: &str, user: &str| {
@@ -454,7 +454,7 @@ async fn a_forwarded_request_has_the_rights_of_its_client() {
 }
 
 #[tokio::test]
-async fn a_denied_produce_without_a_response_closes_the_connection() {
+async fn denied_produce_with_acks_zero_closes_the_connection() {
     let server = Server::with_authorizer().await;
     assert!(matches!(server.client("alice").reply(&produce(0), 9).await, ResponseAction::Close(_)));
     server.allow("alice", "WRITE TOPIC t").await;
@@ -468,7 +468,7 @@ async fn a_denied_produce_without_a_response_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn entries_outlive_a_restart() {
+async fn acls_survive_a_restart() {
     let fs = MemoryFs::new();
     let properties = [("authorizer.class.name", AUTHORIZER), ("super.users", "User:admin")];
     let server = Server::start(&fs, &properties).await;
@@ -481,7 +481,7 @@ async fn entries_outlive_a_restart() {
 }
 
 #[tokio::test]
-async fn without_an_authorizer_everything_is_allowed_and_there_are_no_entries() {
+async fn without_authorizer_requests_are_allowed_and_acl_apis_disabled() {
     let server = Server::start(&MemoryFs::new(), &[]).await;
     let client = server.client("alice");
     assert_eq!(client.codes(&DescribeLogDirsRequest::default(), 3).await, [ErrorCode::NONE].into());
@@ -496,7 +496,7 @@ async fn without_an_authorizer_everything_is_allowed_and_there_are_no_entries() 
 }
 
 #[tokio::test]
-async fn resources_without_entries_may_be_open_to_everyone() {
+async fn allow_everyone_if_no_acl_found_opens_resources_without_acls() {
     let open = [
         ("authorizer.class.name", AUTHORIZER),
         ("super.users", "User:admin"),
@@ -509,7 +509,7 @@ async fn resources_without_entries_may_be_open_to_everyone() {
 }
 
 #[tokio::test]
-async fn a_denied_client_does_not_create_the_topic_of_a_coordinator() {
+async fn denied_find_coordinator_does_not_create_the_offsets_topic() {
     let server = Server::with_authorizer().await;
     let request = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
     let exists = || server.broker.controller().read(|image| image.topic("__consumer_offsets").is_some());

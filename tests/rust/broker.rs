@@ -128,7 +128,7 @@ async fn produced_records_are_fetched_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_fetch_that_waits_is_woken_by_an_append() {
+async fn append_wakes_a_waiting_fetch() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut reader = Client::connect(&broker).await;
@@ -143,7 +143,7 @@ async fn a_fetch_that_waits_is_woken_by_an_append() {
 }
 
 #[tokio::test]
-async fn a_coordinator_lookup_ends_only_the_long_polls_ahead_of_it() {
+async fn find_coordinator_completes_only_the_long_polls_queued_before_it() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;
@@ -167,7 +167,7 @@ async fn a_coordinator_lookup_ends_only_the_long_polls_ahead_of_it() {
 }
 
 #[tokio::test]
-async fn a_coordinator_lookup_does_not_override_a_larger_min_bytes() {
+async fn find_coordinator_does_not_complete_fetch_with_large_min_bytes() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;
@@ -186,7 +186,7 @@ async fn a_coordinator_lookup_does_not_override_a_larger_min_bytes() {
 }
 
 #[tokio::test]
-async fn replies_leave_in_the_order_of_the_requests() {
+async fn responses_are_sent_in_request_order() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;
@@ -225,7 +225,7 @@ async fn pipelined_produce_requests_are_appended_in_order() {
 }
 
 #[tokio::test]
-async fn a_stop_answers_a_fetch_that_waits() {
+async fn shutdown_does_not_hang_on_a_waiting_fetch() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;
@@ -241,7 +241,7 @@ async fn a_stop_answers_a_fetch_that_waits() {
 }
 
 #[tokio::test]
-async fn a_second_broker_on_the_same_data_is_refused_with_the_first_ones_pid() {
+async fn locked_data_directory_error_names_the_owning_process() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut settings = BrokerSettings::new();
@@ -253,7 +253,7 @@ async fn a_second_broker_on_the_same_data_is_refused_with_the_first_ones_pid() {
 }
 
 #[tokio::test]
-async fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
+async fn unsupported_api_versions_request_gets_a_version_0_response() {
     let dir = TempDir::new().unwrap();
     let broker = start(&dir).await;
     let mut client = Client::connect(&broker).await;

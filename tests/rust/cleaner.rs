@@ -89,8 +89,8 @@ impl Shore {
         until(&format!("{topic} is compacted up to {offset}"), || self.cleaned_to(topic) == Some(offset));
     }
 
-    fn files(&self, folder: &str, suffix: &str) -> Vec<String> {
-        let entries = self.fs.list(Path::new(folder)).unwrap();
+    fn files(&self, directory: &str, suffix: &str) -> Vec<String> {
+        let entries = self.fs.list(Path::new(directory)).unwrap();
         let mut names: Vec<String> = entries.into_iter().map(|entry| entry.name).collect();
         names.retain(|name| name.ends_with(suffix));
         names.sort_unstable();
@@ -170,7 +170,7 @@ fn latest(rows: &Rows) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_last_record_of_each_key_stays_also_after_a_restart() {
+fn compaction_keeps_latest_record_per_key_across_restarts() {
     let mut shore = Shore::new(&[]);
     let mut wire = shore.wire();
     wire.create_with("tide", &COMPACT);
@@ -205,7 +205,7 @@ fn the_last_record_of_each_key_stays_also_after_a_restart() {
 }
 
 #[test]
-fn an_unopened_log_is_compacted_too() {
+fn log_not_opened_since_startup_is_compacted() {
     let mut shore = Shore::new(&[("log.cleaner.enable", "false")]);
     let mut wire = shore.wire();
     wire.create_with("tide", &COMPACT);
@@ -250,7 +250,7 @@ fn a_tombstone_is_removed_after_delete_retention_ms() {
 }
 
 #[test]
-fn compaction_lags_delay_and_force_compaction() {
+fn min_and_max_compaction_lag_delay_and_force_compaction() {
     let mut shore = Shore::new(&[]);
     let mut wire = shore.wire();
     wire.create_with("young", &[&COMPACT[..], &[("min.compaction.lag.ms", "60000")]].concat());
@@ -273,7 +273,7 @@ fn compaction_lags_delay_and_force_compaction() {
 }
 
 #[test]
-fn a_topic_can_be_compacted_and_have_retention() {
+fn compact_delete_policy_applies_both_compaction_and_retention() {
     let mut shore = Shore::new(&[("log.retention.check.interval.ms", "100000")]);
     let mut wire = shore.wire();
     let both = [
@@ -312,10 +312,11 @@ fn repeated_offset_commits_are_compacted() {
         let response = wire.call(&request, 8).unwrap();
         assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NONE);
     }
-    let folder = "/data/__consumer_offsets-0";
+    let directory = "/data/__consumer_offsets-0";
     let size = || -> u64 {
-        let of = |name: &String| shore.fs.stat(&Path::new(folder).join(name)).unwrap().map_or(0, |stat| stat.len);
-        shore.files(folder, ".log").iter().map(of).sum()
+        let name_size =
+            |name: &String| shore.fs.stat(&Path::new(directory).join(name)).unwrap().map_or(0, |stat| stat.len);
+        shore.files(directory, ".log").iter().map(file_size).sum()
     };
     let before = size();
     assert!(before > 3 << 20, "{before}");
@@ -332,7 +333,7 @@ fn repeated_offset_commits_are_compacted() {
 }
 
 #[test]
-fn a_recreated_topic_does_not_count_as_compacted() {
+fn recreated_topic_does_not_inherit_the_cleaner_checkpoint() {
     let mut shore = Shore::new(&[]);
     let mut wire = shore.wire();
     wire.create_with("tide", &COMPACT);
@@ -350,7 +351,7 @@ fn a_recreated_topic_does_not_count_as_compacted() {
 }
 
 #[test]
-fn a_damaged_log_is_set_aside_and_the_others_are_compacted() {
+fn cleaner_skips_a_corrupt_log_and_compacts_the_others() {
     let mut shore = Shore::new(&[]);
     let mut wire = shore.wire();
     wire.create_with("ebb", &COMPACT);

@@ -59,7 +59,7 @@ fn segment() -> Vec<u8> {
     [&plain.build().unwrap(), &packed.build().unwrap(), &appended, &stamp[..], &marker[16..]].concat()
 }
 
-fn folder() -> (TempDir, Vec<u8>) {
+fn dir_with_segment() -> (TempDir, Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();
     let bytes = segment();
     fs::write(dir.path().join("00000000000000000000.log"), &bytes).unwrap();
@@ -69,8 +69,8 @@ fn folder() -> (TempDir, Vec<u8>) {
 const LOG: &str = "00000000000000000000.log";
 
 #[test]
-fn batches_are_printed_as_kafkas_tool_does() {
-    let (dir, _) = folder();
+fn dump_log_prints_batches_in_kafka_format() {
+    let (dir, _) = dir_with_segment();
     insta::assert_snapshot!(answer(dir.path(), &["dump-log", LOG]), @r"
     Dumping 00000000000000000000.log
     Log starting offset: 0
@@ -82,8 +82,8 @@ fn batches_are_printed_as_kafkas_tool_does() {
 }
 
 #[test]
-fn records_are_printed_as_kafkas_tool_does() {
-    let (dir, _) = folder();
+fn dump_log_prints_records_in_kafka_format() {
+    let (dir, _) = dir_with_segment();
     let (code, stdout, stderr) = strandline(dir.path(), &["dump-log", "--files", LOG, "--print-data-log"]);
     let records: Vec<_> = stdout.lines().filter(|line| line.starts_with('|')).collect();
     insta::assert_snapshot!(format!("{code}\n{}\n{stderr}", records.join("\n")), @r"
@@ -101,8 +101,8 @@ fn records_are_printed_as_kafkas_tool_does() {
 }
 
 #[test]
-fn each_line_of_json_is_an_object() {
-    let (dir, _) = folder();
+fn dump_log_json_prints_one_object_per_line() {
+    let (dir, _) = dir_with_segment();
     let (_, stdout, _) = strandline(dir.path(), &["dump-log", "--json", "--print-data-log", LOG]);
     let lines: Vec<serde_json::Value> = stdout.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((lines[0]["kind"].as_str(), lines[0]["file"].as_str()), (Some("file"), Some(LOG)));
@@ -113,16 +113,16 @@ fn each_line_of_json_is_an_object() {
 }
 
 #[test]
-fn a_sound_segment_is_verified_in_a_line() {
-    let (dir, _) = folder();
+fn dump_log_verify_summarizes_a_valid_segment_in_one_line() {
+    let (dir, _) = dir_with_segment();
     let (code, stdout, stderr) = strandline(dir.path(), &["dump-log", "--verify", LOG]);
     assert_eq!((code, stdout.as_str()), (0, &*format!("{LOG}: sound, 4 batches, 6 records, offsets 0 to 7\n")));
     assert!(stderr.contains("offset 4 is followed by 7 (1 gap"), "{stderr}");
 }
 
 #[test]
-fn damage_is_reported_with_its_position() {
-    let (dir, bytes) = folder();
+fn dump_log_verify_reports_corruption_with_its_position() {
+    let (dir, bytes) = dir_with_segment();
     let path = dir.path().join(LOG);
     let verify = || strandline(dir.path(), &["dump-log", "--verify", LOG]);
     let mut flipped = bytes.clone();
@@ -152,8 +152,8 @@ fn index(entries: &[&[u32]]) -> Vec<u8> {
 }
 
 #[test]
-fn indexes_are_compared_with_their_segment() {
-    let (dir, _) = folder();
+fn dump_log_checks_indexes_against_their_segment() {
+    let (dir, _) = dir_with_segment();
     let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).unwrap();
     let (offsets, times) = ("00000000000000000000.index", "00000000000000000000.timeindex");
     // An open index is preallocated with zeros.
@@ -192,7 +192,7 @@ fn indexes_are_compared_with_their_segment() {
 }
 
 #[test]
-fn snapshots_and_checkpoints_are_printed() {
+fn dump_log_prints_snapshots_and_checkpoints() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).unwrap();
     let mut producers = ProducerStates::new();
@@ -244,8 +244,8 @@ fn snapshots_and_checkpoints_are_printed() {
 }
 
 #[test]
-fn a_missing_or_unknown_file_is_reported() {
-    let (dir, _) = folder();
+fn dump_log_reports_missing_and_unrecognized_files() {
+    let (dir, _) = dir_with_segment();
     let (code, stdout, stderr) = strandline(dir.path(), &["dump-log", "notes.txt", "00000000000000000009.log", LOG]);
     assert!(code == 1 && stdout.contains("baseOffset: 7"), "{stdout}");
     assert!(stderr.contains("notes.txt: its name is not one of a file that this command can read"), "{stderr}");
@@ -273,8 +273,8 @@ fn the_demo_command_points_to_the_python_package() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_error() {
-    let (dir, bytes) = folder();
+fn dump_log_exits_cleanly_on_a_closed_pipe() {
+    let (dir, bytes) = dir_with_segment();
     fs::write(dir.path().join(LOG), bytes.repeat(2_000)).unwrap();
     let mut child = Command::new(env!("CARGO_BIN_EXE_strandline"))
         .args(["dump-log", LOG])
@@ -357,7 +357,7 @@ log.retention.check.interval.ms=300000
 }
 
 #[test]
-fn serve_logs_its_own_events_and_none_of_libraries() {
+fn serve_logs_its_own_events_but_not_library_events() {
     let dir = tempfile::tempdir().unwrap();
     let (serving, address) = serve(dir.path(), &["--listen", "127.0.0.1:0"]);
     let logged = terminate(serving);
@@ -373,7 +373,7 @@ fn serve_logs_its_own_events_and_none_of_libraries() {
 }
 
 #[test]
-fn serve_without_a_file_starts_groups_without_delay() {
+fn serve_without_config_file_has_no_initial_rebalance_delay() {
     let dir = tempfile::tempdir().unwrap();
     let (serving, address) = serve(dir.path(), &["--listen", "127.0.0.1:0"]);
     let mut wire = Wire::connect(address.parse().unwrap());
@@ -390,7 +390,7 @@ fn serve_without_a_file_starts_groups_without_delay() {
 }
 
 #[test]
-fn serve_starts_with_the_keys_of_an_older_kafka_and_lists_them() {
+fn serve_accepts_and_logs_legacy_kafka_config_keys() {
     let dir = tempfile::tempdir().unwrap();
     let properties = "broker.id=0\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs=data\nzookeeper.connect=localhost:2181\n\
                       inter.broker.protocol.version=3.4\nconfluent.license.topic.replication.factor=1\n";

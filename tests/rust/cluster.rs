@@ -41,17 +41,17 @@ impl Shore {
     }
 
     /// With these settings besides.
-    pub(crate) async fn with(own: &[(&str, &str)]) -> Shore {
-        Shore::on_clock(SystemClock::shared(), own).await
+    pub(crate) async fn with(overrides: &[(&str, &str)]) -> Shore {
+        Shore::on_clock(SystemClock::shared(), overrides).await
     }
 
     /// By this clock, but for sockets.
-    pub(crate) async fn on_clock(clock: SharedClock, own: &[(&str, &str)]) -> Shore {
+    pub(crate) async fn on_clock(clock: SharedClock, overrides: &[(&str, &str)]) -> Shore {
         let disk = Arc::new(MemoryFs::new());
         let mut settings = BrokerSettings::new().with_file_system(disk.clone()).without_sync().with_moved_clock(clock);
         settings.set("broker.session.timeout.ms", "3000");
         settings.set("replica.lag.time.max.ms", "2000");
-        own.iter().for_each(|(key, value)| settings.set(key, value));
+        overrides.iter().for_each(|(key, value)| settings.set(key, value));
         let cluster = LocalCluster::start(&settings, 3, ("127.0.0.1", 0), Path::new("/data")).await.unwrap();
         let runtime = tokio::runtime::Handle::current();
         let connector = ConnectionFactory {
@@ -64,10 +64,10 @@ impl Shore {
         Shore { cluster, disk, connector }
     }
 
-    pub(crate) fn values(&self, scope: ConfigScope, own: &[(&str, &str)]) -> ConfigValues {
+    pub(crate) fn values(&self, scope: ConfigScope, overrides: &[(&str, &str)]) -> ConfigValues {
         let bootstrap = self.cluster.bootstrap_servers();
         let all = [("bootstrap.servers", bootstrap.as_str())];
-        ConfigValues::client(scope, all.into_iter().chain(own.iter().copied())).unwrap().0
+        ConfigValues::client(scope, all.into_iter().chain(overrides.iter().copied())).unwrap().0
     }
 
     pub(crate) async fn create(&self, topic: &str, replicas: i16) {
@@ -90,12 +90,12 @@ impl Shore {
         self.producer_with(&[("acks", "all"), ("linger.ms", "0")])
     }
 
-    pub(crate) fn producer_with(&self, own: &[(&str, &str)]) -> Producer {
-        Producer::new(self.connector.clone(), &self.values(ConfigScope::Producer, own)).unwrap()
+    pub(crate) fn producer_with(&self, overrides: &[(&str, &str)]) -> Producer {
+        Producer::new(self.connector.clone(), &self.values(ConfigScope::Producer, overrides)).unwrap()
     }
 
-    pub(crate) fn consumer_with(&self, own: &[(&str, &str)]) -> Consumer {
-        Consumer::new(self.connector.clone(), &self.values(ConfigScope::Consumer, own)).unwrap()
+    pub(crate) fn consumer_with(&self, overrides: &[(&str, &str)]) -> Consumer {
+        Consumer::new(self.connector.clone(), &self.values(ConfigScope::Consumer, overrides)).unwrap()
     }
 
     pub(crate) async fn send(&self, producer: &Producer, topic: &str, numbers: std::ops::Range<u32>) {
@@ -156,7 +156,7 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn what_was_acknowledged_is_on_all_brokers() {
+fn acknowledged_records_are_on_all_replicas() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -172,7 +172,7 @@ fn what_was_acknowledged_is_on_all_brokers() {
 }
 
 #[test]
-fn a_leader_that_is_killed_loses_nothing() {
+fn killing_the_leader_loses_no_records() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -198,7 +198,7 @@ fn a_leader_that_is_killed_loses_nothing() {
 }
 
 #[test]
-fn each_broker_may_be_stopped_and_started_in_turn() {
+fn rolling_restart_loses_no_records() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -216,7 +216,7 @@ fn each_broker_may_be_stopped_and_started_in_turn() {
 }
 
 #[test]
-fn a_controller_that_is_killed_is_replaced() {
+fn new_controller_is_elected_after_a_kill() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -232,7 +232,7 @@ fn a_controller_that_is_killed_is_replaced() {
 }
 
 /// Whether a broker that is stopped tells the controller so first.
-async fn hands_over(enabled: &str) -> bool {
+async fn announces_controlled_shutdown(enabled: &str) -> bool {
     let shore = Shore::with(&[("controlled.shutdown.enable", enabled)]).await;
     shore.create("t", 3).await;
     let stopped = shore.leader("t");
@@ -259,15 +259,15 @@ async fn hands_over(enabled: &str) -> bool {
 }
 
 #[test]
-fn a_stopping_broker_hands_over_unless_configured_otherwise() {
+fn stopping_broker_uses_controlled_shutdown_unless_disabled() {
     run(async {
-        assert!(hands_over("true").await);
-        assert!(!hands_over("false").await);
+        assert!(announces_controlled_shutdown("true").await);
+        assert!(!announces_controlled_shutdown("false").await);
     });
 }
 
 #[test]
-fn every_broker_is_advertised_as_controller_and_forwards() {
+fn each_broker_advertises_itself_as_controller_and_forwards() {
     run(async {
         let shore = Shore::new().await;
         let admin = shore.admin();
@@ -319,7 +319,7 @@ fn a_former_controller_forwards_requests() {
 }
 
 #[test]
-fn a_new_topic_is_known_to_every_reachable_broker() {
+fn create_topics_waits_for_every_reachable_broker() {
     run(async {
         let shore = Shore::new().await;
         let admin = shore.admin();
@@ -350,7 +350,7 @@ fn a_new_topic_is_known_to_every_reachable_broker() {
 }
 
 #[test]
-fn impossible_operations_are_reported() {
+fn unknown_broker_id_and_wrong_broker_state_are_errors() {
     run(async {
         let shore = Shore::new().await;
         assert!(matches!(shore.cluster.kill_broker(7).await, Err(LocalError::Unknown { id: 7, .. })));
@@ -362,7 +362,7 @@ fn impossible_operations_are_reported() {
 }
 
 #[test]
-fn every_replica_reports_its_offset() {
+fn every_replica_reports_its_log_end_offset() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -380,7 +380,7 @@ fn every_replica_reports_its_offset() {
 }
 
 #[test]
-fn brokers_in_processes_of_their_own_are_a_cluster_too() {
+fn cluster_can_run_brokers_in_separate_processes() {
     run(async {
         let data = tempfile::tempdir().unwrap();
         let command = [env!("CARGO_BIN_EXE_strandline"), "serve", "--for-parent"].map(Into::into);
@@ -404,7 +404,7 @@ fn brokers_in_processes_of_their_own_are_a_cluster_too() {
 
 /// A client is answered when every live broker knows of its topic: it may ask any of them next.
 #[test]
-fn a_topic_is_known_to_every_broker_when_its_creation_is_answered() {
+fn all_brokers_know_a_topic_when_create_topics_responds() {
     run(async {
         let shore = Shore::new().await;
         let admin = shore.admin();
@@ -422,7 +422,7 @@ fn a_topic_is_known_to_every_broker_when_its_creation_is_answered() {
 }
 
 #[test]
-fn a_topic_gets_replicas_on_a_broker_that_is_down() {
+fn new_topic_can_have_replicas_on_an_offline_broker() {
     run(async {
         let shore = Shore::new().await;
         let gone = (0..3).find(|id| *id != shore.controller()).unwrap();

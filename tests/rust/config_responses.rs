@@ -55,7 +55,7 @@ fn join(wire: &mut Wire, member: &str, topic: &str) -> usize {
 }
 
 #[test]
-fn the_assignment_intervals_of_groups_change_while_the_broker_runs() {
+fn group_assignment_intervals_can_change_at_runtime() {
     on_one_broker_with(&[("group.consumer.assignment.interval.ms", "15000")], |wire, _| {
         assert_eq!(["a", "b", "c"].map(|topic| wire.create(topic)), [ErrorCode::NONE; 3]);
         assert_eq!([join(wire, "first", "a"), join(wire, "second", "b")], [1, 0]);
@@ -67,7 +67,7 @@ fn the_assignment_intervals_of_groups_change_while_the_broker_runs() {
 }
 
 #[test]
-fn wrong_configs_have_kafkas_error_codes() {
+fn invalid_configs_return_the_same_error_codes_as_kafka() {
     on_one_broker(|wire| {
         assert_eq!(set(wire, (CLIENT_METRICS, "m"), "interval.ms", "bbb"), ErrorCode::INVALID_CONFIG);
         assert_eq!(set(wire, (CLIENT_METRICS, "m"), "interval.ms", "1"), ErrorCode::INVALID_REQUEST);
@@ -76,18 +76,19 @@ fn wrong_configs_have_kafkas_error_codes() {
 }
 
 #[test]
-fn a_key_of_groups_without_a_broker_key_is_its_own_last_synonym() {
+fn group_config_without_broker_key_lists_its_default_as_synonym() {
     on_one_broker(|wire| {
         let key = "share.auto.offset.reset";
         assert_eq!(set(wire, (GROUP, "g"), key, "earliest"), ErrorCode::NONE);
         let synonyms = describe(wire, (GROUP, "g"), key).synonyms;
-        let synonyms: Vec<_> = synonyms.iter().map(|it| (it.name.as_str(), it.value.as_deref().unwrap())).collect();
+        let synonyms: Vec<_> =
+            synonyms.iter().map(|synonym| (synonym.name.as_str(), synonym.value.as_deref().unwrap())).collect();
         assert_eq!(synonyms, [(key, "earliest"), (key, "latest")]);
     });
 }
 
 #[test]
-fn groups_work_although_the_segments_of_their_topic_are_set_too_small() {
+fn groups_work_when_offsets_topic_segment_bytes_is_too_small() {
     on_one_broker_with(&[("offsets.topic.segment.bytes", "1000")], |wire, _| {
         assert_eq!(wire.create("a"), ErrorCode::NONE);
         assert_eq!(join(wire, "first", "a"), 1);
@@ -95,14 +96,18 @@ fn groups_work_although_the_segments_of_their_topic_are_set_too_small() {
 }
 
 #[test]
-fn brokers_and_a_controller_of_its_own_each_keep_their_configs() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut controller = Node::new(&folder, 9, "controller", &[]);
+fn brokers_and_dedicated_controller_keep_separate_configs() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut controller = Node::new(&directory, 9, "controller", &[]);
     let voters = format!("9@{}", controller.controller());
     controller.set("controller.quorum.voters", &voters);
-    let own =
+    let broker_settings =
         [("controller.quorum.voters", voters.as_str()), ("num.partitions", "5"), ("default.replication.factor", "2")];
-    let mut nodes = [controller, Node::new(&folder, 1, "broker", &own), Node::new(&folder, 2, "broker", &own)];
+    let mut nodes = [
+        controller,
+        Node::new(&directory, 1, "broker", &broker_settings),
+        Node::new(&directory, 2, "broker", &broker_settings),
+    ];
     for node in &mut nodes {
         node.formatted(&[]);
         node.start();
@@ -116,7 +121,7 @@ fn brokers_and_a_controller_of_its_own_each_keep_their_configs() {
     assert_eq!(set(controller, (BROKER, "8"), rate, "1000"), ErrorCode::INVALID_REQUEST);
 
     let listed = broker.call(&ListConfigResourcesRequest { resource_types: vec![BROKER] }, 1).unwrap().config_resources;
-    assert_eq!(listed.iter().map(|it| it.resource_name.as_str()).collect::<Vec<_>>(), ["1", "2"]);
+    assert_eq!(listed.iter().map(|resource| resource.resource_name.as_str()).collect::<Vec<_>>(), ["1", "2"]);
 
     let topics = Some(vec![MetadataRequestTopic { name: Some("orders".into()), ..Default::default() }]);
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
@@ -125,5 +130,5 @@ fn brokers_and_a_controller_of_its_own_each_keep_their_configs() {
         partitions = broker.call(&request, 9).unwrap().topics.remove(0).partitions;
         !partitions.is_empty()
     });
-    assert_eq!(partitions.iter().map(|it| it.replica_nodes.len()).collect::<Vec<_>>(), [2; 5]);
+    assert_eq!(partitions.iter().map(|partition| partition.replica_nodes.len()).collect::<Vec<_>>(), [2; 5]);
 }

@@ -28,20 +28,20 @@ fn honoured(table: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_key_that_is_honoured_is_read() {
+fn every_honoured_config_key_is_read() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&root, &mut files);
     let mut unread = Vec::new();
     for table in ["broker", "topic", "client"] {
-        let own = root.join(format!("base/config/{table}.rs"));
-        let text = fs::read_to_string(&own).unwrap();
+        let table_path = root.join(format!("base/config/{table}.rs"));
+        let text = fs::read_to_string(&table_path).unwrap();
         let names = honoured(&text);
         assert!(names.len() > 15, "{table}: {names:?}");
         for name in names {
             let word = Regex::new(&format!(r"\b{name}\b")).unwrap();
             // A broker key may be only the default of a topic key, in `topic.rs`.
-            if !files.iter().any(|(path, text)| *path != own && word.is_match(text)) {
+            if !files.iter().any(|(path, text)| *path != table_path && word.is_match(text)) {
                 unread.push(format!("src/base/config/{table}.rs: {name}"));
             }
         }

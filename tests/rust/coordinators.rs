@@ -25,17 +25,17 @@ use crate::wire::Wire;
 const SESSION: i32 = 10_000;
 
 /// A broker that is restarted several times, with a clock that the test advances.
-struct Restarted {
+struct RestartableBroker {
     runtime: Runtime,
     dir: TempDir,
     clock: Arc<ManualClock>,
     broker: Option<RunningBroker>,
 }
 
-impl Restarted {
-    fn new() -> Restarted {
+impl RestartableBroker {
+    fn new() -> RestartableBroker {
         let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
-        let mut started = Restarted { runtime, dir, clock: ManualClock::new(1_700_000_000_000), broker: None };
+        let mut started = RestartableBroker { runtime, dir, clock: ManualClock::new(1_700_000_000_000), broker: None };
         started.start();
         started
     }
@@ -66,7 +66,7 @@ impl Restarted {
     }
 }
 
-impl Drop for Restarted {
+impl Drop for RestartableBroker {
     fn drop(&mut self) {
         if let Some(broker) = self.broker.take() {
             self.runtime.block_on(broker.kill());
@@ -119,7 +119,7 @@ fn rejoin(wire: &mut Wire, group: &str, member_id: &str) -> JoinGroupResponse {
 
 #[test]
 fn deleting_the_offsets_topic_leaves_groups_working() {
-    let started = Restarted::new();
+    let started = RestartableBroker::new();
     let mut wire = started.wire();
     assert_eq!(wire.create("t"), ErrorCode::NONE);
     for round in 1..=3 {
@@ -132,7 +132,7 @@ fn deleting_the_offsets_topic_leaves_groups_working() {
 
 #[test]
 fn offsets_of_a_deleted_topic_do_not_come_back_after_a_restart() {
-    let mut started = Restarted::new();
+    let mut started = RestartableBroker::new();
     let mut wire = started.wire();
     for topic in ["t", "u"] {
         assert_eq!(wire.create(topic), ErrorCode::NONE);
@@ -162,8 +162,8 @@ fn assign(wire: &mut Wire, group: &str, member_id: &str) -> ErrorCode {
 }
 
 #[test]
-fn members_that_join_a_new_group_one_after_the_other_share_it_at_once() {
-    let started = Restarted::new();
+fn consecutive_joins_to_a_new_group_rebalance_immediately() {
+    let started = RestartableBroker::new();
     let (mut first, mut second) = (started.wire(), started.wire());
     for wire in [&mut first, &mut second] {
         let request = FindCoordinatorRequest { key: "pilots".into(), ..Default::default() };
@@ -177,8 +177,8 @@ fn members_that_join_a_new_group_one_after_the_other_share_it_at_once() {
 }
 
 #[test]
-fn members_that_died_before_a_restart_expire_from_the_election_on() {
-    let mut started = Restarted::new();
+fn dead_members_expire_one_session_timeout_after_a_restart() {
+    let mut started = RestartableBroker::new();
     let mut wire = started.wire();
     let joined = join(&mut wire, "pilots");
     assert_eq!((joined.error_code, joined.generation_id), (ErrorCode::NONE, 1));
@@ -190,8 +190,8 @@ fn members_that_died_before_a_restart_expire_from_the_election_on() {
 }
 
 #[test]
-fn partitions_without_groups_are_not_opened() {
-    let mut started = Restarted::new();
+fn offsets_partitions_without_groups_are_not_opened() {
+    let mut started = RestartableBroker::new();
     let mut wire = started.wire();
     assert_eq!(wire.create("t"), ErrorCode::NONE);
     assert_eq!(commit(&mut wire, "pilots", "t", 1), ErrorCode::NONE);

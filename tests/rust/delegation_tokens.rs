@@ -65,7 +65,7 @@ async fn codes(client: &Client<'_>) -> [ErrorCode; 4] {
 }
 
 #[tokio::test]
-async fn a_connection_needs_a_login_without_token() {
+async fn token_apis_reject_anonymous_and_token_authenticated_clients() {
     let not_allowed = [ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED; 4];
     for properties in [&[KEY][..], &[]] {
         let server = Server::start(&MemoryFs::new(), properties).await;
@@ -86,7 +86,7 @@ async fn a_connection_needs_a_login_without_token() {
 }
 
 #[tokio::test]
-async fn an_envelope_says_whether_the_client_used_a_token() {
+async fn forwarded_request_from_token_authenticated_client_is_rejected() {
     let server = server().await;
     for (token_authenticated, expected) in
         [(false, ErrorCode::NONE), (true, ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED)]
@@ -104,7 +104,7 @@ async fn an_envelope_says_whether_the_client_used_a_token() {
 }
 
 #[tokio::test]
-async fn tokens_for_others_need_a_permission_on_the_user() {
+async fn creating_a_token_for_another_user_requires_permission() {
     let server = server().await;
     let (alice, scheduler) = (server.client("alice"), server.client("scheduler"));
     assert_eq!(create(&alice, None).await.error_code, ErrorCode::NONE);
@@ -125,7 +125,7 @@ async fn tokens_for_others_need_a_permission_on_the_user() {
 }
 
 #[tokio::test]
-async fn owners_select_tokens() {
+async fn describe_filters_tokens_by_owner() {
     let server = server().await;
     let (alice, bob) = (server.client("alice"), server.client("bob"));
     create(&alice, None).await;
@@ -141,7 +141,7 @@ async fn owners_select_tokens() {
 }
 
 #[tokio::test]
-async fn tokens_outlive_a_restart() {
+async fn tokens_survive_a_restart() {
     let fs = MemoryFs::new();
     let server = Server::start(&fs, &[KEY]).await;
     let created = create(&server.client("alice"), None).await;

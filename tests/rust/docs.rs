@@ -49,7 +49,7 @@ fn check(page: &str, mark: &str, expected: &str) {
 }
 
 #[test]
-fn the_tables_of_the_docs_are_those_of_the_code() {
+fn generated_docs_tables_are_up_to_date() {
     check("reference/compatibility.md", "apis", &apis());
     check("reference/security.md", "names", &names::markdown());
     check("reference/metrics.md", "metrics", &table::markdown());

@@ -25,23 +25,23 @@ use crate::transactions::ByHand;
 use crate::wire::{Wire, batch};
 
 /// A running broker, and the clients of a test.
-struct Patient {
+struct DoctorFixture {
     runtime: Runtime,
     broker: Option<RunningBroker>,
     wire: Wire,
 }
 
-impl Patient {
+impl DoctorFixture {
     /// Starts a broker with these settings.
-    fn new(own: &[(&str, &str)]) -> Patient {
+    fn new(overrides: &[(&str, &str)]) -> DoctorFixture {
         let runtime = Runtime::new().unwrap();
         let mut settings = BrokerSettings::new().with_file_system(Arc::new(MemoryFs::new())).without_sync();
         let all = [("listeners", "PLAINTEXT://127.0.0.1:0"), ("offsets.topic.num.partitions", "1")];
-        all.iter().chain(own).for_each(|(key, value)| settings.set(key, value));
+        all.iter().chain(overrides).for_each(|(key, value)| settings.set(key, value));
         settings.set("log.dirs", &Path::new("/data").to_string_lossy());
         let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();
         let wire = Wire::connect(broker.address());
-        Patient { runtime, broker: Some(broker), wire }
+        DoctorFixture { runtime, broker: Some(broker), wire }
     }
 
     fn address(&self) -> String {
@@ -69,7 +69,7 @@ impl Patient {
     }
 }
 
-impl Drop for Patient {
+impl Drop for DoctorFixture {
     fn drop(&mut self) {
         if let Some(broker) = self.broker.take() {
             self.runtime.block_on(broker.stop()).unwrap();
@@ -88,9 +88,9 @@ fn codes(report: &DiagnosticReport) -> Vec<DiagnosticCode> {
 }
 
 #[test]
-fn an_unreachable_advertised_address_is_found() {
+fn doctor_reports_an_unreachable_advertised_address() {
     let nowhere = format!("127.0.0.1:{}", free_port());
-    let patient = Patient::new(&[("advertised.listeners", &format!("PLAINTEXT://{nowhere}"))]);
+    let patient = DoctorFixture::new(&[("advertised.listeners", &format!("PLAINTEXT://{nowhere}"))]);
     let report = patient.examined(None, None);
     assert_eq!(codes(&report), [DiagnosticCode::AdvertisedUnreachable], "{report}");
     let text = &report.findings[0].text;
@@ -103,8 +103,8 @@ fn an_unreachable_advertised_address_is_found() {
 }
 
 #[test]
-fn a_healthy_cluster_has_no_findings_that_matter() {
-    let mut patient = Patient::new(&[]);
+fn doctor_reports_no_problems_for_a_healthy_cluster() {
+    let mut patient = DoctorFixture::new(&[]);
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
     assert_eq!(patient.wire.produce("t", batch(&["a", "b"])).error_code, ErrorCode::NONE);
     for topic in [None, Some("t")] {
@@ -125,8 +125,8 @@ fn a_healthy_cluster_has_no_findings_that_matter() {
 }
 
 #[test]
-fn a_missing_topic_is_found_and_not_created() {
-    let mut patient = Patient::new(&[]);
+fn doctor_reports_a_missing_topic_without_creating_it() {
+    let mut patient = DoctorFixture::new(&[]);
     assert_eq!(patient.wire.create("flights"), ErrorCode::NONE);
     for _ in 0..2 {
         let report = patient.examined(Some("flihgts"), None);
@@ -136,8 +136,8 @@ fn a_missing_topic_is_found_and_not_created() {
 }
 
 #[test]
-fn a_group_beyond_the_log_is_found() {
-    let mut patient = Patient::new(&[]);
+fn doctor_reports_a_committed_offset_beyond_the_log_end() {
+    let mut patient = DoctorFixture::new(&[]);
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
     let (connector, values) = patient.client();
     let offsets = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(500))]);
@@ -155,8 +155,8 @@ fn a_group_beyond_the_log_is_found() {
 }
 
 #[test]
-fn an_open_transaction_is_found_with_its_id() {
-    let mut patient = Patient::new(&[]);
+fn doctor_reports_an_open_transaction_with_its_id() {
+    let mut patient = DoctorFixture::new(&[]);
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
     assert_eq!(ByHand::new(&mut patient.wire).write("t", "a", 12), ErrorCode::NONE);
     let report = patient.examined(Some("t"), None);
@@ -165,7 +165,7 @@ fn an_open_transaction_is_found_with_its_id() {
 }
 
 #[test]
-fn an_unreachable_bootstrap_server_is_found() {
+fn doctor_reports_an_unreachable_bootstrap_server() {
     let nowhere = format!("127.0.0.1:{}", free_port());
     let run = |args: &[&str]| Command::new(env!("CARGO_BIN_EXE_strandline")).arg("doctor").args(args).output().unwrap();
     let done = run(&[&nowhere]);

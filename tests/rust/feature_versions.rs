@@ -64,8 +64,9 @@ fn eligible_leader_replicas_can_be_enabled_on_a_running_cluster() {
         assert_eq!(level(&without), None);
         assert!(without.finalized_features_epoch > before.finalized_features_epoch);
         let known = |api_versions: &ApiVersionsResponse| {
-            let of = api_versions.supported_features.iter().find(|feature| feature.name.as_str() == ELIGIBLE).cloned();
-            of.map(|feature| (feature.min_version, feature.max_version))
+            let supported =
+                api_versions.supported_features.iter().find(|feature| feature.name.as_str() == ELIGIBLE).cloned();
+            supported.map(|feature| (feature.min_version, feature.max_version))
         };
         assert_eq!(known(&without), Some((0, 1)), "it could be on");
 

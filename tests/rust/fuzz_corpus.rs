@@ -26,7 +26,7 @@ use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMa
 type Corpus = BTreeMap<&'static str, BTreeMap<String, Vec<u8>>>;
 
 /// No seed of a message is larger: a fuzzer is quick on small inputs.
-const MESSAGE: usize = 600;
+const MAX_MESSAGE_BYTES: usize = 600;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus")
@@ -39,13 +39,13 @@ fn versions<T: Message>() -> Vec<i16> {
     versions
 }
 
-/// The largest frame under [`MESSAGE`] that a few dozen samples give: the one that says most.
+/// The largest frame under [`MAX_MESSAGE_BYTES`] that a few dozen samples give: the one that says most.
 fn best(mut sample: impl FnMut(u64) -> Option<Bytes>) -> Vec<u8> {
     let frames = (0..64).filter_map(&mut sample);
     // A frame begins with its size, which the targets do not read.
     frames
         .map(|frame| frame[4..].to_vec())
-        .filter(|frame| frame.len() <= MESSAGE)
+        .filter(|frame| frame.len() <= MAX_MESSAGE_BYTES)
         .max_by_key(Vec::len)
         .unwrap_or_default()
 }
@@ -248,7 +248,7 @@ impl ForRequest for ReadResponse {
 }
 
 /// Whether a seed that we made gets past the first checks of its target.
-fn is_read(target: &str, bytes: &[u8]) -> Result<(), String> {
+fn check_seed(target: &str, bytes: &[u8]) -> Result<(), String> {
     match target {
         "request" => {
             let bytes = Bytes::copy_from_slice(bytes);
@@ -279,19 +279,20 @@ fn is_read(target: &str, bytes: &[u8]) -> Result<(), String> {
 }
 
 #[test]
-fn each_api_has_a_seed_of_a_request_and_of_a_response() {
+fn every_api_has_request_and_response_seeds() {
     for target in ["request", "response"] {
-        let kept = std::fs::read_dir(root().join(target)).unwrap();
-        let kept: Vec<String> = kept.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let seed_names = std::fs::read_dir(root().join(target)).unwrap();
+        let seed_names: Vec<String> =
+            seed_names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         for api in ApiKey::ALL {
-            let is_of_it = |name: &String| name.starts_with(&format!("{api}-v"));
-            assert!(kept.iter().any(is_of_it), "{api} has no seed of a {target}: make corpus");
+            let is_seed_for_api = |name: &String| name.starts_with(&format!("{api}-v"));
+            assert!(seed_names.iter().any(is_seed_for_api), "{api} has no seed of a {target}: make corpus");
         }
     }
 }
 
 #[test]
-fn each_kept_seed_is_still_read() {
+fn every_stored_seed_still_parses() {
     if std::env::var("STRANDLINE_CORPUS").is_ok_and(|word| word == "write") {
         write();
     }
@@ -305,7 +306,7 @@ fn each_kept_seed_is_still_read() {
             (files, total, kept) = (files + 1, total + bytes.len(), kept + 1);
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
             if !name.starts_with("found-") {
-                is_read(target, &bytes).unwrap_or_else(|error| panic!("{target}/{name}: {error}"));
+                check_seed(target, &bytes).unwrap_or_else(|error| panic!("{target}/{name}: {error}"));
             }
         }
         assert!(kept >= 4, "{target} has {kept} seeds");

@@ -16,7 +16,7 @@ use crate::internal_topics::on_one_broker;
 use crate::wire::Wire;
 
 #[test]
-fn a_commit_to_an_unknown_group_is_refused() {
+fn offset_commit_to_an_unknown_group_is_rejected() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let commit = |generation| OffsetCommitRequest {
@@ -38,7 +38,7 @@ fn a_commit_to_an_unknown_group_is_refused() {
 }
 
 #[test]
-fn missing_groups_are_reported_with_kafkas_message() {
+fn missing_group_errors_match_kafka() {
     on_one_broker(|wire| {
         let request = DescribeGroupsRequest { groups: vec!["g".into()], ..Default::default() };
         let group = wire.call(&request, 6).unwrap().groups.remove(0);
@@ -51,7 +51,7 @@ fn missing_groups_are_reported_with_kafkas_message() {
 }
 
 #[test]
-fn a_missing_group_is_not_called_a_group_of_another_kind() {
+fn describe_distinguishes_missing_group_from_wrong_group_type() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let request = ConsumerGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
@@ -74,7 +74,7 @@ fn join_share_group(wire: &mut Wire, group: &str) -> ErrorCode {
 }
 
 #[test]
-fn groups_of_a_disabled_feature_are_refused_until_it_is_enabled_again() {
+fn group_apis_are_rejected_while_their_feature_is_disabled() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let group_ids = || vec!["g".into(), "h".into()];

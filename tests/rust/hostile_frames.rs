@@ -125,7 +125,7 @@ fn an_invalid_frame_closes_its_connection_with_a_logged_reason() {
 }
 
 #[test]
-fn random_frames_never_hurt_the_broker() {
+fn broker_keeps_serving_after_random_frames() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime);
     let mut friend = Wire::connect(broker.address());
@@ -153,7 +153,7 @@ fn random_frames_never_hurt_the_broker() {
 }
 
 #[test]
-fn a_batch_that_is_damaged_is_refused_as_kafka_does() {
+fn corrupt_batches_are_rejected_with_the_same_codes_as_kafka() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime);
     let mut wire = Wire::connect(broker.address());
@@ -220,7 +220,7 @@ fn large_announced_frames_allocate_little_memory() {
 }
 
 #[test]
-fn repeated_resources_are_answered_once() {
+fn duplicate_resources_in_a_request_are_deduplicated() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime);
     let mut wire = Wire::connect(broker.address());

@@ -46,20 +46,20 @@ pub(crate) fn on_one_broker(test: impl FnOnce(&mut Wire)) {
 }
 
 /// Runs a test on a broker with these settings. The test also gets the broker's address.
-pub(crate) fn on_one_broker_with(own: &[(&str, &str)], test: impl FnOnce(&mut Wire, &str)) {
+pub(crate) fn on_one_broker_with(overrides: &[(&str, &str)], test: impl FnOnce(&mut Wire, &str)) {
     let runtime = Runtime::new().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let mut settings = BrokerSettings::new();
     settings.set("log.dirs", &dir.path().display().to_string());
     settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
-    own.iter().for_each(|(key, value)| settings.set(key, value));
+    overrides.iter().for_each(|(key, value)| settings.set(key, value));
     let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();
     test(&mut Wire::connect(broker.address()), &broker.address().to_string());
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn a_metadata_request_creates_internal_topics_with_their_own_settings() {
+fn metadata_auto_creates_internal_topics_with_internal_configs() {
     on_one_broker(|wire| {
         for topic in [OFFSETS, TRANSACTIONS] {
             assert_eq!(metadata(wire, topic).partitions.len(), 50, "{topic}");
@@ -69,7 +69,7 @@ fn a_metadata_request_creates_internal_topics_with_their_own_settings() {
 }
 
 #[test]
-fn a_request_that_creates_an_internal_topic_may_choose_some_settings() {
+fn create_topics_can_set_an_internal_topics_partition_count() {
     on_one_broker(|wire| {
         let topic =
             CreatableTopic { name: OFFSETS.into(), num_partitions: 7, replication_factor: -1, ..Default::default() };
@@ -108,10 +108,10 @@ fn commit(nodes: &[&Node], group: &str) -> bool {
 }
 
 #[test]
-fn a_topic_that_was_created_on_one_node_gets_its_replicas_when_others_join() {
-    let folder = tempfile::tempdir().unwrap();
-    let own = [("min.insync.replicas", "2"), ("offsets.topic.num.partitions", "6")];
-    let mut first = Node::new(&folder, 1, "broker,controller", &own);
+fn internal_topic_gains_replicas_when_brokers_join() {
+    let directory = tempfile::tempdir().unwrap();
+    let overrides = [("min.insync.replicas", "2"), ("offsets.topic.num.partitions", "6")];
+    let mut first = Node::new(&directory, 1, "broker,controller", &overrides);
     let server = first.controller();
     first.set("controller.quorum.bootstrap.servers", &server);
     first.formatted(&["--standalone"]);
@@ -123,7 +123,7 @@ fn a_topic_that_was_created_on_one_node_gets_its_replicas_when_others_join() {
     assert_eq!(metadata(&mut first.wire(), TRANSACTIONS).partitions.len(), 50);
     assert_eq!(config(&mut first.wire(), TRANSACTIONS, "min.insync.replicas"), "2");
 
-    let mut others: Vec<Node> = (2..=3).map(|id| Node::new(&folder, id, "broker", &own)).collect();
+    let mut others: Vec<Node> = (2..=3).map(|id| Node::new(&directory, id, "broker", &overrides)).collect();
     for node in &mut others {
         node.set("controller.quorum.bootstrap.servers", &server);
         node.formatted(&[]);
@@ -138,9 +138,9 @@ fn a_topic_that_was_created_on_one_node_gets_its_replicas_when_others_join() {
 }
 
 #[test]
-fn a_cluster_that_starts_waits_for_its_brokers() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&folder, id, "broker,controller", &[])).collect();
+fn offsets_topic_creation_waits_for_brokers_during_startup() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&directory, id, "broker,controller", &[])).collect();
     let voters: Vec<String> = nodes.iter().map(|node| format!("{}@{}", node.id, node.controller())).collect();
     for node in &mut nodes {
         node.set("controller.quorum.voters", &voters.join(","));

@@ -27,7 +27,7 @@ fn settings(dir: &str) -> BrokerSettings {
 }
 
 /// Starts a broker, creates a topic, writes and reads a record, and stops the broker while a client is still connected.
-fn live_and_end(runtime: &Runtime, settings: BrokerSettings) {
+fn start_use_and_stop(runtime: &Runtime, settings: BrokerSettings) {
     let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();
     let mut wire = Wire::connect(broker.address());
     assert_eq!(wire.create("tide").code(), 0);
@@ -40,7 +40,7 @@ fn live_and_end(runtime: &Runtime, settings: BrokerSettings) {
 }
 
 /// Runs many brokers, and compares the process after the last one with the process after the first ones.
-fn many(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>)) {
+fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>)) {
     let runtime = runtime();
     let mut before = None;
     for count in 0..BROKERS {
@@ -48,7 +48,7 @@ fn many(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>
             before = Some(Held::now());
         }
         let (settings, dir) = settings();
-        live_and_end(&runtime, settings);
+        start_use_and_stop(&runtime, settings);
         drop(dir);
     }
     let (before, after) = (before.unwrap(), Held::now());
@@ -64,7 +64,7 @@ fn many(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>
 #[test]
 fn a_thousand_brokers_on_disk_leave_nothing_behind() {
     alone("leaks::a_thousand_brokers_on_disk_leave_nothing_behind", || {
-        many(|| {
+        assert_no_leaks(|| {
             let dir = tempfile::tempdir().unwrap();
             (settings(dir.path().to_str().unwrap()), Some(dir))
         });
@@ -74,6 +74,6 @@ fn a_thousand_brokers_on_disk_leave_nothing_behind() {
 #[test]
 fn a_thousand_brokers_in_memory_leave_nothing_behind() {
     alone("leaks::a_thousand_brokers_in_memory_leave_nothing_behind", || {
-        many(|| (settings("/data").with_file_system(Arc::new(MemoryFs::new())), None));
+        assert_no_leaks(|| (settings("/data").with_file_system(Arc::new(MemoryFs::new())), None));
     });
 }

@@ -26,7 +26,7 @@ fn start(runtime: &Runtime, configs: &[(&str, &str)]) -> RunningBroker {
     runtime.block_on(RunningBroker::start(settings)).unwrap()
 }
 
-fn ask(wire: &mut Wire) {
+fn round_trip(wire: &mut Wire) {
     wire.call(&ApiVersionsRequest::default(), 0).unwrap();
 }
 
@@ -66,79 +66,79 @@ fn receive(wire: &mut Wire) {
 }
 
 #[test]
-fn a_connection_over_max_connections_waits_until_one_has_ended() {
+fn connection_over_max_connections_waits_for_a_free_slot() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime, &[("max.connections", "2")]);
     let mut first = Wire::connect(broker.address());
     let mut second = Wire::connect(broker.address());
-    ask(&mut first);
-    ask(&mut second);
+    round_trip(&mut first);
+    round_trip(&mut second);
     let mut third = Wire::connect(broker.address());
     send(&mut third);
     assert!(!is_answered(&mut third));
     drop(first);
     receive(&mut third);
-    ask(&mut second);
+    round_trip(&mut second);
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn max_connections_changes_while_the_broker_runs() {
+fn max_connections_can_change_at_runtime() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime, &[("max.connections", "2")]);
     let mut first = Wire::connect(broker.address());
     let mut second = Wire::connect(broker.address());
-    ask(&mut first);
-    ask(&mut second);
+    round_trip(&mut first);
+    round_trip(&mut second);
     let mut third = Wire::connect(broker.address());
     send(&mut third);
     assert!(!is_answered(&mut third));
     set(&mut first, "max.connections", "3");
     receive(&mut third);
-    ask(&mut second);
+    round_trip(&mut second);
     // The limit is lowered again, so the connection that was idle longest is closed: the third one.
     set(&mut first, "max.connections", "2");
     assert!(third.read_to_end().is_empty());
-    ask(&mut first);
-    ask(&mut second);
+    round_trip(&mut first);
+    round_trip(&mut second);
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn a_connection_over_max_connections_per_ip_is_closed_at_once() {
+fn connection_over_the_per_ip_limit_is_closed_immediately() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime, &[("max.connections.per.ip", "2")]);
     let mut first = Wire::connect(broker.address());
     let mut second = Wire::connect(broker.address());
-    ask(&mut first);
-    ask(&mut second);
+    round_trip(&mut first);
+    round_trip(&mut second);
     assert!(Wire::connect(broker.address()).read_to_end().is_empty());
     set(&mut first, "max.connections.per.ip", "3");
     let mut third = Wire::connect(broker.address());
-    ask(&mut third);
+    round_trip(&mut third);
     // A lower limit applies only to new connections.
     set(&mut first, "max.connections.per.ip", "1");
-    ask(&mut third);
+    round_trip(&mut third);
     assert!(Wire::connect(broker.address()).read_to_end().is_empty());
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn sockets_are_not_read_while_requests_hold_all_that_they_may() {
+fn socket_reads_pause_when_request_memory_is_exhausted() {
     const MOST: usize = 1 << 20;
     let runtime = Runtime::new().unwrap();
     let limit = MOST.to_string();
     let broker = start(&runtime, &[("socket.request.max.bytes", &limit), ("queued.max.request.bytes", &limit)]);
     let mut greedy = Wire::connect(broker.address());
     let mut patient = Wire::connect(broker.address());
-    ask(&mut greedy);
-    ask(&mut patient);
+    round_trip(&mut greedy);
+    round_trip(&mut patient);
     // An ApiVersions request with extra bytes that the broker ignores; the last byte is not sent yet.
     let mut frame = encode_request(&ApiVersionsRequest::default(), 0, 7, None).unwrap().into_bytes().to_vec();
     frame.resize(4 + MOST, 0);
     frame[..4].copy_from_slice(&(MOST as i32).to_be_bytes());
-    let (last, most) = frame.split_last().unwrap();
-    greedy.stream.write_all(most).unwrap();
+    let (last, all_but_last) = frame.split_last().unwrap();
+    greedy.stream.write_all(all_but_last).unwrap();
     assert!(!is_answered(&mut greedy));
     send(&mut patient);
     assert!(!is_answered(&mut patient));
@@ -146,34 +146,34 @@ fn sockets_are_not_read_while_requests_hold_all_that_they_may() {
     receive(&mut greedy);
     receive(&mut patient);
     // A connection that closes in the middle of its frame releases the memory of the frame.
-    greedy.stream.write_all(most).unwrap();
+    greedy.stream.write_all(all_but_last).unwrap();
     drop(greedy);
-    ask(&mut patient);
+    round_trip(&mut patient);
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn an_address_can_have_a_limit_of_its_own() {
+fn per_ip_override_takes_precedence_over_the_per_ip_limit() {
     let runtime = Runtime::new().unwrap();
-    let own = [("max.connections.per.ip", "1"), ("max.connections.per.ip.overrides", "192.0.2.1:9, 127.0.0.1:2")];
-    let broker = start(&runtime, &own);
+    let overrides = [("max.connections.per.ip", "1"), ("max.connections.per.ip.overrides", "192.0.2.1:9, 127.0.0.1:2")];
+    let broker = start(&runtime, &overrides);
     let mut first = Wire::connect(broker.address());
     let mut second = Wire::connect(broker.address());
-    ask(&mut first);
-    ask(&mut second);
+    round_trip(&mut first);
+    round_trip(&mut second);
     assert!(Wire::connect(broker.address()).read_to_end().is_empty());
     runtime.block_on(broker.stop()).unwrap();
 }
 
 #[test]
-fn connections_over_the_creation_rate_are_accepted_later() {
+fn connections_over_the_creation_rate_are_delayed() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime, &[("max.connection.creation.rate", "2")]);
     let begun = Instant::now();
     // Twenty may come at once. The broker accepts one more, and then pauses for half a second.
     let open = (0..22).map(|_| {
         let mut wire = Wire::connect(broker.address());
-        ask(&mut wire);
+        round_trip(&mut wire);
         wire
     });
     assert_eq!(open.collect::<Vec<_>>().len(), 22);

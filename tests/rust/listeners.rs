@@ -27,12 +27,12 @@ use crate::wire::{Wire, batch};
 
 /// TCP with some unreachable ports. It records all ports that were reached.
 #[derive(Debug, Default)]
-struct Cut {
+struct BlockingTransport {
     ports: BTreeSet<u16>,
     reached: Mutex<BTreeSet<u16>>,
 }
 
-impl Transport for Cut {
+impl Transport for BlockingTransport {
     fn bind<'a>(&'a self, host: &'a str, port: u16) -> IoFuture<'a, Box<dyn TransportListener>> {
         TcpTransport.bind(host, port)
     }
@@ -63,14 +63,15 @@ impl Ports {
 struct Brokers {
     running: Vec<RunningBroker>,
     ports: Vec<Ports>,
-    transport: Arc<Cut>,
+    transport: Arc<BlockingTransport>,
 }
 
 impl Brokers {
     /// Starts the brokers. Connections between them to the ports that `cut` returns fail.
     async fn start(cut: impl Fn(&Ports) -> u16) -> Brokers {
         let ports = vec![Ports::free(), Ports::free(), Ports::free()];
-        let transport = Arc::new(Cut { ports: ports.iter().map(cut).collect(), ..Cut::default() });
+        let transport =
+            Arc::new(BlockingTransport { ports: ports.iter().map(cut).collect(), ..BlockingTransport::default() });
         let mut bound = Vec::new();
         for (id, Ports { outside, inside }) in (0..).zip(&ports) {
             let mut settings = BrokerSettings::new().without_sync().in_cluster(CLUSTER);
@@ -165,7 +166,7 @@ fn metadata(port: u16, topic: &'static str, version: i16) -> (BTreeSet<u16>, Vec
 }
 
 #[test]
-fn a_refused_login_ends_the_connection() {
+fn failed_login_closes_the_connection() {
     let users = "P required username=\"broker\" password=\"b\" user_broker=\"b\" user_app=\"secret\";";
     let mut settings = BrokerSettings::new().with_file_system(Arc::new(MemoryFs::new()));
     for (key, value) in [
@@ -257,7 +258,7 @@ fn each_client_gets_addresses_of_the_listener_it_used() {
 }
 
 #[test]
-fn without_the_inter_broker_listener_nothing_is_replicated() {
+fn replication_stops_if_inter_broker_listener_is_unreachable() {
     run(async {
         let brokers = Brokers::start(|ports| ports.inside).await;
         brokers.create("tides", &[&[0, 1, 2]]).await;

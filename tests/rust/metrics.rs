@@ -52,13 +52,13 @@ struct Served {
 }
 
 impl Served {
-    fn new(own: &[(&str, &str)]) -> Served {
+    fn new(overrides: &[(&str, &str)]) -> Served {
         let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
         let mut settings = BrokerSettings::new().with_http("127.0.0.1:0");
         settings.set("listeners", "PLAINTEXT://127.0.0.1:0");
         settings.set("log.dirs", dir.path().to_str().unwrap());
         settings.set("offsets.topic.num.partitions", "1");
-        own.iter().for_each(|(key, value)| settings.set(key, value));
+        overrides.iter().for_each(|(key, value)| settings.set(key, value));
         let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();
         Served { runtime, broker, _dir: dir }
     }
@@ -122,7 +122,7 @@ fn push(wire: &mut Wire) {
 }
 
 #[test]
-fn traffic_offsets_and_lag_are_counted() {
+fn metrics_report_traffic_offsets_and_lag() {
     let served = Served::new(&[]);
     let mut wire = Wire::connect(served.broker.address());
     for topic in ["flights", "trains"] {
@@ -167,7 +167,7 @@ fn traffic_offsets_and_lag_are_counted() {
 }
 
 #[test]
-fn a_fetch_that_waits_for_records_counts_as_remote_time() {
+fn fetch_wait_is_reported_as_remote_time() {
     let served = Served::new(&[]);
     let mut wire = Wire::connect(served.broker.address());
     assert_eq!(wire.create("flights"), ErrorCode::NONE);
@@ -210,7 +210,7 @@ fn every_metric_is_reported_and_documented() {
 }
 
 #[test]
-fn prometheus_gets_open_metrics_and_supervisors_get_the_state() {
+fn http_listener_serves_metrics_formats_and_health_checks() {
     let served = Served::new(&[]);
     let (_, head, text) =
         get(served.http(), "/metrics", "Accept: application/openmetrics-text;version=1.0.0,*/*;q=0.1\r\n");
@@ -226,7 +226,7 @@ fn prometheus_gets_open_metrics_and_supervisors_get_the_state() {
 }
 
 #[test]
-fn the_console_is_served_only_if_clients_need_no_login() {
+fn console_is_served_only_without_access_control() {
     let served = Served::new(&[]);
     let page = |path, host: &str| get_as(served.http(), path, host, "");
     assert!(page("/", "localhost").2.contains("<title>"));
@@ -247,7 +247,7 @@ fn the_console_is_served_only_if_clients_need_no_login() {
 }
 
 #[test]
-fn an_address_that_cannot_be_bound_is_named() {
+fn http_bind_error_names_the_address() {
     let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();

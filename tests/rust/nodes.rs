@@ -49,11 +49,11 @@ pub(crate) struct Node {
 
 impl Node {
     /// Creates a node with these roles, and with its own data dir and ports.
-    pub(crate) fn new(folder: &TempDir, id: i32, roles: &str, own: &[(&str, &str)]) -> Node {
+    pub(crate) fn new(directory: &TempDir, id: i32, roles: &str, overrides: &[(&str, &str)]) -> Node {
         let (port, controller_port) = (free_port(), free_port());
         let mut node = Node {
             id,
-            dir: folder.path().join(format!("node-{id}")),
+            dir: directory.path().join(format!("node-{id}")),
             port,
             controller_port,
             options: Vec::new(),
@@ -71,7 +71,7 @@ impl Node {
         node.set("listeners", &listeners.join(","));
         node.set("controller.listener.names", "CONTROLLER");
         node.set("log.dirs", node.dir.to_str().unwrap().to_owned().as_str());
-        own.iter().for_each(|(key, value)| node.set(key, value));
+        overrides.iter().for_each(|(key, value)| node.set(key, value));
         node
     }
 
@@ -176,9 +176,9 @@ impl Drop for Node {
 }
 
 /// Polls a condition until it is true, because another process sends no notification.
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(began.elapsed() < PATIENCE, "it never came about that {what}");
         std::thread::yield_now();
     }
@@ -190,10 +190,10 @@ fn output_of(output: &Output) -> (Option<i32>, String) {
 }
 
 #[test]
-fn format_prints_the_messages_of_kafkas_storage_tool() {
-    let folder = tempfile::tempdir().unwrap();
+fn format_output_matches_the_kafka_storage_tool() {
+    let temp_dir = tempfile::tempdir().unwrap();
     let node =
-        |id, roles: &str| Node::new(&folder, id, roles, &[("controller.quorum.bootstrap.servers", "h:9093,i:9093")]);
+        |id, roles: &str| Node::new(&temp_dir, id, roles, &[("controller.quorum.bootstrap.servers", "h:9093,i:9093")]);
     let format_node = |node: &Node, options: &[&str]| {
         let (code, text) = output_of(&node.format(options));
         (code, text.replace(node.dir.to_str().unwrap(), "DIR"))
@@ -230,15 +230,15 @@ fn format_prints_the_messages_of_kafkas_storage_tool() {
         let (code, text) = format_node(&node(7, "broker,controller"), &["-I", wrong]);
         assert!(code == Some(1) && text.contains(sentence), "{wrong}: {text}");
     }
-    let named = Node::new(&folder, 8, "broker,controller", &[("controller.quorum.voters", "8@h:9093")]);
+    let named = Node::new(&temp_dir, 8, "broker,controller", &[("controller.quorum.voters", "8@h:9093")]);
     assert!(format_node(&named, &["-s"]).1.contains("please remove controller.quorum.voters"));
 }
 
 #[test]
 fn an_unformatted_node_does_not_start_in_a_cluster() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let others = [("controller.quorum.bootstrap.servers", "127.0.0.1:1,127.0.0.1:2")];
-    let mut node = Node::new(&folder, 1, "broker,controller", &others);
+    let mut node = Node::new(&directory, 1, "broker,controller", &others);
     let (code, text) = output_of(&node.command("serve").output().unwrap());
     assert!(code == Some(1) && text.contains("is not formatted, which a multi-node cluster requires"), "{text}");
     // A node whose only bootstrap server is itself has no other nodes, and starts alone.
@@ -252,9 +252,9 @@ fn an_unformatted_node_does_not_start_in_a_cluster() {
 }
 
 #[test]
-fn nodes_that_know_a_bootstrap_server_become_observers() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut first = Node::new(&folder, 1, "broker,controller", &[]);
+fn new_nodes_join_as_observers_through_a_bootstrap_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut first = Node::new(&directory, 1, "broker,controller", &[]);
     let server = first.controller();
     let servers = [("controller.quorum.bootstrap.servers", server.as_str())];
     first.set(servers[0].0, servers[0].1);
@@ -262,8 +262,8 @@ fn nodes_that_know_a_bootstrap_server_become_observers() {
     first.start();
     assert_eq!(first.wire().create("tide"), ErrorCode::NONE);
     // A controller without a vote, and a broker with the properties of Apache Kafka: without a controller listener.
-    let mut second = Node::new(&folder, 2, "broker,controller", &servers);
-    let mut third = Node::new(&folder, 3, "broker", &servers);
+    let mut second = Node::new(&directory, 2, "broker,controller", &servers);
+    let mut third = Node::new(&directory, 3, "broker", &servers);
     second.formatted(&["--no-initial-controllers"]);
     third.formatted(&[]);
     for node in [&mut second, &mut third] {
@@ -281,14 +281,14 @@ fn nodes_that_know_a_bootstrap_server_become_observers() {
 }
 
 /// Three nodes that are only controllers and were formatted together, and the brokers of their cluster.
-struct Apart {
+struct DedicatedControllerCluster {
     controllers: Vec<Node>,
     brokers: Vec<Node>,
     _folder: TempDir,
 }
 
-impl Apart {
-    fn start(brokers: i32) -> Apart {
+impl DedicatedControllerCluster {
+    fn start(brokers: i32) -> DedicatedControllerCluster {
         let folder = tempfile::tempdir().unwrap();
         let mut controllers: Vec<Node> = (101..=103).map(|id| Node::new(&folder, id, "controller", &[])).collect();
         let servers: Vec<String> = controllers.iter().map(Node::controller).collect();
@@ -309,7 +309,7 @@ impl Apart {
             node.spawn();
         }
         brokers.iter_mut().for_each(Node::until_ready);
-        Apart { controllers, brokers, _folder: folder }
+        DedicatedControllerCluster { controllers, brokers, _folder: folder }
     }
 
     /// Returns the index of the active controller.
@@ -335,8 +335,8 @@ impl Apart {
 }
 
 #[test]
-fn a_dedicated_controller_is_replaced_at_once() {
-    let mut cluster = Apart::start(2);
+fn dedicated_controller_fails_over_quickly() {
+    let mut cluster = DedicatedControllerCluster::start(2);
     assert_eq!(cluster.brokers[1].wire().create("before"), ErrorCode::NONE);
     cluster.brokers[0].until_quorum(&[101, 102, 103], &[1, 2]);
     assert_eq!(cluster.live(), [1, 2]);
@@ -373,8 +373,8 @@ fn a_dedicated_controller_is_replaced_at_once() {
 }
 
 #[test]
-fn a_voter_with_a_lost_data_dir_returns_and_gets_its_vote() {
-    let mut cluster = Apart::start(1);
+fn voter_that_lost_its_data_can_be_removed_and_added_again() {
+    let mut cluster = DedicatedControllerCluster::start(1);
     assert_eq!(cluster.brokers[0].wire().create("tide"), ErrorCode::NONE);
     let lost = (cluster.active() + 1) % 3;
     let old = cluster.controllers[lost].directory_id();
@@ -416,9 +416,9 @@ fn a_voter_with_a_lost_data_dir_returns_and_gets_its_vote() {
 }
 
 #[test]
-fn a_node_that_waits_for_the_others_can_be_stopped() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut node = Node::new(&folder, 1, "broker,controller", &[]);
+fn node_waiting_for_a_quorum_stops_on_sigterm() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = Node::new(&directory, 1, "broker,controller", &[]);
     let voters = format!("1@{},2@127.0.0.1:1,3@127.0.0.1:2", node.controller());
     node.set("controller.quorum.voters", &voters);
     node.formatted(&[]);
@@ -433,9 +433,9 @@ fn a_node_that_waits_for_the_others_can_be_stopped() {
 
 /// The last node of a cluster has no controller that could confirm its shutdown.
 #[test]
-fn a_cluster_that_is_stopped_at_once_ends_soon() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&folder, id, "broker,controller", &[])).collect();
+fn stopping_all_nodes_concurrently_finishes_quickly() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Node> = (1..=3).map(|id| Node::new(&directory, id, "broker,controller", &[])).collect();
     let voters: Vec<String> = nodes.iter().map(|node| format!("{}@{}", node.id, node.controller())).collect();
     let voters = voters.join(",");
     for node in &mut nodes {

@@ -122,13 +122,13 @@ fn assignment(replicas: &[i32], leader: i32) -> Vec<MetadataRecord> {
     vec![MetadataRecord::PartitionChange(change)]
 }
 
-fn config(kind: ResourceType, of: &str, name: &str, value: &str) -> Vec<MetadataRecord> {
-    let (resource_name, name, value) = (of.into(), name.into(), Some(value.into()));
+fn config(kind: ResourceType, resource: &str, name: &str, value: &str) -> Vec<MetadataRecord> {
+    let (resource_name, name, value) = (resource.into(), name.into(), Some(value.into()));
     vec![MetadataRecord::Config(ConfigRecord { resource_type: kind as i8, resource_name, name, value })]
 }
 
 #[tokio::test]
-async fn a_leader_does_not_wait_for_a_follower_that_has_left() {
+async fn isr_shrink_while_the_log_opens_is_applied() {
     let opening = Opening::begin().await;
     opening.change(assignment(&[1, 2], 1)).await;
     opening.release.send(()).unwrap();
@@ -141,12 +141,12 @@ async fn a_leader_does_not_wait_for_a_follower_that_has_left() {
 }
 
 #[tokio::test]
-async fn a_log_gets_a_longer_retention() {
-    for (kind, of, key) in
+async fn retention_change_while_the_log_opens_is_applied() {
+    for (kind, resource, key) in
         [(ResourceType::Topic, "tide", "retention.ms"), (ResourceType::Broker, "", "log.retention.ms")]
     {
         let opening = Opening::begin().await;
-        opening.change(config(kind, of, key, "9000000000")).await;
+        opening.change(config(kind, resource, key, "9000000000")).await;
         opening.release().await;
         let partition = opening.running.broker().open_partition("tide", 0).await.unwrap();
         assert_eq!(partition.with_log(|log| log.config().retention_ms), Some(9_000_000_000), "{key}");
@@ -155,7 +155,7 @@ async fn a_log_gets_a_longer_retention() {
 }
 
 #[tokio::test]
-async fn a_log_that_is_deleted_or_moved_away_leaves_no_folder() {
+async fn log_deleted_or_reassigned_while_opening_leaves_no_directory() {
     for change in [deletion(OLD), assignment(&[2], 2)] {
         let opening = Opening::begin().await;
         opening.change(change.clone()).await;
@@ -166,7 +166,7 @@ async fn a_log_that_is_deleted_or_moved_away_leaves_no_folder() {
 }
 
 #[tokio::test]
-async fn a_topic_that_is_created_again_does_not_get_the_deleted_log() {
+async fn topic_recreated_while_opening_does_not_reuse_the_old_log() {
     let opening = Opening::begin().await;
     opening.change(deletion(OLD)).await;
     opening.change(creation("tide", NEW)).await;
@@ -176,7 +176,7 @@ async fn a_topic_that_is_created_again_does_not_get_the_deleted_log() {
 }
 
 #[tokio::test]
-async fn a_topic_that_comes_and_goes_while_changes_wait_leaves_no_log() {
+async fn topic_created_and_deleted_while_changes_are_queued_leaves_no_log() {
     const BRIEF: Uuid = Uuid([9; 16]);
     let opening = Opening::begin().await;
     opening.change(assignment(&[1, 2], 2)).await;

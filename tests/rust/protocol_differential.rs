@@ -10,16 +10,16 @@ use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{ApiKey, Message, Request};
 
 /// Reads bytes and writes them again with the other codec. The error says if it does not know the version.
-type Again = fn(theirs::ApiKey, &mut Bytes, i16) -> Result<BytesMut, String>;
+type RoundTrip = fn(theirs::ApiKey, &mut Bytes, i16) -> Result<BytesMut, String>;
 
-fn request_again(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Result<BytesMut, String> {
+fn round_trip_request(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Result<BytesMut, String> {
     let mut again = BytesMut::new();
     let message = theirs::RequestKind::decode(key, bytes, version).map_err(|error| format!("{error:#}"))?;
     message.encode(&mut again, version).map_err(|error| format!("{error:#}"))?;
     Ok(again)
 }
 
-fn response_again(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Result<BytesMut, String> {
+fn round_trip_response(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Result<BytesMut, String> {
     let mut again = BytesMut::new();
     let message = theirs::ResponseKind::decode(key, bytes, version).map_err(|error| format!("{error:#}"))?;
     message.encode(&mut again, version).map_err(|error| format!("{error:#}"))?;
@@ -27,7 +27,7 @@ fn response_again(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Resul
 }
 
 /// Compares samples of a version. Returns whether the other codec knows the version.
-fn compare<T: Message>(key: theirs::ApiKey, version: i16, read_again: Again) -> bool {
+fn compare<T: Message>(key: theirs::ApiKey, version: i16, read_again: RoundTrip) -> bool {
     let mut seed = SeededRng(1000 + version as u64);
     for _ in 0..40 {
         let message = T::sample(&mut seed, T::version(version));
@@ -53,14 +53,17 @@ impl ForRequest for Compare {
     fn run<R: Request>(self) -> Vec<bool> {
         let versions = R::VERSIONS.iter();
         let known = versions.flat_map(|version| {
-            [compare::<R>(self.0, version, request_again), compare::<R::Response>(self.0, version, response_again)]
+            [
+                compare::<R>(self.0, version, round_trip_request),
+                compare::<R::Response>(self.0, version, round_trip_response),
+            ]
         });
         known.collect()
     }
 }
 
 #[test]
-fn what_we_write_they_read_and_write_the_same() {
+fn messages_round_trip_through_the_kafka_protocol_crate() {
     let apis = ApiKey::ALL.iter().filter_map(|api| Some((*api, theirs::ApiKey::try_from(*api as i16).ok()?)));
     let known: Vec<bool> = apis.flat_map(|(api, key)| for_api(api, Compare(key))).collect();
     let unknown = known.iter().filter(|is_known| !**is_known).count();
@@ -68,7 +71,7 @@ fn what_we_write_they_read_and_write_the_same() {
 }
 
 #[test]
-fn headers_have_the_versions_that_they_say() {
+fn header_versions_match_the_kafka_protocol_crate() {
     for api in ApiKey::ALL.iter().filter(|api| theirs::ApiKey::try_from(**api as i16).is_ok()) {
         let key = theirs::ApiKey::try_from(*api as i16).unwrap();
         for version in api.spec().served.iter() {
@@ -80,7 +83,7 @@ fn headers_have_the_versions_that_they_say() {
 
 /// Names only: whether to try again follows Kafka 4.3.1, which the crate does not everywhere (CONCURRENT_TRANSACTIONS).
 #[test]
-fn error_codes_have_the_names_that_they_say() {
+fn error_code_names_match_the_kafka_protocol_crate() {
     for code in -1..=200 {
         let Some(theirs) = kafka_protocol::error::ResponseError::try_from_code(code) else { continue };
         let ours = strandline_protocol::ErrorCode::from_code(code);
@@ -93,7 +96,7 @@ fn error_codes_have_the_names_that_they_say() {
 }
 
 #[test]
-fn a_request_header_is_read_as_they_write_it() {
+fn request_header_from_the_kafka_protocol_crate_decodes() {
     for (key, version) in [(ApiKey::Fetch, 11), (ApiKey::Fetch, 12)] {
         let header = theirs::RequestHeader::default()
             .with_request_api_key(key as i16)

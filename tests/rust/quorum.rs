@@ -63,7 +63,7 @@ fn a_single_broker_describes_its_quorum() {
 }
 
 #[test]
-fn invalid_voter_changes_are_refused() {
+fn invalid_voter_changes_are_rejected() {
     let (runtime, broker, _, _dir) = start();
     let mut wire = Wire::connect(broker.address());
     let listener = Listener { name: "CONTROLLER".into(), host: "127.0.0.1".into(), port: 9 };
@@ -85,7 +85,7 @@ fn invalid_voter_changes_are_refused() {
 }
 
 #[test]
-fn internal_apis_are_not_advertised_and_are_checked() {
+fn internal_quorum_apis_are_hidden_and_validate_their_sender() {
     let (runtime, broker, controller, _dir) = start();
     let mut wire = Wire::connect(broker.address());
     let versions = wire.call(&ApiVersionsRequest::default(), 3).unwrap();

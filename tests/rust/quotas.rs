@@ -19,10 +19,10 @@ use crate::wire::{Wire, batch};
 
 /// Sets a quota for the user ANONYMOUS.
 fn alter(wire: &mut Wire, key: &str, value: f64) -> ErrorCode {
-    alter_of(wire, ("user", "ANONYMOUS"), key, value)
+    alter_for_entity(wire, ("user", "ANONYMOUS"), key, value)
 }
 
-fn alter_of(wire: &mut Wire, (kind, name): (&str, &str), key: &str, value: f64) -> ErrorCode {
+fn alter_for_entity(wire: &mut Wire, (kind, name): (&str, &str), key: &str, value: f64) -> ErrorCode {
     let entity = vec![EntityData { entity_type: kind.into(), entity_name: Some(name.into()) }];
     let ops = vec![OpData { key: key.into(), value, remove: false }];
     let request = AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false };
@@ -30,7 +30,7 @@ fn alter_of(wire: &mut Wire, (kind, name): (&str, &str), key: &str, value: f64) 
 }
 
 #[test]
-fn a_producer_over_its_quota_is_answered_and_then_muted() {
+fn producer_over_quota_gets_a_response_and_is_then_muted() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         assert_eq!(alter(wire, "producer_byte_rate", 50_000.0), ErrorCode::NONE);
@@ -51,7 +51,7 @@ fn a_producer_over_its_quota_is_answered_and_then_muted() {
 }
 
 #[test]
-fn quotas_are_listed_by_their_entity() {
+fn describe_client_quotas_filters_by_entity() {
     on_one_broker(|wire| {
         assert_eq!(alter(wire, "consumer_byte_rate", 1e9), ErrorCode::NONE);
         assert_eq!(alter(wire, "consumer_byte_rate", -1.0), ErrorCode::INVALID_REQUEST);
@@ -76,7 +76,7 @@ fn create(wire: &mut Wire, topic: &str, num_partitions: i32, version: i16) -> Cr
 }
 
 #[test]
-fn topics_are_refused_while_too_many_partitions_were_created() {
+fn create_topics_is_throttled_by_the_controller_mutation_quota() {
     on_one_broker(|wire| {
         assert_eq!(alter(wire, "controller_mutation_rate", 5.0), ErrorCode::NONE);
         // The burst is 55 partitions.
@@ -97,7 +97,7 @@ fn topics_are_refused_while_too_many_partitions_were_created() {
 }
 
 #[test]
-fn a_broker_mutes_a_client_that_is_over_its_quota_at_the_controller() {
+fn forwarding_broker_mutes_a_client_throttled_by_the_controller() {
     run(async {
         let shore = Shore::new().await;
         let controller = shore.controller();
@@ -118,7 +118,7 @@ fn a_broker_mutes_a_client_that_is_over_its_quota_at_the_controller() {
 }
 
 #[test]
-fn an_admin_client_waits_until_its_quota_allows_a_topic() {
+fn admin_client_retries_throttled_topic_creation() {
     run(async {
         let shore = Shore::new().await;
         let address = shore.cluster.bootstrap_servers().split(',').next().unwrap().parse().unwrap();
@@ -133,9 +133,9 @@ fn an_admin_client_waits_until_its_quota_allows_a_topic() {
 }
 
 #[test]
-fn connections_of_an_address_that_opens_too_many_are_closed() {
+fn connections_over_the_per_ip_creation_rate_are_closed() {
     on_one_broker(|wire| {
-        assert_eq!(alter_of(wire, ("ip", "127.0.0.1"), "connection_creation_rate", 1.0), ErrorCode::NONE);
+        assert_eq!(alter_for_entity(wire, ("ip", "127.0.0.1"), "connection_creation_rate", 1.0), ErrorCode::NONE);
         let address = wire.stream.peer_addr().unwrap();
         let is_refused = |_| Wire::connect(address).call(&ApiVersionsRequest::default(), 0).is_err();
         let served = (0..100).position(is_refused).unwrap();
@@ -144,7 +144,7 @@ fn connections_of_an_address_that_opens_too_many_are_closed() {
 }
 
 #[test]
-fn a_client_that_keeps_threads_too_busy_must_pause() {
+fn client_over_its_request_percentage_quota_is_throttled() {
     on_one_broker(|wire| {
         // Ten millionths of a second are more than this allows.
         assert_eq!(alter(wire, "request_percentage", 1e-6), ErrorCode::NONE);
@@ -162,7 +162,7 @@ fn fetch(wire: &mut Wire, (session_id, session_epoch): (i32, i32)) -> FetchRespo
 }
 
 #[test]
-fn a_consumer_over_its_quota_gets_its_records_after_a_pause() {
+fn consumer_over_quota_gets_its_records_after_the_throttle_time() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         // Ten seconds' worth is enough to read the record once.

@@ -14,8 +14,8 @@ use crate::cluster::{PATIENCE, Shore, numbers, run};
 
 impl Shore {
     /// Starts three brokers with partition 0 of topic "t" on some of them.
-    async fn placed(replicas: &[NodeId], own: &[(&str, &str)]) -> Shore {
-        let shore = Shore::with(own).await;
+    async fn placed(replicas: &[NodeId], overrides: &[(&str, &str)]) -> Shore {
+        let shore = Shore::with(overrides).await;
         let assignments = [(0, replicas.to_vec())].into();
         shore.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
         shore
@@ -38,11 +38,11 @@ impl Shore {
     }
 
     /// Waits until a broker's metadata of the partition meets a condition.
-    async fn until(&self, is_so: impl Fn(&PartitionImage) -> bool) {
+    async fn until(&self, condition: impl Fn(&PartitionImage) -> bool) {
         let broker = self.cluster.running().remove(0);
         let mut news = broker.controller().subscribe();
         let waiting = async {
-            while !broker.controller().read(|image| is_so(image.partition("t", 0).unwrap())) {
+            while !broker.controller().read(|image| condition(image.partition("t", 0).unwrap())) {
                 news.recv().await.unwrap();
             }
         };
@@ -72,7 +72,7 @@ impl Shore {
 }
 
 #[test]
-fn a_partition_moves_while_it_is_written() {
+fn reassignment_during_writes_loses_no_records() {
     run(async {
         let shore = Shore::placed(&[0, 1], &[]).await;
         let producer = shore.producer();
@@ -92,7 +92,7 @@ fn a_partition_moves_while_it_is_written() {
 }
 
 #[test]
-fn the_replication_factor_grows_and_shrinks() {
+fn reassignment_can_raise_and_lower_the_replication_factor() {
     run(async {
         let shore = Shore::placed(&[0], &[]).await;
         let producer = shore.producer();
@@ -116,7 +116,7 @@ fn the_replication_factor_grows_and_shrinks() {
 }
 
 #[test]
-fn a_move_to_a_stopped_broker_waits_and_can_be_cancelled() {
+fn reassignment_to_a_stopped_broker_waits_and_can_be_cancelled() {
     run(async {
         let shore = Shore::placed(&[0, 1], &[]).await;
         shore.cluster.kill_broker(2).await.unwrap();
@@ -132,7 +132,7 @@ fn a_move_to_a_stopped_broker_waits_and_can_be_cancelled() {
 }
 
 #[test]
-fn a_replica_moved_away_during_a_stop_is_deleted_at_the_next_start() {
+fn replica_reassigned_while_broker_is_down_is_deleted_on_restart() {
     run(async {
         let shore = Shore::placed(&[0, 1], &[]).await;
         let producer = shore.producer();
@@ -149,7 +149,7 @@ fn a_replica_moved_away_during_a_stop_is_deleted_at_the_next_start() {
 }
 
 #[test]
-fn a_new_replica_survives_a_restart_with_older_metadata() {
+fn reassigned_replica_survives_metadata_replay_on_restart() {
     run(async {
         let shore = Shore::placed(&[0], &[]).await;
         let producer = shore.producer();
@@ -168,7 +168,7 @@ fn a_new_replica_survives_a_restart_with_older_metadata() {
 }
 
 #[test]
-fn a_restarted_preferred_leader_leads_again() {
+fn preferred_leader_regains_leadership_after_a_restart() {
     run(async {
         let shore = Shore::placed(&[0, 1, 2], &[("leader.imbalance.check.interval.seconds", "1")]).await;
         shore.cluster.kill_broker(0).await.unwrap();

@@ -64,7 +64,7 @@ fn set(wire: &mut Wire, resource_type: i8, name: &str, (key, value): (&str, &str
 }
 
 #[test]
-fn a_client_that_reached_another_broker_than_it_means_learns_of_it() {
+fn api_versions_requires_rebootstrap_for_wrong_node_or_cluster() {
     with_broker(|wire, _| {
         let cluster_id = wire.call(&DescribeClusterRequest::default(), 0).unwrap().cluster_id;
         for (cluster_id, node_id, expected) in [
@@ -83,7 +83,7 @@ fn a_client_that_reached_another_broker_than_it_means_learns_of_it() {
 }
 
 #[test]
-fn impossible_topics_are_refused_with_kafkas_codes() {
+fn invalid_topic_requests_return_the_same_codes_as_kafka() {
     with_broker(|wire, _| {
         assert_eq!(wire.create("__cluster_metadata"), ErrorCode::INVALID_REQUEST);
         assert_eq!(describe(wire, TOPIC, "a b").error_code, ErrorCode::INVALID_TOPIC_EXCEPTION);
@@ -137,7 +137,7 @@ fn without_an_authorizer_every_operation_is_authorized() {
 }
 
 #[test]
-fn records_can_be_deleted_unless_the_topic_is_only_compacted() {
+fn delete_records_is_rejected_only_for_compact_only_topics() {
     with_broker(|wire, _| {
         let partition = DeleteRecordsPartition { partition_index: 0, offset: 1 };
         let delete = |topic: &str| DeleteRecordsRequest {
@@ -160,7 +160,7 @@ fn records_can_be_deleted_unless_the_topic_is_only_compacted() {
 }
 
 #[test]
-fn each_record_that_is_refused_is_named() {
+fn produce_response_lists_the_index_of_each_invalid_record() {
     with_broker(|wire, _| {
         assert_eq!(wire.create_with("compacted", &[("cleanup.policy", "compact")]), ErrorCode::NONE);
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -175,7 +175,7 @@ fn each_record_that_is_refused_is_named() {
 }
 
 #[test]
-fn a_brokers_foreign_keys_are_kept_and_never_shown() {
+fn third_party_broker_configs_are_stored_as_sensitive() {
     with_broker(|wire, _| {
         assert_eq!(set(wire, BROKER, "1", ("com.example.plugin.token", "hush")), ErrorCode::NONE);
         assert_eq!(set(wire, BROKER, "1", ("log.retention.mss", "5")), ErrorCode::INVALID_CONFIG);
@@ -202,7 +202,7 @@ fn moving_a_replica_to_its_own_log_dir_succeeds() {
 
 /// A backlog is read at full speed whatever `fetch.min.bytes` is: a response that cannot become larger does not wait.
 #[test]
-fn a_fetch_that_is_cut_by_its_limit_does_not_wait() {
+fn fetch_that_reaches_max_bytes_does_not_wait_for_min_bytes() {
     with_broker(|wire, _| {
         assert_eq!(wire.create("backlog"), ErrorCode::NONE);
         let value = "x".repeat(400_000);

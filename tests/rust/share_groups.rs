@@ -110,7 +110,7 @@ impl Member {
     }
 
     fn join_on(mut wire: Wire, id: &'static str, topic: &str) -> Member {
-        let response = beat(&mut wire, id, 0, Some(topic));
+        let response = send_heartbeat(&mut wire, id, 0, Some(topic));
         assert_eq!(response.error_code, ErrorCode::NONE, "{response:?}");
         let assignment = response.assignment.unwrap().topic_partitions.remove(0);
         Member { wire, id, topic: assignment.topic_id, partitions: assignment.partitions, epoch: 0 }
@@ -165,11 +165,11 @@ impl Member {
     }
 
     fn leave(&mut self) {
-        assert_eq!(beat(&mut self.wire, self.id, -1, None).member_epoch, -1);
+        assert_eq!(send_heartbeat(&mut self.wire, self.id, -1, None).member_epoch, -1);
     }
 }
 
-fn beat(wire: &mut Wire, id: &str, epoch: i32, topic: Option<&str>) -> ShareGroupHeartbeatResponse {
+fn send_heartbeat(wire: &mut Wire, id: &str, epoch: i32, topic: Option<&str>) -> ShareGroupHeartbeatResponse {
     let request = ShareGroupHeartbeatRequest {
         group_id: GROUP.into(),
         member_id: id.into(),
@@ -254,7 +254,7 @@ fn each_record_goes_to_one_member_until_it_is_accepted() {
 }
 
 #[test]
-fn admin_clients_move_and_delete_a_group_without_members() {
+fn admin_can_alter_and_delete_a_share_group_only_when_empty() {
     let server = Server::new();
     let mut wire = server.wire();
     wire.create("emails");
@@ -291,7 +291,7 @@ fn admin_clients_move_and_delete_a_group_without_members() {
 }
 
 #[test]
-fn records_that_nobody_can_process_get_to_the_dead_letter_topic() {
+fn rejected_records_go_to_the_dead_letter_topic() {
     let server = Server::new();
     let mut wire = server.wire();
     wire.create("emails");
@@ -310,7 +310,7 @@ fn records_that_nobody_can_process_get_to_the_dead_letter_topic() {
 }
 
 #[test]
-fn a_fetch_without_records_responds_as_kafkas_does() {
+fn empty_share_fetch_responses_match_kafka() {
     let server = Server::new();
     server.wire().create("emails");
     let mut member = Member::join(&server, "a", "emails");

@@ -32,7 +32,7 @@ fn frame<R: Request>(request: &R, version: i16) -> Vec<u8> {
 }
 
 /// Requests all configs of the broker with their descriptions: a large response to a small request.
-fn greedy() -> Vec<u8> {
+fn large_response_request() -> Vec<u8> {
     let resource = DescribeConfigsResource { resource_type: 4, resource_name: "1".into(), configuration_keys: None };
     let request =
         DescribeConfigsRequest { resources: vec![resource], include_synonyms: true, include_documentation: true };
@@ -74,7 +74,7 @@ fn unread_responses_cost_little_memory() {
                 if n % 2 == 0 {
                     wire.stream.write_all(&waiting("tide")).unwrap();
                 }
-                flood(&mut wire, &greedy());
+                flood(&mut wire, &large_response_request());
                 wire
             })
             .collect();
@@ -101,23 +101,23 @@ async fn while_time_passes<T>(clock: &ManualClock, stop: impl Future<Output = T>
 }
 
 #[test]
-fn a_client_that_does_not_read_does_not_delay_the_shutdown() {
+fn client_that_never_reads_does_not_block_shutdown() {
     let runtime = Runtime::new().unwrap();
     let clock = ManualClock::new(1_700_000_000_000);
     let broker = start(&runtime, Some(clock.clone()));
     let mut silent = Wire::connect(broker.address());
-    flood(&mut silent, &greedy());
+    flood(&mut silent, &large_response_request());
     runtime.block_on(while_time_passes(&clock, broker.stop())).unwrap();
     drop(silent);
 }
 
 #[test]
-fn a_client_that_never_reads_is_closed_after_the_idle_time() {
+fn client_that_never_reads_is_closed_after_the_idle_timeout() {
     let runtime = Runtime::new().unwrap();
     let clock = ManualClock::new(1_700_000_000_000);
     let broker = start(&runtime, Some(clock.clone()));
     let mut silent = Wire::connect(broker.address());
-    flood(&mut silent, &greedy());
+    flood(&mut silent, &large_response_request());
     // The broker does not read from this connection, so it notices the closed socket only when it writes. It may also
     // still be filling the socket's buffer.
     let ended = loop {

@@ -69,7 +69,7 @@ fn paths(tokens: &[Token], in_tests: bool) -> Vec<UsedPath> {
             word if is_word(word) => {
                 let in_tests = in_tests || modules.iter().any(|(name, _)| is_test_module(name));
                 let mut trees = Vec::new();
-                at = unfold(tokens, at, &[], &mut trees);
+                at = expand_path(tokens, at, &[], &mut trees);
                 for (parts, line) in trees {
                     found.push(UsedPath { parts, line, in_tests });
                 }
@@ -81,7 +81,7 @@ fn paths(tokens: &[Token], in_tests: bool) -> Vec<UsedPath> {
 }
 
 /// Expands the path or `use` tree that starts at `at` into `found`, and returns its end.
-fn unfold(tokens: &[Token], mut at: usize, before: &[String], found: &mut Vec<(Vec<String>, usize)>) -> usize {
+fn expand_path(tokens: &[Token], mut at: usize, before: &[String], found: &mut Vec<(Vec<String>, usize)>) -> usize {
     let text = |at: usize| tokens.get(at).map_or("", |token| token.text.as_str());
     let mut parts = before.to_vec();
     let line = tokens[at].line;
@@ -90,15 +90,19 @@ fn unfold(tokens: &[Token], mut at: usize, before: &[String], found: &mut Vec<(V
             "{" => {
                 at += 1;
                 while at < tokens.len() && text(at) != "}" {
-                    at = if is_word(text(at)) || text(at) == "*" { unfold(tokens, at, &parts, found) } else { at + 1 };
+                    at = if is_word(text(at)) || text(at) == "*" {
+                        expand_path(tokens, at, &parts, found)
+                    } else {
+                        at + 1
+                    };
                 }
                 return at + 1;
             }
             word => parts.push(word.to_owned()),
         }
         at += 1;
-        let goes_on = text(at) == "::" && (is_word(text(at + 1)) || text(at + 1) == "*" || text(at + 1) == "{");
-        if !goes_on {
+        let continues = text(at) == "::" && (is_word(text(at + 1)) || text(at + 1) == "*" || text(at + 1) == "{");
+        if !continues {
             found.push((parts, line));
             return at;
         }

@@ -133,39 +133,40 @@ fn needs(name: &str) -> BTreeSet<String> {
     dependencies(name).iter().flat_map(|other| needs(other)).chain([name.to_owned()]).collect()
 }
 
-fn check_rules(source: &Source, wrong: &mut Vec<String>) {
+fn check_rules(source: &Source, violations: &mut Vec<String>) {
     let file = &source.file;
     if source.lines > MAX_LINES {
-        wrong.push(format!(
+        violations.push(format!(
             "{file}:{MAX_LINES}: {} lines, at most {MAX_LINES}: give an idea its own file",
             source.lines
         ));
     }
     if !source.text.trim_start().starts_with("//!") {
-        wrong.push(format!("{file}:1: does not open with `//!`: say what the file is for"));
+        violations.push(format!("{file}:1: does not open with `//!`: say what the file is for"));
     }
     for rule in RESTRICTIONS {
-        if rule.files.iter().any(|open| file.starts_with(open)) {
+        if rule.files.iter().any(|prefix| file.starts_with(prefix)) {
             continue;
         }
         for path in source.paths.iter().filter(|path| !(rule.open_to_tests && path.in_tests)) {
             if rule.uses.iter().any(|used| path.parts.windows(used.len()).any(|part| part == *used)) {
                 let (line, shown) = (path.line, path.parts.join("::"));
-                wrong.push(format!("{file}:{line}: `{shown}` is not allowed here: {}", rule.instead));
+                violations.push(format!("{file}:{line}: `{shown}` is not allowed here: {}", rule.instead));
             }
         }
     }
     for line in &source.unsafes {
-        if !UNSAFE.iter().any(|open| file.starts_with(open)) {
-            wrong.push(format!("{file}:{line}: `unsafe` outside the files that tests/rust/source_rules.rs allows it"));
+        if !UNSAFE.iter().any(|prefix| file.starts_with(prefix)) {
+            violations
+                .push(format!("{file}:{line}: `unsafe` outside the files that tests/rust/source_rules.rs allows it"));
         } else if !source.text.lines().take(*line).skip(line.saturating_sub(6)).any(|text| text.contains("SAFETY")) {
-            wrong.push(format!("{file}:{line}: `unsafe` without a SAFETY line above it"));
+            violations.push(format!("{file}:{line}: `unsafe` without a SAFETY line above it"));
         }
     }
 }
 
-fn rust_files(folder: &Path, files: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn rust_files(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && !path.ends_with("fuzz/target") {
             rust_files(&path, files);
@@ -175,10 +176,10 @@ fn rust_files(folder: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-fn read(folder: &str) -> Vec<Source> {
+fn read(directory: &str) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    rust_files(&root.join(folder), &mut files);
+    rust_files(&root.join(directory), &mut files);
     files.sort();
     let shown = |path: &Path| path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
     files.iter().map(|path| Source::read(&shown(path), &fs::read_to_string(path).unwrap())).collect()
@@ -188,12 +189,12 @@ fn lib() -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/lib.rs")).unwrap()
 }
 
-fn none(wrong: Vec<String>) {
-    assert!(wrong.is_empty(), "{} breaches of the rules:\n{}", wrong.len(), wrong.join("\n"));
+fn assert_no_violations(violations: Vec<String>) {
+    assert!(violations.is_empty(), "{} breaches of the rules:\n{}", violations.len(), violations.join("\n"));
 }
 
 #[test]
-fn the_map_lists_every_crate_in_its_group() {
+fn crate_table_lists_every_crate_in_its_group() {
     let (lib, crates) = (lib(), crates());
     let (mut group, mut listed) = (None, BTreeMap::new());
     for row in lib.lines().filter_map(|line| line.strip_prefix("//! |")) {
@@ -209,19 +210,19 @@ fn the_map_lists_every_crate_in_its_group() {
 #[test]
 fn no_crate_depends_on_a_later_group() {
     let crates = crates();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for (name, group) in &crates {
         // `test-features` has no code.
         let later = dependencies(name).into_iter().filter(|other| crates[other] > *group && other != "test-features");
-        wrong.extend(
+        violations.extend(
             later.map(|other| format!("src/{}/{name}/Cargo.toml: {other} is in a later group", GROUPS[*group])),
         );
     }
-    none(wrong);
+    assert_no_violations(violations);
 }
 
 #[test]
-fn the_broker_and_the_client_build_without_each_other() {
+fn broker_and_client_crates_do_not_depend_on_each_other() {
     for (name, others) in [("broker", ["client", "scan", "iceberg"]), ("client", ["log", "broker", "scan"])] {
         let needed = needs(name);
         assert!(needed.contains("protocol"), "{name}: {needed:?}");
@@ -250,7 +251,7 @@ fn test_features_lists_the_dependencies_of_the_other_crates() {
 }
 
 #[test]
-fn every_part_that_logs_has_a_logger() {
+fn logger_list_matches_the_modules_that_log() {
     let is_subscriber = |source: &Source| source.file == "src/bindings/python-runtime/log.rs";
     let logs = |source: &Source| {
         !is_subscriber(source) && source.paths.iter().any(|path| !path.in_tests && path.parts[0] == "tracing")
@@ -262,27 +263,27 @@ fn every_part_that_logs_has_a_logger() {
 }
 
 #[test]
-fn every_source_keeps_the_rules() {
-    let mut wrong = Vec::new();
+fn every_source_file_follows_the_rules() {
+    let mut violations = Vec::new();
     for source in read("src") {
-        check_rules(&source, &mut wrong);
+        check_rules(&source, &mut violations);
     }
     for source in read("tests").iter().filter(|source| source.lines > MAX_LINES || !source.text.starts_with("//!")) {
-        wrong.push(format!("{}:1: over {MAX_LINES} lines, or does not open with `//!`", source.file));
+        violations.push(format!("{}:1: over {MAX_LINES} lines, or does not open with `//!`", source.file));
     }
-    none(wrong);
+    assert_no_violations(violations);
 }
 
 /// What the rules say of a file of the given name and text.
-fn judge(file: &str, text: &str) -> String {
+fn violations_in(file: &str, text: &str) -> String {
     let source = Source::read(file, &format!("//! For a test.\n{text}\n"));
-    let mut wrong = Vec::new();
-    check_rules(&source, &mut wrong);
-    wrong.join("\n")
+    let mut violations = Vec::new();
+    check_rules(&source, &mut violations);
+    violations.join("\n")
 }
 
 #[test]
-fn a_breach_is_reported_with_its_line_and_rule() {
+fn violation_is_reported_with_its_line_and_rule() {
     for (file, text, expected) in [
         ("src/broker/log/a.rs", "use std::{fs, io};", "`std::fs` is not allowed here: use the log's FileSystem"),
         ("src/broker/log/a.rs", "fn f() { let t = std::time::Instant::now(); }", "not allowed here: take `now`"),
@@ -292,16 +293,16 @@ fn a_breach_is_reported_with_its_line_and_rule() {
         ("src/broker/log/fs.rs", "fn f() { unsafe { g() } }", "without a SAFETY line"),
         ("src/broker/log/a.rs", &"\n".repeat(800), "lines, at most 700"),
     ] {
-        let found = judge(file, text);
+        let found = violations_in(file, text);
         assert!(found.contains(expected), "{file}: {text:.60}\n  found: {found:?}\n  not:  {expected:?}");
     }
-    let mut wrong = Vec::new();
-    check_rules(&Source::read("src/broker/log/a.rs", "use std::io;\n"), &mut wrong);
-    assert!(wrong[0].contains("does not open with"), "{wrong:?}");
+    let mut violations = Vec::new();
+    check_rules(&Source::read("src/broker/log/a.rs", "use std::io;\n"), &mut violations);
+    assert!(violations[0].contains("does not open with"), "{violations:?}");
 }
 
 #[test]
-fn a_source_that_keeps_the_rules_passes() {
+fn compliant_source_has_no_violations() {
     for (file, text) in [
         ("src/wire/record/a.rs", "use super::b::C; // std::fs"),
         ("src/wire/record/a.rs", "/* std::fs /* nested */ */ const S: &str = r#\"std::fs \"quoted\"\"#;"),
@@ -311,6 +312,6 @@ fn a_source_that_keeps_the_rules_passes() {
         ("src/broker/log/fs/real.rs", "use std::fs;\n// SAFETY: nobody writes.\nfn f() { unsafe { g() } }"),
         ("src/base/common/clock.rs", "use std::time::SystemTime;"),
     ] {
-        assert_eq!(judge(file, text), "", "{file}: {text}");
+        assert_eq!(violations_in(file, text), "", "{file}: {text}");
     }
 }

@@ -28,7 +28,7 @@ fn fail(fs: &MemoryFs, kind: io::ErrorKind, written: usize) {
     fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written }));
 }
 
-fn a_disk_that_fails(kind: io::ErrorKind, written: usize) {
+fn check_write_failure_and_recovery(kind: io::ErrorKind, written: usize) {
     let runtime = Runtime::new().unwrap();
     let fs = MemoryFs::new();
     let broker = start(&runtime, &fs);
@@ -59,7 +59,7 @@ fn a_disk_that_fails(kind: io::ErrorKind, written: usize) {
 }
 
 #[test]
-fn a_disk_that_cannot_be_read_refuses_reads_and_takes_writes() {
+fn unreadable_disk_rejects_reads_but_accepts_writes() {
     let runtime = Runtime::new().unwrap();
     let faults = DiskFaults::default();
     let mut settings = BrokerSettings::new().with_file_system(faults.of(Arc::new(MemoryFs::new())));
@@ -81,22 +81,22 @@ fn a_disk_that_cannot_be_read_refuses_reads_and_takes_writes() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_until_there_is_room() {
-    a_disk_that_fails(io::ErrorKind::StorageFull, 0);
+fn full_disk_rejects_writes_until_space_is_available() {
+    check_write_failure_and_recovery(io::ErrorKind::StorageFull, 0);
 }
 
 #[test]
-fn a_disk_that_fills_up_within_a_batch_keeps_no_part_of_it() {
-    a_disk_that_fails(io::ErrorKind::StorageFull, 20);
+fn disk_full_in_mid_batch_leaves_no_partial_batch() {
+    check_write_failure_and_recovery(io::ErrorKind::StorageFull, 20);
 }
 
 #[test]
-fn a_disk_that_is_read_only_refuses_writes_until_it_is_not() {
-    a_disk_that_fails(io::ErrorKind::ReadOnlyFilesystem, 0);
+fn read_only_disk_rejects_writes_until_it_is_writable() {
+    check_write_failure_and_recovery(io::ErrorKind::ReadOnlyFilesystem, 0);
 }
 
 #[test]
-fn a_stop_is_marked_as_clean_only_after_all_logs_are_synced() {
+fn clean_shutdown_marker_is_written_after_all_logs_are_synced() {
     let runtime = Runtime::new().unwrap();
     let fs = MemoryFs::new();
     let broker = start(&runtime, &fs);

@@ -39,7 +39,7 @@ async fn single_broker() -> Arc<LocalCluster> {
 }
 
 #[test]
-fn a_panic_in_any_task_of_a_single_broker_fails_the_cluster_with_its_cause() {
+fn task_panic_fails_a_single_broker_cluster_with_its_cause() {
     run(async {
         let mut tested: BTreeSet<SpawnSite> = BTreeSet::new();
         loop {

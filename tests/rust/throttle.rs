@@ -17,7 +17,7 @@ const FETCH: &str = "100000";
 const RATE: u64 = 150_000;
 const RECORD: usize = 45_000;
 /// After this time, the quota has forgotten all earlier bytes.
-const FORGOTTEN: Duration = Duration::from_secs(12);
+const QUOTA_EXPIRY: Duration = Duration::from_secs(12);
 
 struct Throttled {
     shore: Shore,
@@ -30,13 +30,13 @@ impl Throttled {
     async fn with(records: usize) -> Throttled {
         let clock = ManualClock::new(1_700_000_000_000);
         // A long poll is answered in time only if the clock or a change wakes it.
-        let own = [
+        let overrides = [
             ("replica.fetch.max.bytes", FETCH),
             ("replica.fetch.response.max.bytes", FETCH),
             ("replica.fetch.wait.max.ms", "120000"),
             ("replica.lag.time.max.ms", "120000"),
         ];
-        let shore = Shore::on_clock(clock.clone(), &own).await;
+        let shore = Shore::on_clock(clock.clone(), &overrides).await;
         let assignments = [(0, vec![0, 1])].into();
         shore.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
         let producer = shore.producer();
@@ -117,7 +117,7 @@ impl Throttled {
 }
 
 /// Only one side is throttled: the leader or the new replica.
-fn a_move_takes_its_time(side: &'static str) {
+fn check_throttled_reassignment(side: &'static str) {
     run(async move {
         let throttled = Throttled::with(20).await;
         let set =
@@ -139,7 +139,7 @@ fn a_move_takes_its_time(side: &'static str) {
 
         let mut reached = held_at;
         while !throttled.is_at(&[0, 2]) {
-            throttled.clock.advance(FORGOTTEN);
+            throttled.clock.advance(QUOTA_EXPIRY);
             let next = (reached + 1).min(60);
             throttled.until_reached(next).await;
             if throttled.reach().await == 60 {
@@ -153,18 +153,18 @@ fn a_move_takes_its_time(side: &'static str) {
 }
 
 #[test]
-fn a_move_is_slow_if_the_leader_is_throttled() {
-    a_move_takes_its_time("leader");
+fn leader_throttle_slows_a_reassignment() {
+    check_throttled_reassignment("leader");
 }
 
 #[test]
-fn a_move_is_slow_if_the_follower_is_throttled() {
-    a_move_takes_its_time("follower");
+fn follower_throttle_slows_a_reassignment() {
+    check_throttled_reassignment("follower");
 }
 
 /// At that time a fetch waits at the leader, and must be woken by the change.
 #[test]
-fn a_move_speeds_up_when_its_leader_is_no_longer_throttled() {
+fn reassignment_resumes_when_the_leader_rate_is_deleted() {
     run(async {
         let throttled = Throttled::with(20).await;
         let rate = "leader.replication.throttled.rate".to_owned();
@@ -184,7 +184,7 @@ fn a_move_speeds_up_when_its_leader_is_no_longer_throttled() {
 }
 
 #[test]
-fn a_move_speeds_up_when_its_throttle_is_removed() {
+fn reassignment_resumes_after_lift_throttles() {
     run(async {
         let throttled = Throttled::with(20).await;
         let admin = throttled.shore.admin();

@@ -159,7 +159,7 @@ fn group_offset(wire: &mut Wire, topic: &str, require_stable: bool) -> (ErrorCod
 }
 
 #[test]
-fn records_are_readable_when_their_transaction_has_ended() {
+fn read_committed_sees_records_after_their_transaction_ends() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let mut producer = ByHand::new(wire);
@@ -184,7 +184,7 @@ fn records_are_readable_when_their_transaction_has_ended() {
 }
 
 #[test]
-fn a_partition_must_be_added_before_an_old_client_writes() {
+fn old_produce_versions_require_adding_the_partition_first() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
         let mut producer = ByHand::new(wire);
@@ -326,7 +326,7 @@ async fn coordinator(shore: &Shore) -> NodeId {
 }
 
 #[test]
-fn a_transaction_survives_its_coordinator() {
+fn transaction_commits_after_its_coordinator_is_killed() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;
@@ -357,7 +357,7 @@ fn a_transaction_survives_its_coordinator() {
 }
 
 #[test]
-fn the_producer_explains_what_to_do() {
+fn transactional_producer_errors_explain_the_fix() {
     run(async {
         let shore = Shore::new().await;
         shore.create("t", 3).await;

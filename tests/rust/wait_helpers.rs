@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::cluster::{PATIENCE, Shore, run};
 
 #[test]
-fn no_wait_returns_before_a_partition_knows_of_a_change() {
+fn wait_methods_block_until_the_partition_applies_a_change() {
     run(async {
         let shore = Shore::with(&[("replica.lag.time.max.ms", "600000")]).await;
         shore.create("t", 1).await;

@@ -34,7 +34,7 @@ pub(crate) fn open(dir: &Path) -> Log {
 }
 
 /// Returns a log of 64 MiB in one segment.
-fn filled() -> (TempDir, Log) {
+fn filled_log() -> (TempDir, Log) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
     let batch = batch(SMALL, Codec::None);
@@ -57,7 +57,7 @@ fn append(bencher: Bencher, size: usize) {
 /// Reads 1 MiB from an offset in the middle, as for a consumer: an index lookup and a slice of the map.
 #[divan::bench]
 fn read(bencher: Bencher) {
-    let (_dir, log) = filled();
+    let (_dir, log) = filled_log();
     let reader = log.reader();
     let middle = reader.log_end_offset() / 2;
     bencher.bench(|| reader.read(black_box(middle), LARGE, i64::MAX, true).unwrap());
@@ -66,7 +66,7 @@ fn read(bencher: Bencher) {
 /// Looks up offsets in the whole log. This measures mostly the offset index, because only one batch header is read.
 #[divan::bench]
 fn look_up_an_offset(bencher: Bencher) {
-    let (_dir, log) = filled();
+    let (_dir, log) = filled_log();
     let reader = log.reader();
     let end = reader.log_end_offset();
     let offsets: Vec<i64> = (0..1000).map(|at| at * 7919 % end).collect();
@@ -77,7 +77,7 @@ fn look_up_an_offset(bencher: Bencher) {
 
 #[divan::bench]
 fn look_up_a_timestamp(bencher: Bencher) {
-    let (_dir, log) = filled();
+    let (_dir, log) = filled_log();
     let reader = log.reader();
     bencher.bench(|| reader.offset_for_timestamp(black_box(NOW + 50)).unwrap());
 }
@@ -86,7 +86,7 @@ fn look_up_a_timestamp(bencher: Bencher) {
 /// rebuilt.
 #[divan::bench(sample_count = 10)]
 fn recover_a_segment(bencher: Bencher) {
-    let (dir, log) = filled();
+    let (dir, log) = filled_log();
     let size = log.size();
     drop(log);
     bencher.counter(BytesCount::new(size)).bench_local(|| open(dir.path()).log_end_offset());
@@ -96,7 +96,7 @@ fn recover_a_segment(bencher: Bencher) {
 /// while it grows. Only Linux reserves space.
 #[cfg(target_os = "linux")]
 #[divan::bench(args = [true, false], sample_count = 20)]
-fn fill_a_segment(bencher: Bencher, in_advance: bool) {
+fn fill_a_segment(bencher: Bencher, preallocate: bool) {
     use std::io::IoSlice;
     use std::time::Duration;
 
@@ -108,7 +108,7 @@ fn fill_a_segment(bencher: Bencher, in_advance: bool) {
     let new_file = || {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("segment");
-        if in_advance {
+        if preallocate {
             RealFs.reserve(&path, (SEGMENT * LARGE) as u64);
             let is_reserved = (0..1000).any(|_| {
                 std::thread::sleep(Duration::from_millis(5));

@@ -37,7 +37,7 @@ fn fetch() -> FetchRequest {
     FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..FetchRequest::default() }
 }
 
-fn fetched() -> FetchResponse {
+fn fetch_response() -> FetchResponse {
     let records = batch(SMALL, Codec::None);
     let data = |partition_index| PartitionData {
         partition_index,
@@ -79,11 +79,11 @@ fn received(frame: strandline_protocol::Frame) -> Bytes {
     frame.into_bytes().slice(4..)
 }
 
-fn encode_one<R: Request>(bencher: Bencher, request: R) {
+fn bench_encode_request<R: Request>(bencher: Bencher, request: R) {
     bencher.bench_local(|| encode_request(black_box(&request), R::VERSIONS.max, 1, None));
 }
 
-fn decode_one<R: Request>(bencher: Bencher, request: R) {
+fn bench_decode_request<R: Request>(bencher: Bencher, request: R) {
     let frame = received(encode_request(&request, R::VERSIONS.max, 1, None).unwrap());
     bencher.bench_local(|| {
         let (header, mut decoder) = decode_request_header(black_box(&frame).clone()).unwrap();
@@ -91,51 +91,51 @@ fn decode_one<R: Request>(bencher: Bencher, request: R) {
     });
 }
 
-fn encode_answer<R: Request>(bencher: Bencher, response: R::Response) {
+fn bench_encode_response<R: Request>(bencher: Bencher, response: R::Response) {
     bencher.bench_local(|| encode_response::<R>(black_box(&response), R::VERSIONS.max, 1));
 }
 
-fn decode_answer<R: Request>(bencher: Bencher, response: R::Response) {
+fn bench_decode_response<R: Request>(bencher: Bencher, response: R::Response) {
     let frame = received(encode_response::<R>(&response, R::VERSIONS.max, 1).unwrap());
     bencher.bench_local(|| decode_response::<R>(black_box(&frame).clone(), R::VERSIONS.max).unwrap());
 }
 
 #[divan::bench]
 fn encode_produce(bencher: Bencher) {
-    encode_one(bencher, produce());
+    bench_encode_request(bencher, produce());
 }
 
 #[divan::bench]
 fn decode_produce(bencher: Bencher) {
-    decode_one(bencher, produce());
+    bench_decode_request(bencher, produce());
 }
 
 #[divan::bench]
 fn encode_fetch(bencher: Bencher) {
-    encode_one(bencher, fetch());
+    bench_encode_request(bencher, fetch());
 }
 
 #[divan::bench]
 fn decode_fetch(bencher: Bencher) {
-    decode_one(bencher, fetch());
+    bench_decode_request(bencher, fetch());
 }
 
 #[divan::bench]
 fn encode_fetch_response(bencher: Bencher) {
-    encode_answer::<FetchRequest>(bencher, fetched());
+    bench_encode_response::<FetchRequest>(bencher, fetch_response());
 }
 
 #[divan::bench]
 fn decode_fetch_response(bencher: Bencher) {
-    decode_answer::<FetchRequest>(bencher, fetched());
+    bench_decode_response::<FetchRequest>(bencher, fetch_response());
 }
 
 #[divan::bench]
 fn encode_metadata_response(bencher: Bencher) {
-    encode_answer::<MetadataRequest>(bencher, metadata());
+    bench_encode_response::<MetadataRequest>(bencher, metadata());
 }
 
 #[divan::bench]
 fn decode_metadata_response(bencher: Bencher) {
-    decode_answer::<MetadataRequest>(bencher, metadata());
+    bench_decode_response::<MetadataRequest>(bencher, metadata());
 }

@@ -18,7 +18,7 @@ use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType, Field, Fields};
 
 /// The deepest nesting of lists, structs, dictionaries and runs.
-const DEEPEST: usize = 3;
+const MAX_DEPTH: usize = 3;
 
 /// The rest of the input.
 #[derive(Debug)]
@@ -97,15 +97,15 @@ fn valid<T>(nulls: Option<&NullBuffer>, values: impl IntoIterator<Item = T>) -> 
 /// Returns an array with this number of rows.
 pub fn array(bytes: &mut Bytes<'_>, rows: usize) -> ArrayRef {
     // The array is created with more rows and sliced, because code often handles the offsets of slices incorrectly.
-    let (before, behind) = match bytes.byte() {
+    let (before, after) = match bytes.byte() {
         cut if cut < 128 => (0, 0),
         cut => (usize::from(cut & 7), usize::from(cut >> 3 & 3)),
     };
-    any(bytes, before + rows + behind, 0).slice(before, rows)
+    any(bytes, before + rows + after, 0).slice(before, rows)
 }
 
 fn any(bytes: &mut Bytes<'_>, rows: usize, depth: usize) -> ArrayRef {
-    let kinds = if depth < DEEPEST { 35 } else { 27 };
+    let kinds = if depth < MAX_DEPTH { 35 } else { 27 };
     match bytes.below(kinds) {
         0 => Arc::new(NullArray::new(rows)),
         1 => {
@@ -258,7 +258,7 @@ fn headers(bytes: &mut Bytes<'_>, rows: usize) -> ArrayRef {
     let count = lengths.iter().sum();
     let nulls = bytes.nulls(count);
     let keys: ArrayRef = Arc::new(valid(nulls.as_ref(), bytes.some_text(count)).collect::<StringArray>());
-    let values = any(bytes, count, DEEPEST);
+    let values = any(bytes, count, MAX_DEPTH);
     let fields = vec![Field::new("key", DataType::Utf8, true), Field::new("value", values.data_type().clone(), true)];
     let pairs: ArrayRef = Arc::new(StructArray::new(fields.into(), vec![keys, values], bytes.nulls(count)));
     let nulls = bytes.nulls(rows);
@@ -269,7 +269,7 @@ fn map(bytes: &mut Bytes<'_>, rows: usize) -> ArrayRef {
     let lengths = lengths(bytes, rows);
     let count = lengths.iter().sum();
     let keys: ArrayRef = Arc::new(StringArray::from(bytes.some_text(count)));
-    let values = any(bytes, count, DEEPEST);
+    let values = any(bytes, count, MAX_DEPTH);
     let fields: Fields =
         vec![Field::new("keys", DataType::Utf8, false), Field::new("values", values.data_type().clone(), true)].into();
     let entries = StructArray::new(fields.clone(), vec![keys, values], None);

@@ -1,7 +1,7 @@
 //! What the targets share: memory that is counted, so that asking for too much of it is a finding.
 //!
 //! libFuzzer's own `-malloc_limit_mb` needs a sanitizer, which stable Rust does not have; this does the same and more:
-//! one allocation over [`MAX_AT_ONCE`] is refused, and [`within`] holds a piece of work to what it may cost.
+//! one allocation over [`MAX_ALLOCATION`] is refused, and [`within`] holds a piece of work to what it may cost.
 //!
 //! `cargo test` of the library builds this file as a test of its own, which gives each target the inputs that are kept for
 //! it in `corpus`: a finding stays mended without a fuzzer.
@@ -14,17 +14,17 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The largest single allocation, in bytes; a larger one fails, and a failed one aborts.
-pub const MAX_AT_ONCE: usize = 64 << 20;
+pub const MAX_ALLOCATION: usize = 64 << 20;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 
-struct Counted;
+struct CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counted = Counted;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-impl Counted {
+impl CountingAllocator {
     fn grow(&self, by: usize) {
         let live = LIVE.fetch_add(by, Relaxed) + by;
         PEAK.fetch_max(live, Relaxed);
@@ -33,9 +33,9 @@ impl Counted {
 
 // SAFETY: every call goes to the system's allocator as it came; what is added is counting, and null for what is too
 // large, which the trait allows.
-unsafe impl GlobalAlloc for Counted {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if layout.size() > MAX_AT_ONCE {
+        if layout.size() > MAX_ALLOCATION {
             return std::ptr::null_mut();
         }
         self.grow(layout.size());
@@ -43,7 +43,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if layout.size() > MAX_AT_ONCE {
+        if layout.size() > MAX_ALLOCATION {
             return std::ptr::null_mut();
         }
         self.grow(layout.size());
@@ -56,7 +56,7 @@ unsafe impl GlobalAlloc for Counted {
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if size > MAX_AT_ONCE {
+        if size > MAX_ALLOCATION {
             return std::ptr::null_mut();
         }
         LIVE.fetch_sub(layout.size(), Relaxed);
@@ -92,7 +92,7 @@ mod tests {
 
     /// One after the other, because the memory of the whole process is counted.
     #[test]
-    fn every_kept_input_is_taken() {
+    fn targets_pass_on_every_corpus_input() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus");
         for (name, target) in targets::ALL {
             let mut files: Vec<_> = corpus.join(name).read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -153,8 +153,8 @@ pub(super) fn is_file(bytes: &[u8]) -> Result<(), String> {
 
 pub(super) fn is_partition(bytes: &[u8]) -> Result<(), String> {
     let mut rest = bytes.get(3..).ok_or("no head")?;
-    while let [_, high, low, behind @ ..] = rest {
-        rest = behind.get(usize::from(u16::from_be_bytes([*high, *low]))..).ok_or("a file is cut")?;
+    while let [_, high, low, remaining @ ..] = rest {
+        rest = remaining.get(usize::from(u16::from_be_bytes([*high, *low]))..).ok_or("a file is cut")?;
     }
     if rest.is_empty() { Ok(()) } else { Err("bytes behind the last file".to_owned()) }
 }

@@ -120,8 +120,8 @@ pub(super) fn streams(samples: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, V
 
 pub(super) fn is_stream(bytes: &[u8]) -> Result<(), String> {
     let mut rest = bytes;
-    while let Some((length, behind)) = rest.split_first_chunk::<4>() {
-        rest = behind.get(u32::from_be_bytes(*length) as usize..).ok_or("a frame is cut")?;
+    while let Some((length, remaining)) = rest.split_first_chunk::<4>() {
+        rest = remaining.get(u32::from_be_bytes(*length) as usize..).ok_or("a frame is cut")?;
     }
     if rest.is_empty() { Ok(()) } else { Err("bytes behind the last frame".to_owned()) }
 }

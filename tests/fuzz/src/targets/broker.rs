@@ -20,19 +20,19 @@ use tokio::runtime::{Builder, Runtime};
 use crate::within;
 
 /// A request without a response by then waits for other requests, or for the clock.
-const PATIENCE: Duration = Duration::from_millis(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(5);
 /// The memory that a broker and its requests may use. The most expensive request creates a topic with many partitions.
-const COST: usize = 128 << 20;
+const MEMORY_LIMIT: usize = 128 << 20;
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let runtime = RUNTIME
         .get_or_init(|| Builder::new_current_thread().max_blocking_threads(2).enable_all().build().expect("a runtime"));
-    within(COST, || runtime.block_on(live(bytes)));
+    within(MEMORY_LIMIT, || runtime.block_on(serve_and_restart(bytes)));
 }
 
-async fn live(mut bytes: &[u8]) {
+async fn serve_and_restart(mut bytes: &[u8]) {
     let fs = MemoryFs::new();
     let clock = ManualClock::new(1_700_000_000_000);
     let broker = open(&fs, &clock).await;
@@ -40,10 +40,10 @@ async fn live(mut bytes: &[u8]) {
     let mut waiting = Vec::new();
     while let [a, b, c, d, rest @ ..] = bytes {
         let length = (u32::from_be_bytes([*a, *b, *c, *d]) as usize).min(rest.len());
-        let (frame, behind) = rest.split_at(length);
-        bytes = behind;
+        let (frame, remaining) = rest.split_at(length);
+        bytes = remaining;
         let mut reply = broker.handle(&connection, Bytes::copy_from_slice(frame));
-        match tokio::time::timeout(PATIENCE, &mut reply).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, &mut reply).await {
             // A closed connection sends nothing more.
             Ok(ResponseAction::Close(reason)) => {
                 assert!(!reason.is_empty());
@@ -56,7 +56,7 @@ async fn live(mut bytes: &[u8]) {
     if !waiting.is_empty() {
         clock.advance(Duration::from_secs(3600));
         for reply in waiting {
-            let _ = tokio::time::timeout(PATIENCE, reply).await;
+            let _ = tokio::time::timeout(RESPONSE_TIMEOUT, reply).await;
         }
     }
     broker.stop(false).await.expect("a disk without faults lets it stop cleanly");

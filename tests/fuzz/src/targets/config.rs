@@ -11,10 +11,10 @@ use crate::within;
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {
-    let [whose, text @ ..] = bytes else { return };
+    let [scope_byte, text @ ..] = bytes else { return };
     let base = broker();
     // Each key is kept, shown and described a few times over; the tables themselves are a constant.
-    within((1 << 20) + 64 * bytes.len(), || digest(*whose, &String::from_utf8_lossy(text), base));
+    within((1 << 20) + 64 * bytes.len(), || exercise(*scope_byte, &String::from_utf8_lossy(text), base));
 }
 
 fn broker() -> &'static Arc<ConfigValues> {
@@ -25,7 +25,7 @@ fn broker() -> &'static Arc<ConfigValues> {
     })
 }
 
-fn digest(whose: u8, text: &str, base: &Arc<ConfigValues>) {
+fn exercise(scope_byte: u8, text: &str, base: &Arc<ConfigValues>) {
     for line in text.lines() {
         if let Ok(endpoint) = listener::parse(line) {
             assert_eq!(listener::parse(&endpoint.to_string()), Ok(endpoint));
@@ -34,7 +34,7 @@ fn digest(whose: u8, text: &str, base: &Arc<ConfigValues>) {
     let Ok(pairs) = properties::parse(text) else { return };
     let given = || pairs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let client = |scope| ConfigValues::client(scope, given()).map(|(values, _notices)| values.describe_all().len());
-    match whose {
+    match scope_byte {
         b't' => topic(base, given),
         b'p' => drop(client(ConfigScope::Producer)),
         b'c' => drop(client(ConfigScope::Consumer)),

@@ -12,10 +12,10 @@ use crate::{seal_snapshot, within};
 /// Checks one input.
 pub fn run(bytes: &[u8]) {
     let [which, file @ ..] = bytes else { return };
-    within((64 << 10) + 64 * file.len(), || digest(*which, file));
+    within((64 << 10) + 64 * file.len(), || exercise(*which, file));
 }
 
-fn digest(which: u8, file: &[u8]) {
+fn exercise(which: u8, file: &[u8]) {
     match which {
         b'c' => {
             let Ok(offsets) = checkpoint::decode(file) else { return };

@@ -99,9 +99,9 @@ fn log_of(values: &[Option<&[u8]>], layout: u8) -> Log {
     };
     let (mut log, _) = Log::open(options).expect("memory does not fail");
     let compression = Compression::new(if layout & 1 == 1 { Codec::Lz4 } else { Codec::None });
-    for some in values.chunks(1 + usize::from(layout >> 1 & 7)) {
+    for chunk in values.chunks(1 + usize::from(layout >> 1 & 7)) {
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
-        for value in some {
+        for value in chunk {
             // The key is the start of the value, so keys have any length.
             builder.append(NOW, value.map(|value| &value[..value.len().min(8)]), *value, std::iter::empty());
         }

@@ -29,7 +29,7 @@ pub fn run(bytes: &[u8]) {
     within((4 << 20) + 256 * bytes.len(), || {
         let fs = MemoryFs::new();
         fs.create_dir_all(Path::new(DIR)).expect("memory does not fail");
-        lay(&fs, files);
+        write_files(&fs, files);
         let open = |clean, recovery_point, log_start_offset| {
             Log::open(LogOptions {
                 partition: TopicPartition::new("t", 0),
@@ -50,7 +50,7 @@ pub fn run(bytes: &[u8]) {
             assert!(note.len() < 2000);
         }
         read(&log);
-        live(&mut log);
+        exercise_writes(&mut log);
         let (start, end) = (log.log_start_offset(), log.log_end_offset());
         if log.close(NOW).is_ok() {
             drop(log);
@@ -65,14 +65,14 @@ pub fn run(bytes: &[u8]) {
 }
 
 /// Writes the files that `bytes` describes.
-fn lay(fs: &MemoryFs, mut bytes: &[u8]) {
+fn write_files(fs: &MemoryFs, mut bytes: &[u8]) {
     while let [which, high, low, rest @ ..] = bytes {
         let length = usize::from(u16::from_be_bytes([*high, *low])).min(rest.len());
-        let (content, behind) = rest.split_at(length);
-        bytes = behind;
+        let (content, remaining) = rest.split_at(length);
+        bytes = remaining;
         let name = name(*which);
         let content = match name.rsplit('.').next() {
-            Some("log" | "swap") if which & 128 == 0 => sealed(content),
+            Some("log" | "swap") if which & 128 == 0 => with_valid_crcs(content),
             Some("snapshot") => seal_snapshot(content),
             _ => content.to_vec(),
         };
@@ -109,7 +109,7 @@ fn name(which: u8) -> &'static str {
 }
 
 /// Returns the batches with valid CRCs, so that their content is parsed.
-fn sealed(content: &[u8]) -> Vec<u8> {
+fn with_valid_crcs(content: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(content.len());
     for batch in batches(content).flatten() {
         out.extend_from_slice(&batch.with_producer(batch.producer_id(), batch.producer_epoch(), batch.base_sequence()));
@@ -148,7 +148,7 @@ fn walk(reader: &LogReader, start: i64, end: i64) {
     }
 }
 
-fn live(log: &mut Log) {
+fn exercise_writes(log: &mut Log) {
     let mut builder = BatchBuilder::new(BatchOptions::default());
     for value in ["ebb", "flow"] {
         builder.append(NOW, Some(b"k"), Some(value.as_bytes()), std::iter::empty());

@@ -20,20 +20,20 @@ pub fn run(bytes: &[u8]) {
         let mut end = 0;
         while let Some(Ok(batch)) = all.next() {
             end += batch.size_in_bytes();
-            digest(&batch, &mut scratch);
+            exercise(&batch, &mut scratch);
         }
         assert_eq!(end, all.position());
     })
 }
 
-fn digest(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
+fn exercise(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
     let shown = format!("{batch:?}");
     assert!(shown.len() < 1000);
     let _ = (batch.verify_crc(), batch.next_offset(), batch.last_sequence(), batch.delete_horizon());
     let _ = EndTxnMarker::read(batch);
-    let survey = batch.validate(LIMIT, scratch);
+    let summary = batch.validate(LIMIT, scratch);
     let Ok(body) = batch.body(LIMIT) else {
-        assert!(survey.is_err(), "it cannot be read, and was taken for good");
+        assert!(summary.is_err(), "it cannot be read, and was taken for good");
         return;
     };
     assert!(body.as_bytes().len() <= LIMIT.max(batch.size_in_bytes()));
@@ -50,11 +50,11 @@ fn digest(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
             Err(_) => failed = true,
         }
     }
-    if let Ok(survey) = survey {
+    if let Ok(summary) = summary {
         assert!(!failed, "a good batch has a bad record");
-        assert_eq!(read, survey.record_count);
-        assert!(survey.min_timestamp <= survey.max_timestamp);
-        assert!((0..survey.record_count).contains(&survey.index_of_max_timestamp));
+        assert_eq!(read, summary.record_count);
+        assert!(summary.min_timestamp <= summary.max_timestamp);
+        assert!((0..summary.record_count).contains(&summary.index_of_max_timestamp));
     }
 
     // After a broker's changes to a batch, its CRC is valid and its records are the same.
@@ -65,6 +65,6 @@ fn digest(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
     assert_eq!(packed.body(LIMIT.max(body.as_bytes().len())).expect("it unpacks").as_bytes(), body.as_bytes());
     let stamped = batch.with_timestamps(TimestampType::LogAppendTime, 7);
     Batch::parse(&stamped).and_then(|batch| batch.verify_crc()).expect("a good CRC");
-    let taken = batch.with_producer(1, 2, 3);
-    Batch::parse(&taken).and_then(|batch| batch.verify_crc()).expect("a good CRC");
+    let with_producer = batch.with_producer(1, 2, 3);
+    Batch::parse(&with_producer).and_then(|batch| batch.verify_crc()).expect("a good CRC");
 }

@@ -23,8 +23,8 @@ pub fn run(bytes: &[u8]) {
     within((8 << 20) + 1024 * bytes.len(), || {
         let mut bytes = Bytes(bytes);
         let options = ArrowProduceOptions {
-            key: made(&mut bytes),
-            value: made(&mut bytes),
+            key: column_mapping(&mut bytes),
+            value: column_mapping(&mut bytes),
             partition: match bytes.byte() {
                 which if which < 128 => PartitioningStrategy::ByKey,
                 which if which < 140 => PartitioningStrategy::At(i32::from(which) - 134),
@@ -67,7 +67,7 @@ fn name(bytes: &mut Bytes<'_>) -> String {
     NAMES[bytes.below(NAMES.len())].to_owned()
 }
 
-fn made(bytes: &mut Bytes<'_>) -> KeyOrValueColumnMapping {
+fn column_mapping(bytes: &mut Bytes<'_>) -> KeyOrValueColumnMapping {
     match bytes.below(4) {
         0 => KeyOrValueColumnMapping::Null,
         1 => KeyOrValueColumnMapping::Column(name(bytes)),
