@@ -40,17 +40,17 @@ CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
 #: The first workload on a cluster starts from a cold JVM, so its warm-up may take this many times as long.
 COLD_START_FACTOR = 3
 
-#: Each system's figures. A system that was not measured has none.
+#: The measurements of each system. They are empty for a system that was not measured.
 Comparison = defaultdict[str, Runs]
 
 
 def new_comparison() -> Comparison:
-    """Return a comparison without figures."""
+    """Return an empty comparison."""
     return defaultdict(collected)
 
 
 def comparison_table(title: str, comparison: Comparison) -> str:
-    """Return a table with a row for each figure."""
+    """Return a table with one row per measurement."""
     kafka, ours = (comparison[system] for system in SYSTEMS)
     return table([title, *SYSTEMS.values()], ([label, cell(kafka[label]), cell(ours[label])] for label in kafka | ours))
 
@@ -107,7 +107,7 @@ class Benchmark:
             print(f"{system}: {name}", file=sys.stderr)
             limit = self.options.max_warm_up * (COLD_START_FACTOR if position == 0 else 1)
             if len(cluster.pids) > 1:
-                # The JVMs compete for the cores on which they compile.
+                # The JVMs' JIT compilers compete for the same cores.
                 limit *= 2
             comparison[system] = steady_state.measure(cluster, name, self.options.window, limit)
 

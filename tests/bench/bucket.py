@@ -1,8 +1,8 @@
-"""Measures a data dir in an object store: how long writes and starts take, its rates, and what its requests cost.
+"""Measures a data directory in an object store: write latency, startup time, throughput and request cost.
 
     python tests/bench/bucket.py [--mb 500] [--gb 10] [--only-large | --only-default-producer] [--write]
 
-The store is SeaweedFS on this machine (`make engines` installs it), behind a proxy that adds the delays of S3.
+The store is a local SeaweedFS (`make engines` installs it), behind a proxy that adds S3's latency.
 """
 
 import argparse
@@ -28,16 +28,16 @@ from report import Figures, publish, shown, table
 from support.seaweed import Seaweed, as_config, seaweed
 from support.store_proxy import Fault, StoreProxy, store_proxy
 
-#: The seconds that the proxy adds to a request, and its price in dollars. Deletions are free.
+#: The latency in seconds that the proxy adds to each kind of request, and the price in dollars. Deletions are free.
 DELAYS = {"write": 0.06, "read": 0.02, "deletion": 0.06}
 PRICES = {"write": 5e-6, "read": 0.4e-6, "deletion": 0.0}
 MONTH = 30 * 86_400
-#: The seconds of the 256 rounds between two checkpoints.
+#: The time between two checkpoints (256 upload rounds), in seconds.
 CHECKPOINT_PERIOD = 64
 
 
 class Site:
-    """A store that counts its requests."""
+    """An object store behind a proxy that delays and counts requests."""
 
     def __init__(self, s3: Seaweed, proxy: StoreProxy) -> None:
         self.proxy = proxy
@@ -54,12 +54,12 @@ class Site:
         return Fault.NONE
 
     def start(self, name: str, *, has_delays: bool = True) -> sl.Cluster:
-        """Start a broker in a process of its own."""
+        """Start a broker in a separate process."""
         options = as_config(self.options if has_delays else self.direct_options)
         return sl.Cluster(f"s3://bucket/{name}", isolation="process", object_store_options=options)
 
     def monthly(self, step: Callable[[], object], seconds: float) -> float:
-        """Repeat a step, and return the dollars that its requests cost in a month."""
+        """Repeat `step` for `seconds`, and return the request cost in dollars, extrapolated to a month."""
         self.requests.clear()
         began = time.monotonic()
         while time.monotonic() < began + seconds:
@@ -75,13 +75,13 @@ def timed(work: Callable[[], object]) -> float:
 
 
 def median(work: Callable[[], object], runs: int) -> float:
-    """Return the median seconds of some work, after a first run."""
+    """Return the median duration of `work` in seconds, after one warm-up run."""
     work()
     return statistics.median(timed(work) for _ in range(runs))
 
 
 def small_writes(site: Site) -> Figures:
-    """Measure single calls while the broker has saved rounds, and then under a steady load."""
+    """Measure single calls within the broker's burst allowance of uploads, and then under sustained load."""
     with site.start("small") as cluster, ThreadPoolExecutor(1) as waiting:
         for partitions in (1, 10, 100):
             cluster.create_topic(f"of-{partitions}", num_partitions=partitions)
@@ -121,7 +121,7 @@ def small_writes(site: Site) -> Figures:
             "Monthly cost when idle ($)": site.monthly(partial(time.sleep, 20), 1),
             "Monthly cost with an offset commit every 5 s ($)": site.monthly(commit_and_pause, 20),
         }
-        # This uses up the saved rounds.
+        # Exhaust the burst allowance.
         site.monthly(partial(send, 10), 40)
         latencies.clear()
         for partitions in (10, 100):
@@ -133,7 +133,7 @@ def small_writes(site: Site) -> Figures:
 
 
 def default_producer(site: Site, seconds: int = 60) -> Figures:
-    """Measure confluent-kafka with default settings, for long enough to use up the saved rounds."""
+    """Measure confluent-kafka with default settings, for long enough to exhaust the burst allowance of uploads."""
     latencies: list[float] = []
 
     def note_latency(error: ck.KafkaError | None, message: ck.Message) -> None:
@@ -160,7 +160,7 @@ def random_rows(megabytes: int) -> pa.Table:
 
 
 def large_writes(site: Site, megabytes: int) -> Figures:
-    """Measure a table, and a scan of it on a new machine."""
+    """Measure the throughput of `send_table`, and of a scan with a cold cache."""
     rows = random_rows(megabytes)
     with site.start("large") as cluster:
         cluster.create_topic("rows")
@@ -176,7 +176,7 @@ def large_writes(site: Site, megabytes: int) -> Figures:
 
 
 def start_after_kill(site: Site, megabytes: int) -> Figures:
-    """Fill ten partitions without the delays, kill the broker, and measure the next start."""
+    """Fill ten partitions without added latency, kill the broker, and measure its restart."""
     name = f"killed-{megabytes}"
     rows = random_rows(min(megabytes, 100))
     with site.start(name, has_delays=False) as cluster:
@@ -185,7 +185,7 @@ def start_after_kill(site: Site, megabytes: int) -> Figures:
             for _ in range(megabytes * 1000 // len(rows)):
                 assert not producer.send_table("rows", rows, value="value").failed
         cluster.brokers[0].kill()
-    # Otherwise the store would answer slowly, because it still writes these records to the same disk.
+    # Otherwise the store would respond slowly, because it is still flushing these records to the same disk.
     os.sync()
     began = time.perf_counter()
     with site.start(name) as cluster:

@@ -1,9 +1,9 @@
-"""Our Python client beside confluent-kafka and aiokafka, with one broker in a process of its own. Prints a table.
+"""Compares our Python client with confluent-kafka and aiokafka, against one broker in a separate process.
 
     clients.py [--runs 3] [--write]
 
-The clients take turns, and the first turn is a warm-up. Each is used in the fastest way that its documentation shows.
-The time of a producer or a consumer begins after its first record.
+The clients run alternately, and the first round is a warm-up. Each client uses the fastest approach that its
+documentation shows. Timing starts after a producer's or consumer's first record.
 """
 
 import argparse
@@ -29,17 +29,17 @@ from turns import HEADS, row
 import strandline as sl
 
 COUNT = 500_000
-#: The slow peers get fewer records.
+#: The record count for the slower workloads.
 FEW = 50_000
 VALUE = bytes(100)
 ORDER = {"id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency": "EUR", "items": 3, "is_paid": True}
-#: For all producers: no record is lost or duplicated, and batches are sent soon.
+#: Settings for all producers: no lost or duplicated records, and a short linger time.
 LINGER, BATCH = 5, 128 << 10
 PRODUCER = {"acks": "all", "enable.idempotence": True, "linger.ms": LINGER, "batch.size": BATCH}
 #: By default librdkafka pauses for a second whenever 100,000 messages are waiting.
 FETCH_AHEAD = {"queued.min.messages": 1_000_000, "queued.max.messages.kbytes": 1 << 20, "fetch.queue.backoff.ms": 1}
 
-#: Does some work, and returns its thousand records a second.
+#: A workload, which returns its throughput in thousands of records per second.
 Work = Callable[[sl.Cluster], float]
 
 
@@ -94,7 +94,7 @@ def their_await_sends(cluster: sl.Cluster) -> float:
 
 @contextmanager
 def their_batches(cluster: sl.Cluster, topic: str, count: int) -> Iterator[Iterator[list[Message]]]:
-    """Read the first message of a topic, and return the lists of the others, up to `count` in all."""
+    """Consume a topic's first message, and yield an iterator over batches of the next `count - 1`."""
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "bench", **FETCH_AHEAD})
     consumer.assign([TopicPartition(topic, 0, OFFSET_BEGINNING)])
     assert consumer.poll(60) is not None
@@ -176,7 +176,7 @@ def dict_cpu(cluster: sl.Cluster) -> list[str]:
     return row(f"Send {COUNT:,} dicts", ours, **{"confluent-kafka with orjson": theirs})
 
 
-#: Our work and the peer's, by the label of their row.
+#: The Strandline workload and the peer's workload, keyed by row label.
 ROWS: dict[str, tuple[Work, Work]] = {
     "Send 100-byte records": (partial(send, VALUE), partial(their_send, False)),
     "Send dicts (the peer uses `json.dumps`)": (partial(send, ORDER), partial(their_send, True)),

@@ -15,7 +15,7 @@ from support.nodes import Kafka, Nodes, Ours
 SYSTEMS = {"kafka": "Apache Kafka 4.4.0", "strandline": "Strandline"}
 #: The options of Kafka's start script. JIT compiler threads must not exit, because their CPU time is subtracted.
 JVM = ("-Xms1G", "-Xmx1G", "-XX:-UseDynamicNumberOfCompilerThreads", *SERVER_JVM)
-#: Retention runs often enough to bound disk usage. The log cleaner has its default interval instead of the tests'.
+#: Retention runs often enough to bound disk usage. The log cleaner uses its default interval, not the test override.
 SETTINGS = {
     "log.retention.check.interval.ms": "3000",
     "log.segment.delete.delay.ms": "1000",
@@ -30,7 +30,7 @@ class ServerKafka(Kafka):
 
 @dataclass(frozen=True)
 class Cluster:
-    """Running brokers, and a scratch directory. Only a single broker has a TLS listener."""
+    """A running cluster and its scratch directory. Only a single-broker cluster has a TLS listener."""
 
     bootstrap: str
     pids: list[int]
@@ -39,7 +39,7 @@ class Cluster:
 
 
 def start_broker(system: str, directory: Path, settings: dict[str, str], listeners: Sequence[str] = ()) -> Broker:
-    """Start one broker, with these listeners in addition to a plaintext one."""
+    """Start one broker with a plaintext listener in addition to `listeners`."""
     if system == "kafka":
         return start_kafka(directory, settings, jvm=JVM, seconds=300, more_listeners=listeners)
     return start_strandline(directory, settings, seconds=300, more_listeners=listeners)

@@ -1,4 +1,4 @@
-"""Reads over a link with 60 ms of latency and 100 Mbit/s, beside confluent-kafka, from Strandline and Apache Kafka.
+"""Compares reads with confluent-kafka over a 60 ms, 100 Mbit/s link, from Strandline and Apache Kafka.
 
 distance.py [--write] [--rows N]
 """
@@ -33,7 +33,7 @@ LAST_FIVE = -2005
 
 class Workload(NamedTuple):
     call: Callable[[sl.Client], object]
-    #: The start offset and the number of records with which confluent-kafka does the same.
+    #: The start offset and record count for the equivalent read with confluent-kafka.
     peer: tuple[int, int] | None = None
     runs: int = RUNS
 
@@ -73,7 +73,7 @@ def fill(address: str, rows: int) -> None:
 
 
 def cost(link: Link, call: Callable[[], object], runs: int) -> list[str]:
-    """Return the median seconds, requests and megabytes of a call."""
+    """Return the median duration in seconds, request count and megabytes downloaded for `call`."""
     results = []
     for _ in range(runs):
         until("the link is idle", lambda: link.in_flight == 0)

@@ -2,7 +2,7 @@
 
     embeddings.py [--write]
 
-Times are those of the whole process, with the broker.
+Times cover the whole process, including the broker.
 """
 
 import sys

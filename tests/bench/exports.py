@@ -1,9 +1,9 @@
-"""What an export costs, beside `write_parquet` of a scan and the file sink of Quix Streams. Prints a table.
+"""Compares the cost of an export with `Scan.write_parquet` and the Quix Streams file sink. Prints a table.
 
 exports.py [--rows COUNT] [--runs COUNT] [--quix PYTHON] [--write]
 
-PYTHON is the interpreter of an environment with `quixstreams` and pyarrow. The rows are those of `postgres.py`. Each
-job runs in a process of its own, and the CPU time of a run with 1,000 rows is subtracted.
+PYTHON is the interpreter of an environment with `quixstreams` and pyarrow. The rows are the same as in `postgres.py`.
+Each job runs in a separate process, and the CPU time of a 1,000-row run is subtracted.
 """
 
 import argparse
@@ -48,7 +48,7 @@ def quix(_job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
         app = Application(
             bootstrap, consumer_group=name, state_dir=state, auto_offset_reset="earliest", loglevel="ERROR"
         )
-        # The sink writes a file for each key, so all rows get one.
+        # The sink writes one file per key, so give all rows the same key.
         rows = app.dataframe(app.topic(f"rows-{count}", key_deserializer=same_key()))
         rows.sink(LocalFileSink(directory=folder, format="parquet"))
         app.run(count=count)
@@ -56,7 +56,7 @@ def quix(_job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
 
 
 def same_key() -> Any:
-    """Return a deserializer of Quix Streams that gives all records the same key."""
+    """Return a Quix Streams deserializer that returns the same key for every record."""
     from quixstreams.models import Deserializer
 
     class SameKey(Deserializer):
@@ -85,7 +85,7 @@ def main(count: int, runs: int, peer: str | None, write: bool) -> None:
             run("fill", rows)
         for job, title in JOBS.items():
             if job != "quix" or peer:
-                # The first run of a program compiles its modules.
+                # Take the faster of two runs, because the first run compiles the Python modules.
                 start = min(run(job, FEW)[0] for _ in range(2))
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
                 larger = [] if job == "quix" else [run(job, 10 * count)[1]]

@@ -1,4 +1,4 @@
-"""How long clients with default settings stall when their leader fails, on Strandline and on Apache Kafka.
+"""Measures how long default-configured clients stall when a leader fails, on Strandline and Apache Kafka.
 
     failover.py [--write]
 

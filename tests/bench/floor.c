@@ -1,7 +1,7 @@
-// What replication costs on Linux and x86-64 when nothing but the bytes is handled. floor.py compiles and runs it.
+// The minimum cost of replication on Linux x86-64, with no work beyond moving the bytes. floor.py builds and runs it.
 // floor FOLDER FOLLOWERS BATCH_BYTES GB LEADER_MIB FOLLOWER_MIB
-// Each node receives a batch, checks its CRC, appends it, and keeps so many MiB of pages. Five batches are in flight.
-// The leader sends from a map of its file, as a broker does: sendfile saves nothing.
+// Each node receives a batch, computes its CRC, appends it, and keeps the given number of MiB in the page cache. Five
+// batches are in flight. The leader sends from a memory map of its file, as a broker does: sendfile is no faster.
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>

@@ -1,8 +1,8 @@
-"""Our brokers beside the floor: `floor.c`, which only receives, checks, appends and passes on the same bytes.
+"""Compares our brokers with the baseline `floor.c`, which only receives, checksums, appends and forwards bytes.
 
     floor.py [--runs 3] [--gb 2] [--set KEY=VALUE] [--write]
 
-The floor and the brokers take turns. It needs Linux, x86-64 and a C compiler.
+The baseline and the brokers run alternately. Requires Linux, x86-64 and a C compiler.
 """
 
 import argparse
@@ -18,21 +18,21 @@ from report import RUNS, Figures, cell, collected, publish, table, times
 
 import strandline as sl
 
-#: The MiB of pages that the floor's leader and each of its followers keep. Those of a broker are its default
-#: `log.page.cache.bytes` and the window of a follower.
+#: The page cache budgets of the baseline's leader and of each follower, in MiB. The second entry matches a broker: the
+#: default `log.page.cache.bytes`, and a follower's cache window.
 BUDGETS = {"baseline caches 64 MiB": (64, 64), "baseline uses the broker's cache size": (1024, 32)}
 LOADS = {"One broker": 1, "Three replicas": 3}
 
 
 def measure_floor(floor: Path, replicas: int, gigabytes: float, budgets: tuple[int, int]) -> float:
-    """Return the CPU seconds of the floor for a GB."""
+    """Return the baseline's CPU seconds per GB."""
     command = [floor, floor.parent, *map(str, (replicas - 1, BATCH, gigabytes, *budgets))]
     output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     return float(output.split()[-1])
 
 
 def measure_brokers(replicas: int, gigabytes: float, settings: dict[str, str]) -> float:
-    """Return the CPU seconds of all brokers for a GB."""
+    """Return the total CPU seconds per GB of all brokers."""
     with (
         tempfile.TemporaryDirectory(prefix="bench-floor-") as directory,
         sl.Cluster(brokers=replicas, isolation="process", data_dir=directory, config=settings) as cluster,
@@ -46,10 +46,10 @@ def measure_brokers(replicas: int, gigabytes: float, settings: dict[str, str]) -
 
 
 def measure_all(floor: Path, replicas: int, gigabytes: float, settings: dict[str, str]) -> Figures:
-    """Measure the floor with each budget, and the brokers."""
+    """Measure the baseline with each cache budget, and then the brokers."""
     figures = {}
     for label in [*BUDGETS, "ours"]:
-        # Otherwise this run would wait while the file system frees the blocks of the one before it.
+        # Otherwise this run would wait while the file system frees the previous run's blocks.
         os.sync()
         if label == "ours":
             figures[label] = measure_brokers(replicas, gigabytes, settings)

@@ -1,8 +1,8 @@
-"""Rows between a JSON topic and a frame, beside polars, DuckDB and pyarrow on a file of the same lines. Prints a table.
+"""Compares JSON topic reads and writes with polars, DuckDB and pyarrow on an equivalent JSON Lines file.
 
     frames.py [--write]
 
-Times are those of the whole process, with the broker.
+Times cover the whole process, including the broker.
 """
 
 import sys

@@ -1,15 +1,15 @@
-"""Counts the instructions of the most frequent operations with callgrind, and fails if one needs 10 % more than stored.
+"""Counts instructions for the most common operations with callgrind, and fails on a regression above 10%.
 
     instructions.py [--write] [--replicated]
 
-The noise of a shared machine hides a factor of two in time, but hardly changes these counts. They hold for the wheel of
-`pip install .` on x86-64, and leave out the kernel. `--write` stores new counts in `instructions.json`.
+On a shared machine, timing noise can hide a 2x slowdown, but barely affects instruction counts. The counts apply to the
+`pip install .` build on x86-64, and exclude the kernel. `--write` stores new counts in `instructions.json`.
 
-A child process runs under callgrind. It has the broker for the requests, which this process sends, and the client for
-the other operations, whose broker is in this process. So each count is of one side only.
+A child process runs under callgrind. For requests, the child hosts the broker and this process is the client. For the
+other operations, the roles are reversed. Each count therefore covers only one side.
 
-With `--replicated`, the child then starts three brokers. Their count is of all three, and is only printed:
-it includes their heartbeats, whose number depends on the speed of the machine.
+With `--replicated`, the child then starts three brokers. Their combined count is printed but not checked, because it
+includes heartbeats, whose number depends on the machine's speed.
 """
 
 import json
@@ -36,7 +36,7 @@ ALLOWED = 1.1
 OFFSET_COMMIT = 8
 REQUESTS, RECORDS = 1_000, 20_000
 REPLICATED = "Produce to three replicas"
-#: How many replicated requests are sent at a time.
+#: The number of replicated produce requests in flight.
 PIPELINED = 50
 ORDER = {
     "id": 1234567, "customer": "customer-4711", "amount": 49.95, "currency": "EUR", "items": 3,
@@ -45,11 +45,11 @@ ORDER = {
 
 
 def child(bootstrap: str) -> None:
-    """Do what each line of the standard input names, and then let callgrind write its count."""
+    """Run the operation named by each line of stdin, and then make callgrind dump its count."""
     with (
         sl.Cluster() as cluster,
         sl.connect(bootstrap) as client,
-        # Without a size, batches would be joined whenever callgrind makes an answer slow.
+        # Without a fixed size, batches would be merged whenever callgrind slows down a response.
         client.producer(batch_size=16_384) as producer,
         ExitStack() as later,
     ):
@@ -74,7 +74,7 @@ def child(bootstrap: str) -> None:
         print(cluster.bootstrap_servers, flush=True)
         for line in sys.stdin:
             operations.get(line.strip(), bool)()
-            # Nothing else calls this function, before which callgrind writes a file and counts from zero again.
+            # callgrind dumps and resets its counters before this function, which nothing else calls.
             os.getpgrp()
             print(flush=True)
 
@@ -101,7 +101,7 @@ def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
     def of_orders(fields: bytes) -> bytes:
         return array([string("orders") + array([i32(0) + fields])])
 
-    # The error of a partition follows the correlation id, two lengths, the topic and the partition's index.
+    # A partition's error code follows the correlation ID, two array lengths, the topic name and the partition index.
     error_at = 4 + len(of_orders(b""))
     batch = wire.batch([wire.record(offset, None, bytes(100)) for offset in range(10)])
     fetch = i32(-1) + i32(0) + i32(1) + i32(1 << 20) + i8(0) + of_orders(i64(0) + i32(len(batch)))
@@ -132,7 +132,7 @@ def replicate(connection: wire.Connection) -> None:
 
 
 def counted(folder: Path, bootstrap: str) -> dict[str, int]:
-    """Return the instructions of one operation of each kind."""
+    """Return the instruction count per operation, keyed by operation name."""
     options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={folder}/count"]
     command = ["valgrind", *options, sys.executable, __file__, "--child", bootstrap]
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
@@ -149,7 +149,7 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
 
         operations = {name: (send, REQUESTS) for name, send in requests(process.stdout.readline().strip()).items()}
         operations |= dict.fromkeys(("send of 100 bytes", "send of a dict", "JSON row to Arrow"), (bool, RECORDS))
-        # The first round includes imports and the start.
+        # Take the lower of two rounds, because the first includes imports and startup.
         counts = {name: min(count(name, here) for _ in range(2)) // times for name, (here, times) in operations.items()}
         if "--replicated" not in sys.argv:
             return counts
@@ -160,7 +160,7 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
 
 
 def main() -> int:
-    """Print the counts beside the stored ones, and return whether one is too high."""
+    """Print the counts next to the stored baselines, and return 1 if any count is too high."""
     with tempfile.TemporaryDirectory() as directory, sl.Cluster() as cluster:
         counts = counted(Path(directory), cluster.bootstrap_servers)
     if REPLICATED in counts:

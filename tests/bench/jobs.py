@@ -1,4 +1,4 @@
-"""The CPU usage of idle jobs, and the time to list jobs. Prints a table.
+"""Measures the CPU usage of idle jobs, and the time to list jobs. Prints a table.
 
 jobs.py [--seconds SECONDS] [--write]
 """
@@ -16,7 +16,7 @@ import strandline as sl
 
 IDLE_JOBS = 40
 LISTED_JOBS = 200
-#: How long jobs take to reach their idle pace, in seconds.
+#: The time for jobs to slow down to their idle polling rate, in seconds.
 WARM_UP = 10
 
 

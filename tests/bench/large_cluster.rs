@@ -1,8 +1,8 @@
-//! The resources that a controller needs for thirty brokers and a hundred thousand partitions, as one line of JSON for
+//! Measures the controller's CPU time and memory for 30 brokers and 100,000 partitions. Prints one line of JSON for
 //! `make bench`.
 //!
-//! The memory is the growth of the process after the metadata image was created and its records were dropped, as Linux
-//! reports it.
+//! Memory is the growth in resident set size, as reported by Linux, after building the metadata image and dropping its
+//! records.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-"""`strandline load` beside DuckDB with `send_table`, and SQL `count(*)` beside `Scan.count`. Prints a table.
+"""Compares `strandline load` with DuckDB plus `send_table`, and SQL `count(*)` with `Scan.count`.
 
     large_files.py [--write]
 

@@ -1,4 +1,4 @@
-"""What drives a broker in the benchmark: librdkafka in a process of its own. Prints one line of JSON.
+"""The benchmarks' load generator: librdkafka in a separate process. Prints one line of JSON.
 
 load.py produce BOOTSTRAP TOPIC COUNT SIZE BATCH_BYTES
 load.py flood BOOTSTRAP TOPIC SIZE BATCH_BYTES [MB_PER_SECOND], until its stdin ends
@@ -19,7 +19,7 @@ BASE = {"log_level": 0}
 
 
 def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[int], bool]) -> dict[str, float]:
-    """Produce records of `size` bytes as fast as possible, until `goes_on` returns false."""
+    """Produce records of `size` bytes as fast as possible, until `should_continue` returns false."""
     failed = [0]
 
     def on_delivery(error: object, _message: object) -> None:
@@ -39,7 +39,7 @@ def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[i
         }
     )
     producer.list_topics(topic, timeout=10)
-    # The same list is used again, because creating one takes longer than everything else for a small record.
+    # Reuse one list, because building it would dominate the cost of sending small records.
     step = [{"value": bytes([n & 255]) * size} for n in range(1000)]
     start, used, count = time.monotonic(), time.process_time(), 0
     while goes_on(count) and not failed[0]:
@@ -69,13 +69,13 @@ def produce(bootstrap: str, topic: str, count: int, size: int, batch: int) -> di
 
 
 def flood(bootstrap: str, topic: str, size: int, batch: int, most: int | None = None) -> dict[str, float]:
-    """Produce until stdin ends, at a limited rate if one is given. A line on stderr reports the start."""
+    """Produce until stdin closes, optionally rate-limited. A line on stderr signals the start."""
     print("begins", file=sys.stderr, flush=True)
     begun = 0.0
 
     def goes_on(so_far: int) -> bool:
         nonlocal begun
-        # The time begins when the producer is ready, so that it does not catch up for the time before.
+        # Start the clock once the producer is ready, so that it does not burst to make up for its startup time.
         begun = begun or time.monotonic()
         early = so_far * size / 1e6 / most - (time.monotonic() - begun) if most else 0
         time.sleep(max(early, 0))
@@ -92,7 +92,7 @@ def percentiles(values: list[float]) -> dict[str, float]:
 
 
 def tick(bootstrap: str, topic: str, count: int, rate: int, size: int) -> dict[str, float]:
-    """Produce `rate` records a second without linger. Each contains its scheduled time, so that delays count."""
+    """Produce `rate` records per second without linger, each stamped with its scheduled send time."""
     producer = Producer(
         {**BASE, "bootstrap.servers": bootstrap, "acks": "all", "enable.idempotence": False, "linger.ms": 0}
     )
@@ -109,7 +109,7 @@ def tick(bootstrap: str, topic: str, count: int, rate: int, size: int) -> dict[s
 
 
 def listen(bootstrap: str, topic: str, count: int, warm_up: int) -> dict[str, float]:
-    """Read the records of `tick`, and return the ages of all but the first `warm_up`."""
+    """Consume the records sent by `tick`, and return latency percentiles, excluding the first `warm_up` records."""
     base = {**BASE, "bootstrap.servers": bootstrap, "group.id": "bench", "enable.auto.commit": False}
     consumer = Consumer({**base, "fetch.min.bytes": 1, "fetch.wait.max.ms": 500, "auto.offset.reset": "latest"})
     _, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), timeout=60)

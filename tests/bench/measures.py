@@ -1,4 +1,4 @@
-"""Runs the commands of `load.py`, each in a process of its own."""
+"""Runs the commands of `load.py` in subprocesses."""
 
 import json
 import subprocess
@@ -8,12 +8,12 @@ from pathlib import Path
 from report import Figures
 
 LOAD = Path(__file__).with_name("load.py")
-#: The bytes of a record, and of a large batch.
+#: The sizes of a record and of a large batch, in bytes.
 RECORD, BATCH = 1024, 1_000_000
 
 
 def load(command: str, bootstrap: str, topic: str, *numbers: int) -> Figures:
-    """Run a command, and return its figures."""
+    """Run a `load.py` command, and return its measurements."""
     arguments = [sys.executable, str(LOAD), command, bootstrap, topic, *map(str, numbers)]
     ran = subprocess.run(arguments, capture_output=True, text=True, check=False)
     if ran.returncode:
@@ -23,7 +23,7 @@ def load(command: str, bootstrap: str, topic: str, *numbers: int) -> Figures:
 
 
 def records_in(gigabytes: float) -> int:
-    """Return the number of records in so many bytes."""
+    """Return the number of records that add up to `gigabytes`."""
     return int(gigabytes * 1e9 / RECORD)
 
 

@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from support import wire
 
 HEARTBEAT = 68
-# Errors after which a member tries again: the coordinator or the topic is not there yet.
+# Retriable errors: the coordinator is loading, unavailable or on another broker.
 RETRIABLE_ERRORS = (14, 15, 16)
 
 
 def varint(value: int) -> bytes:
-    """An unsigned varint."""
+    """Encode an unsigned varint."""
     data = b""
     while value > 127:
         data += bytes([value & 127 | 128])
@@ -58,7 +58,7 @@ class Member:
         return wire.i32(len(frame)) + frame
 
     def answered(self, reply: wire.Reader) -> float:
-        """Follow a response, and return the seconds until the next heartbeat."""
+        """Apply a heartbeat response, and return the seconds until the next heartbeat."""
         reply.i8()
         reply.i32()
         error = reply.i16()
@@ -78,7 +78,7 @@ class Member:
             owned[topic] = [reply.i32() for _ in range(reply.uvarint() - 1)]
             reply.i8()
         if owned != self.owned:
-            # As every client, it confirms a new assignment at once.
+            # Acknowledge a new assignment immediately, as real clients do.
             self.owned, self.reports = owned, True
             return 0
         return interval

@@ -1,4 +1,4 @@
-"""A mirror beside MirrorMaker 2, from one Apache Kafka to a Strandline broker.
+"""Compares `strandline mirror` with MirrorMaker 2, copying from Apache Kafka to a Strandline broker.
 
 mirror.py [--write] [--runs N] [--megabytes N]
 """
@@ -53,7 +53,7 @@ def theirs(folder: Path, source: str, target: str) -> AbstractContextManager[sub
 
 
 def lag_ms(source: Broker, target: Broker, seconds: int = 10) -> float:
-    """Return the 99th percentile of the age of records at their arrival, without the first two seconds."""
+    """Return the p99 end-to-end latency in milliseconds, excluding the first two seconds."""
     consumer = Consumer({"bootstrap.servers": target.bootstrap, "group.id": "lag", "enable.auto.commit": False})
     consumer.assign([TopicPartition("steady", 0, OFFSET_BEGINNING)])
     flood = [sys.executable, str(LOAD), "flood", source.bootstrap, "steady", str(RECORD), str(128 << 10), "20"]
@@ -67,7 +67,7 @@ def lag_ms(source: Broker, target: Broker, seconds: int = 10) -> float:
 
 
 def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Figures:
-    """Copy to a new broker. The CPU is counted from the first copied record on, so a JVM's start is left out."""
+    """Mirror to a new broker. CPU time is counted from the first copied record, which excludes JVM startup."""
     target = start_strandline(folder)
     try:
         with sl.connect(source.bootstrap) as old, sl.connect(target.bootstrap) as new:

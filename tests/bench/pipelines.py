@@ -1,13 +1,13 @@
-"""What a pipeline costs, beside Quix Streams with exactly-once processing. Prints a table.
+"""Compares the cost of a pipeline with Quix Streams in exactly-once mode. Prints a table.
 
 pipelines.py [--events COUNT] [--quix PYTHON] [--only-cpu] [--only-pace] [--only JOB] [--runs COUNT] [--write]
 
-PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` leaves out the latency. `--only-pace`
-measures only the latency, and the CPU time of a pipeline that follows its input.
+PYTHON is the interpreter of an environment with `quixstreams`. `--only-cpu` skips the latency measurement.
+`--only-pace` measures only the latency and CPU usage of a continuously running pipeline.
 
-Events are JSON of about 95 bytes in 4 partitions, with 1,000 keys, 1,000 a second, up to 2 s out of order. Each job
-runs in a process of its own, and the CPU time of a run with 1,000 events is subtracted. The job
-`totals` keeps a running total in a state, and has a key for every two events.
+Events are about 95 bytes of JSON in 4 partitions, with 1,000 keys. Their timestamps advance at 1,000 events per second
+and are up to 2 s out of order. Each job runs in a separate process, and the CPU time of a 1,000-event run is
+subtracted. The `totals` job keeps a running total in keyed state, with one key per two events.
 """
 
 import argparse
@@ -119,7 +119,7 @@ def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
 
 
 def latency(client: Any) -> float:
-    """Return the median milliseconds from sending a row until a reader of the output has it, for 40 rows."""
+    """Return the median latency in milliseconds from sending a row to reading its output, over 40 rows."""
     latencies_ms = []
     with client.producer(linger_ms=0) as producer:
         output = client.create_topic("quick-out").stream("earliest", max_wait=0)
@@ -127,7 +127,7 @@ def latency(client: Any) -> float:
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
             next(output)
             for number in range(40):
-                # The rows arrive at all points of a step.
+                # Vary the delay, so that rows arrive at every phase of the micro-batch cycle.
                 time.sleep(number % 20 / 200)
                 began = time.perf_counter()
                 producer.send("quick", {"n": number})
@@ -137,7 +137,7 @@ def latency(client: Any) -> float:
 
 
 def latencies() -> Figures:
-    """Return the latency with a broker in this process, and with three in others."""
+    """Return the latency with an embedded broker, and with three brokers in separate processes."""
     import strandline as sl
 
     with sl.Cluster() as cluster:
@@ -148,7 +148,7 @@ def latencies() -> Figures:
 
 
 def shares() -> dict[str, float]:
-    """Return the share of a core that a pipeline, its broker and its producer take, at rest and in a steady stream."""
+    """Return the combined CPU usage of a pipeline, its broker and its producer, when idle and under steady load."""
     import strandline as sl
 
     usage = {}
@@ -156,7 +156,7 @@ def shares() -> dict[str, float]:
         producer.send("quick", {"n": -1}).result()
         with client.pipeline("quick", "FROM quick", inputs={"quick": "quick"}, output="quick-out").start():
             for label, rate in (("when idle", 0), ("at 100 rows/s", 100)):
-                # Only the last five seconds count, because the first ones use the rest that the job has saved.
+                # Only the last five seconds count, because the job first spends the burst allowance of its CPU limit.
                 for seconds in (3, 5):
                     cpu, began = time.process_time(), time.perf_counter()
                     while (elapsed := time.perf_counter() - began) < seconds:
@@ -168,7 +168,7 @@ def shares() -> dict[str, float]:
 
 
 def pace(runs: int, more: Sequence[Figures] = ()) -> str:
-    """Return the table of a pipeline that follows its input, with more figures."""
+    """Return the latency and CPU table for a continuously running pipeline, including the figures in `more`."""
     own = [latencies() for _ in range(runs)]
     return of_figures("Pipeline without a window", collected([*own, shares(), *more]))
 

@@ -1,10 +1,10 @@
-"""What a sink and a capture cost, beside the sink of Quix Streams. Prints a table.
+"""Measures the cost of a PostgreSQL sink and a CDC capture, next to the Quix Streams sink. Prints a table.
 
 postgres.py [--rows COUNT] [--runs COUNT] [--quix PYTHON] [--only JOB ...] [--write]
 
-PYTHON is the interpreter of an environment with `quixstreams[postgresql]`. A capture's changes are one transaction.
+PYTHON is the interpreter of an environment with `quixstreams[postgresql]`. The captured changes form one transaction.
 
-Rows have six columns. Each job runs in a process of its own, and the CPU time of a run with 1,000 rows is subtracted.
+Rows have six columns. Each job runs in a separate process, and the CPU time of a 1,000-row run is subtracted.
 """
 
 import argparse
@@ -57,7 +57,7 @@ def quix(_job: str, bootstrap: str, url: str, name: str, count: int) -> None:
 
 
 def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
-    """Create a topic of rows. This has a process of its own, because a child's memory begins at its parent's."""
+    """Fill a topic with rows. Runs in a separate process, because children inherit their parent's peak memory."""
     import polars as pl
 
     import strandline as sl
@@ -72,7 +72,7 @@ def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
 
 
 def cost(python: str, *arguments: object, script: str = __file__) -> tuple[float, float]:
-    """Return the CPU seconds and the largest memory in MB of a job's process."""
+    """Run a job in a subprocess, and return its CPU seconds and peak memory in MB."""
     process = subprocess.Popen([python, script, "--job", *map(str, arguments)])
     _, status, usage = os.wait4(process.pid, 0)
     process.returncode = os.waitstatus_to_exitcode(status)
@@ -111,7 +111,7 @@ def main(count: int, runs: int, peer: str | None, only: list[str], write: bool) 
         lines = []
         for job, title in JOBS.items():
             if job in only and (peer or job != "quix"):
-                # The first run of a program compiles its modules.
+                # Take the faster of two runs, because the first run compiles the Python modules.
                 start = min(run(job, FEW)[0] for _ in range(2))
                 cpu, memory = zip(*(run(job, count) for _ in range(1 if job == "quix" else runs)), strict=True)
                 lines.append([title, cell([(seconds - start) * 1e6 / (count - FEW) for seconds in cpu]), cell(memory)])

@@ -1,4 +1,4 @@
-"""The CPU time and the memory of processes on Linux."""
+"""Reads the CPU time and memory usage of Linux processes."""
 
 import contextlib
 import os
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return the user time and the system time of a process together, in all its threads."""
+    """Return the total user and system CPU time of all threads of a process."""
     # The clock ID that clock_getcpuclockid(3) returns on Linux. It is more precise than the ticks in /proc.
     return time.clock_gettime(~pid << 3 | 2)
 
@@ -32,7 +32,7 @@ def resident_mib(pid: int) -> float:
 
 
 def stolen_seconds() -> float:
-    """Return for how long the host of a virtual machine has withheld the average core while it had work."""
+    """Return the CPU steal time per core: how long the hypervisor kept this virtual machine waiting."""
     with open("/proc/stat") as file:
         ticks = int(file.readline().split()[8])
     return ticks / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)

@@ -1,8 +1,8 @@
-"""`sql`, `latest` and `find` on a million JSON records, each beside what a user would write without it. Prints a table.
+"""Compares `sql`, `latest` and `find` with hand-written equivalents on a million JSON records. Prints a table.
 
     questions.py [--records COUNT] [--write]
 
-CPU times are those of the whole process with the broker, and of its child processes.
+CPU times cover the whole process, including the broker and child processes.
 """
 
 import argparse
@@ -19,7 +19,7 @@ KEYS = 10_000
 
 
 def main(count: int, write: bool) -> None:
-    """Fill a topic, and ask it."""
+    """Fill a topic and query it."""
     number = pl.int_range(count)
     orders = pl.select(
         id=number + 10_000_000,

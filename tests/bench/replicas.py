@@ -1,4 +1,4 @@
-"""The cost of replicating a captured table or a view to Delta. Prints two tables.
+"""Measures the cost of replicating a captured table or a view to Delta. Prints two tables.
 
 replicas.py [--rows COUNT] [--runs COUNT] [--write]
 
@@ -42,7 +42,7 @@ def export(mode: str, bootstrap: str, source: str, target: str) -> None:
     job = sl.connect(bootstrap).export(Path(target).name, source, target, format="delta", **options)
     began = time.process_time()
     written = job.run(until="latest").written
-    # Unlike `ru_maxrss`, this does not start at the parent's peak.
+    # Unlike `ru_maxrss`, `VmHWM` is not inherited from the parent process.
     [peak] = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
     print(json.dumps([time.process_time() - began, int(peak) / 1e3, written]))
 

@@ -10,17 +10,17 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "docs" / "development" / name for name in ("benchmarks.md", "python-benchmarks.md")]
-#: How often each figure is measured.
+#: The number of times each figure is measured.
 RUNS = 3
 
-#: What one run has measured, by name.
+#: The measurements of one run, keyed by name.
 Figures = dict[str, float]
-#: What all runs have measured, by name. A figure that was not measured has no runs.
+#: The measurements of all runs, keyed by name. The list is empty for a figure that was not measured.
 Runs = defaultdict[str, list[float]]
 
 
 def collected(runs: Iterable[Mapping[str, float]] = ()) -> Runs:
-    """Return the values of each figure."""
+    """Group the values of several runs by figure name."""
     found: Runs = defaultdict(list)
     for figures in runs:
         for name, value in figures.items():
@@ -47,13 +47,13 @@ def times(more: Sequence[float], less: Sequence[float]) -> str:
 
 
 def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Return a table in Markdown, or nothing if it has no rows."""
+    """Return a Markdown table, or an empty string if there are no rows."""
     head, *lines = (f"| {' | '.join(cells)} |" for cells in (heads, *rows))
     return "\n".join([head, "|---" * len(heads) + "|", *lines]) if lines else ""
 
 
 def of_figures(title: str, found: Runs) -> str:
-    """Return a table with a row for each figure, whose name is its label."""
+    """Return a table with one row per figure, labeled with the figure's name."""
     return table([title, "Strandline"], ([label, cell(runs)] for label, runs in found.items()))
 
 
@@ -69,7 +69,7 @@ def machine() -> str:
 
 
 def with_section(page: str, mark: str, text: str) -> str:
-    """Return the page with a text between the marks that match this pattern."""
+    """Return `page` with `text` inserted in each section whose marker matches the pattern `mark`."""
     section = rf"(?s)(<!-- bench-({mark}):begin -->\n).*?(<!-- bench-\2:end -->)"
     page, count = re.subn(section, lambda found: f"{found[1]}{text}\n{found[3]}", page)
     assert count, f"the page has no section {mark}"

@@ -1,4 +1,4 @@
-"""How the broker's CPU usage grows with ten times the partitions, and with ten times the data. Prints a table.
+"""Measures how broker CPU usage scales with 10x the partitions and 10x the data. Prints a table.
 
 scaling.py [--write]
 """
@@ -20,7 +20,7 @@ RECORD_BYTES = 10_000
 
 
 def microseconds_per_batch(partitions: int) -> float:
-    """Write and read one small batch per partition, round after round."""
+    """Return the broker's CPU time per batch, while repeatedly writing and reading one small batch per partition."""
     with sl.Cluster(isolation="process") as cluster:
         cluster.create_topic("meters", partitions)
         producer = cluster.producer(linger_ms=1000, batch_size=1024)
@@ -42,7 +42,7 @@ def microseconds_per_batch(partitions: int) -> float:
 
 
 def restart_milliseconds(megabytes: int) -> list[float]:
-    """Return the CPU time from the start of a killed broker until every partition is recovered, for each run."""
+    """Return the CPU time that a killed broker needs to restart and recover every partition, for each run."""
     records = megabytes * 1_000_000 // RECORD_BYTES
     value = os.urandom(RECORD_BYTES)
     config = {"log.flush.offset.checkpoint.interval.ms": 2000}
@@ -55,7 +55,7 @@ def restart_milliseconds(megabytes: int) -> list[float]:
             for number in range(records):
                 producer.send("events", value, partition=number % RECOVERED_PARTITIONS)
 
-        # The second checkpoint from here on began after the last write.
+        # Wait for two checkpoints: the second is guaranteed to have started after the last write.
         checkpoint = Path(directory, "recovery-point-offset-checkpoint")
         for _ in range(2):
             began = time.time()

@@ -35,7 +35,7 @@ def await_end_offset(broker: Broker, topic: str) -> None:
     """Wait until the first partition of a topic returns its latest offset."""
     partition = wire.i32(0) + wire.i32(-1) + wire.i64(-1)
     body = wire.i32(-1) + wire.i8(0) + wire.array([wire.string(topic) + wire.array([partition])])
-    # The error follows the correlation id, the throttle time, two lengths, the topic and the partition's index.
+    # The error code follows the correlation ID, throttle time, two array lengths, topic name and partition index.
     await_response(broker, wire.request(wire.LIST_OFFSETS, 5, body), 20 + len(wire.string(topic)))
 
 

@@ -22,13 +22,13 @@ SEGMENT_BYTES = 512 << 20
 
 @dataclass(frozen=True)
 class Window:
-    """A few seconds of a workload."""
+    """The measurements for a few seconds of a workload."""
 
     #: The brokers' CPU time per record in microseconds, excluding JIT compilation.
     cost: float
     #: Records per second.
     rate: float
-    #: The average broker's JIT compiler usage.
+    #: The average number of cores that a broker uses for JIT compilation.
     jit_cores: float
 
 

@@ -36,7 +36,7 @@ Sweep = dict[tuple[str, int], Runs]
 
 @dataclass(frozen=True)
 class Window:
-    """A period at one rate. Latencies are in milliseconds."""
+    """The measurements for one period at a fixed rate. Latencies are in milliseconds."""
 
     p50: float
     p99: float

@@ -21,7 +21,7 @@ ENDINGS = {"The owner has exited": Sharer.exit, "The owner was killed": Sharer.k
 
 
 def measure(end: Callable[[Sharer], None]) -> float:
-    """Return the milliseconds from the owner's end to the next acknowledgement, with 10 MB in the topic."""
+    """Return the milliseconds from the owner's termination to the next acknowledgement, with 10 MB in the topic."""
     with (
         tempfile.TemporaryDirectory() as directory,
         closing(Sharer(Path(directory))) as owner,
@@ -39,7 +39,7 @@ def measure(end: Callable[[Sharer], None]) -> float:
 
 
 def main() -> None:
-    """Measure both kinds of takeover, and fail if one misses the target."""
+    """Measure both kinds of takeover, and fail if either misses the target."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--write", action="store_true")
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""Compares some work in this process with its peers, which take turns."""
+"""Compares an in-process operation with its peers by running them alternately."""
 
 import resource
 import statistics
@@ -19,7 +19,7 @@ def cpu_time() -> float:
 
 
 def row(label: str, ours: Work, **peers: Work) -> list[str]:
-    """Check that all return the same, and compare ours with the peer of the least CPU time."""
+    """Check that all variants return the same result, and compare ours with the peer that uses the least CPU."""
     works = {"ours": ours, **peers}
     results = [work() for work in works.values()]
     assert all(result == results[0] for result in results), results

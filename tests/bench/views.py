@@ -1,4 +1,4 @@
-"""Measures a materialized view beside Pathway on the same topic, and prints a table.
+"""Compares a materialized view with Pathway on the same topic, and prints a table.
 
 views.py [--rows COUNT] [--runs COUNT] [--pathway PYTHON] [--write]
 
@@ -54,7 +54,7 @@ def pathway(_job: str, bootstrap: str, topic: str, name: str) -> None:
 
 
 def fill(_job: str, bootstrap: str, topic: str, size: str) -> None:
-    """Create a topic of orders. This has a process of its own, because a child's memory begins at its parent's."""
+    """Fill a topic with orders. Runs in a separate process, because children inherit their parent's peak memory."""
     import polars as pl
 
     import strandline as sl
@@ -70,7 +70,7 @@ def fill(_job: str, bootstrap: str, topic: str, size: str) -> None:
 
 
 class Follower:
-    """Changes orders, and waits until the result of a job has the change."""
+    """Updates orders, and waits until a job's result reflects the updates."""
 
     def __init__(self, cluster: Any, topic: str, name: str, count: int, groups: int) -> None:
         self.producer = cluster.producer(linger_ms=0)
@@ -79,7 +79,7 @@ class Follower:
         self.count = count
         self.groups = groups
         self.read = 0
-        # The marks of two jobs must not be the same order: Pathway may keep the earlier one.
+        # Seed by job name, so that two jobs never use the same marker order: Pathway might keep the earlier version.
         self.chance = random.Random(name)
 
     def change(self, count: int) -> None:

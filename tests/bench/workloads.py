@@ -31,7 +31,7 @@ MEDIUM_BATCH = 128 << 10
 LARGE_BATCH = 1_000_000
 #: Records per second in the workloads with small batches.
 STEADY_RATE = 2_000
-#: The most records by which a consumer may lag before the producer pauses.
+#: The maximum consumer lag, in records, before the producer pauses.
 MAX_LAG = 5 * STEADY_RATE
 
 
@@ -45,7 +45,7 @@ def client_settings(cluster: Cluster, tls: bool = False) -> dict[str, object]:
 
 @contextmanager
 def producing(settings: dict[str, object]) -> Iterator[Producer]:
-    """Return an idempotent producer that raises if a record is not delivered."""
+    """Yield an idempotent producer that raises if a record is not delivered."""
 
     def on_delivery(error: KafkaError, _message: object) -> None:
         raise KafkaException(error)
@@ -76,7 +76,7 @@ def random_values(size: int) -> list[bytes]:
 
 @functools.cache
 def json_events() -> list[bytes]:
-    """Return JSON events of about 260 bytes: enough of them that no batch contains one twice."""
+    """Return JSON events of about 260 bytes each, enough that no batch contains duplicates."""
     rng = random.Random(1)
     words = [rng.randbytes(4).hex() for _ in range(300)]
     events = []
@@ -137,7 +137,7 @@ def consume(cluster: Cluster, topic: str, *, tls: bool = False) -> Progress:
 
 
 def consume_backlog(cluster: Cluster, topic: str) -> Progress:
-    """Read records that are in the page cache, but that nobody has read before."""
+    """Read records that are in the page cache but have never been fetched."""
     yield None
     for offset in itertools.count(step=CACHED_BLOBS):
         write_blobs(cluster, topic)
@@ -205,7 +205,7 @@ class Workload:
 
 produce_large_batches = partial(produce, batch_bytes=LARGE_BATCH)
 
-#: The workloads by name, in the order in which they run. The first one warms up most of the request path.
+#: The workloads by name, in execution order. The first workload warms up most of the request path.
 WORKLOADS = {
     "wide": Workload("2,000 records/s through 100 partitions", small_batches, 100),
     "java": Workload("Java clients, 5,000 records/s through 100 partitions", partial(java_clients, rate=5_000), 100),

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the fuzz targets and runs each for FUZZ_SECONDS (30), as many at once as there are cores:
+# Builds the fuzz targets and runs each for FUZZ_SECONDS (default: 30), one target per core.
 #
 #   tests/fuzz/run.sh             every target
 #   tests/fuzz/run.sh record json these

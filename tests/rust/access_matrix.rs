@@ -1,6 +1,7 @@
 //! Calls every Kafka API and HTTP route as an anonymous user, another team's user and an authorized user.
 //!
-//! Each request names the resources of team A, which are all called [`RESOURCE`]. An API or route without a row fails the test.
+//! Each request targets team A's resources, which are all named [`RESOURCE`]. The test fails if an API or route is
+//! missing from the access tables.
 
 mod http;
 mod kafka;
@@ -11,9 +12,9 @@ use crate::authorization::{AUTHORIZER, Server};
 
 const RESOURCE: &str = "a-data";
 const ANONYMOUS: &str = "ANONYMOUS";
-/// Has every permission on the resources of team A.
+/// A user with every permission on team A's resources.
 const OWNER: &str = "ann";
-/// Has every permission on the resources of team B.
+/// A user with every permission on team B's resources.
 const OUTSIDER: &str = "bo";
 const ADMIN: &str = "admin";
 
@@ -42,7 +43,8 @@ struct Outcome {
 }
 
 impl Access {
-    /// Returns each caller, and whether that caller must succeed. The authorized one is last, because it may delete things.
+    /// Returns each caller and whether its call must succeed. The authorized caller is last, because its call may
+    /// delete resources.
     fn callers(self) -> Vec<(&'static str, bool)> {
         match self {
             Access::Public => vec![(ANONYMOUS, true), (OUTSIDER, true), (OWNER, true)],

@@ -1,10 +1,10 @@
-//! The files of each API begin with what the API table says: its name, its key and its versions.
+//! Checks that each API's message and handler files start with the name, key and versions from the API table.
 
 use std::path::Path;
 
 use strandline_protocol::ApiKey;
 
-/// Returns the first line that gives the versions.
+/// Returns the first module doc line that lists the versions.
 fn versions(text: &str) -> &str {
     text.lines().take_while(|line| line.starts_with("//!")).find(|line| line.starts_with("//! Version")).unwrap_or("")
 }

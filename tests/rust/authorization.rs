@@ -1,7 +1,7 @@
-//! What clients may do with an authorizer, and what they see if an operation is denied.
+//! Tests for the permissions that the authorizer requires, and for the responses to denied operations.
 //!
-//! The broker runs in this process with its disk in memory. The tests give connections their principals themselves, so
-//! that no login is needed.
+//! The broker runs in-process with an in-memory disk. The tests set each connection's principal directly, so no login
+//! is needed.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -113,7 +113,7 @@ impl Server {
         self.connect(user, Listener::Client, "PLAINTEXT")
     }
 
-    /// Connects to the listener of the controller, as another broker does.
+    /// Connects to the controller listener, as another broker does.
     pub(crate) fn controller_client(&self, user: &str) -> Client<'_> {
         self.connect(user, Listener::Controller, "CONTROLLER")
     }
@@ -125,7 +125,7 @@ impl Server {
         Client { server: self, connection }
     }
 
-    /// Allows a user something, such as `READ TOPIC t`.
+    /// Grants a user a permission, such as `READ TOPIC t`.
     pub(crate) async fn allow(&self, user: &str, permission: &str) {
         let words: Vec<&str> = permission.split(' ').collect();
         let [operation, kind, name] = words[..] else { panic!("{permission}") };
@@ -169,7 +169,7 @@ impl Client<'_> {
     }
 }
 
-/// Collects the error codes of a response, except `NONE` beside others.
+/// Collects the error codes of a response. `NONE` is omitted if there are other codes.
 pub(crate) fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: &mut BTreeSet<ErrorCode>) {
     fields.each_field(version, &mut |field| match field.value {
         FieldValueMut::Error(code) => drop(codes.insert(*code)),
@@ -186,8 +186,8 @@ pub(crate) fn collect(fields: &mut dyn VisitMessageFields, version: i16, codes: 
     }
 }
 
-/// Sends a request without any right, and again with the permissions that it needs. The first response must have the code
-/// `denied`, and the second one no code for a missing right.
+/// Sends a request without permissions, and again after granting `permissions`. The first response must contain only
+/// the code `denied`, and the second must contain no authorization error.
 async fn check<R: Request>(server: &Server, request: R, version: i16, denied: ErrorCode, permissions: &[&str]) {
     let user = format!("user-of-{}-{version}-{}", R::KEY, permissions.concat().replace(' ', "-"));
     let client = server.client(&user);
@@ -301,7 +301,7 @@ async fn cluster_apis_require_the_same_acls_as_kafka() {
     check(server, AlterPartitionReassignmentsRequest::default(), 1, CLUSTER, ALTER).await;
     check(server, UnregisterBrokerRequest { broker_id: 99 }, 0, CLUSTER, ALTER).await;
     check(server, UnregisterControllerRequest { controller_id: 99 }, 0, CLUSTER, ALTER).await;
-    // A voter of another cluster is refused without a connection to it.
+    // A voter from another cluster is rejected before the controller tries to connect to it.
     let voter = AddRaftVoterRequest { cluster_id: Some("other".into()), voter_id: 99, ..Default::default() };
     check(server, voter, 0, CLUSTER, ALTER).await;
 
@@ -353,7 +353,7 @@ async fn transaction_apis_require_the_same_acls_as_kafka() {
     check(server, describe, 0, ID, &["DESCRIBE TRANSACTIONAL_ID x"]).await;
 }
 
-/// Sends the largest of some sampled requests. Returns the error codes of the response.
+/// Sends the largest of 64 random requests in the given version, and returns the response's error codes.
 struct Sample(i16);
 
 impl ForRequest for Sample {
@@ -362,7 +362,7 @@ impl ForRequest for Sample {
 
     fn run<R: Request>(self) -> Self::Output {
         let samples = (0..64).map(|seed| R::sample(&mut SeededRng(seed), R::version(self.0)));
-        // Some requests without items have no response that could contain an error.
+        // Skip requests whose response cannot carry an error, such as some with empty lists.
         let samples = samples.filter(|request| {
             let refused = error_response::refuse(&mut request.clone(), self.0, ErrorCode::REQUEST_TIMED_OUT);
             let mut codes = BTreeSet::new();
@@ -385,7 +385,7 @@ async fn apis_that_declare_permissions_reject_clients_without_acls() {
     for api in ApiKey::ALL.iter().filter(|api| !api.is_internal() && !api.spec().needs.is_empty()) {
         let version = api.spec().served.max;
         let codes = for_api(*api, Sample(version))(&client).await;
-        // A topic id that does not exist has no name whose permission could be checked.
+        // An unknown topic ID cannot be resolved to a name, so its permissions cannot be checked.
         let is_denied = |code: &ErrorCode| DENIED.contains(code) || *code == ErrorCode::UNKNOWN_TOPIC_ID;
         assert!(!codes.is_empty() && codes.iter().all(is_denied), "{api} {version}: {codes:?}");
     }
@@ -433,7 +433,7 @@ async fn responses_report_authorized_operations() {
 #[tokio::test]
 async fn forwarded_request_uses_the_original_clients_permissions() {
     let server = Server::with_authorizer().await;
-    // Sends what the broker `node` forwards for `user`.
+    // Sends the envelope that the broker `node` would forward on behalf of `user`.
     let forward = async |node: &str, user: &str| {
         let topics = vec![DeleteTopicState { name: Some("missing".into()), ..Default::default() }];
         let request = DeleteTopicsRequest { topics, ..Default::default() };
@@ -459,7 +459,7 @@ async fn denied_produce_with_acks_zero_closes_the_connection() {
     assert!(matches!(server.client("alice").reply(&produce(0), 9).await, ResponseAction::Close(_)));
     server.allow("alice", "WRITE TOPIC t").await;
     assert!(matches!(server.client("alice").reply(&produce(0), 9).await, ResponseAction::Nothing));
-    // The part that is allowed is written.
+    // The records for the authorized topic are still written.
     let mut both = produce(0);
     both.topic_data.push(TopicProduceData { name: "secret".into(), ..both.topic_data[0].clone() });
     assert!(matches!(server.client("alice").reply(&both, 9).await, ResponseAction::Close(_)));

@@ -1,4 +1,4 @@
-//! A broker in this process, tested over TCP with plain requests.
+//! Tests for an in-process broker, using raw protocol requests over TCP.
 
 use std::time::Duration;
 
@@ -133,7 +133,7 @@ async fn append_wakes_a_waiting_fetch() {
     let broker = start(&dir).await;
     let mut reader = Client::connect(&broker).await;
     reader.create_topic("t").await;
-    // Much longer than the test takes, so only an append can end the wait.
+    // The maximum wait is much longer than the test, so only an append can complete the fetch.
     reader.send(&fetch("t", 0, 600_000), 11).await;
     let mut writer = Client::connect(&broker).await;
     writer.ask(&produce("t", &["late"]), 9).await;
@@ -193,7 +193,7 @@ async fn responses_are_sent_in_request_order() {
     client.create_topic("t").await;
     client.send(&fetch("t", 0, 600_000), 11).await;
     client.send(&produce("t", &["second"]), 9).await;
-    // As in Kafka, the produce request waits for the fetch, so a record from another connection is the first.
+    // As in Kafka, the produce request is queued behind the fetch, so the other connection's record is appended first.
     Client::connect(&broker).await.ask(&produce("t", &["first"]), 9).await;
     let (first, fetched) = client.receive::<FetchRequest>(11).await;
     let (second, produced) = client.receive::<ProduceRequest>(9).await;
@@ -210,7 +210,7 @@ async fn pipelined_produce_requests_are_appended_in_order() {
     for topic in 0..20 {
         let topic = format!("t{topic}");
         client.create_topic(&topic).await;
-        // The first produce request opens the log, which takes a moment. The later ones must not overtake it.
+        // The first produce request is slower, because it opens the log. Later requests must not overtake it.
         for value in ["a", "b", "c"] {
             client.send(&produce(&topic, &[value]), 9).await;
         }
@@ -231,11 +231,11 @@ async fn shutdown_does_not_hang_on_a_waiting_fetch() {
     let mut client = Client::connect(&broker).await;
     client.create_topic("t").await;
     client.send(&fetch("t", 0, 600_000), 11).await;
-    // This request was answered, so the one before it has certainly arrived.
+    // A round trip on another connection gives the fetch time to reach the broker.
     let mut other = Client::connect(&broker).await;
     other.end_offset("t").await;
     broker.stop().await.unwrap();
-    // The fetch may arrive before or after the stop. In both cases the connection ends, and nothing hangs.
+    // The fetch may arrive before or after shutdown starts. Either way, the connection closes and nothing hangs.
     let mut rest = Vec::new();
     client.stream.read_to_end(&mut rest).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The log cleaner in a whole broker, with a disk in memory and a clock that the test advances.
+//! Tests for the log cleaner in a complete broker, with an in-memory disk and a manual clock.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,14 +25,14 @@ use strandline_record::{BatchBuilder, BatchOptions, batches};
 use crate::wire::Wire;
 
 const NOW: i64 = 1_700_000_000_000;
-/// A compacted topic whose segments end after a second.
+/// The config of a compacted topic that rolls a new segment every second.
 const COMPACT: [(&str, &str); 3] =
     [("cleanup.policy", "compact"), ("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0.01")];
 
-/// Key, value ("" for none) and offset.
+/// Records as key, value (empty for a tombstone) and offset.
 type Rows = Vec<(String, String, i64)>;
 
-/// A broker, its disk and its clock.
+/// A broker with an in-memory disk and a manual clock.
 struct Shore {
     runtime: Runtime,
     fs: MemoryFs,
@@ -83,7 +83,7 @@ impl Shore {
         offsets.iter().find(|(id, _)| id.topic == topic).map(|(_, offset)| *offset)
     }
 
-    /// Starts a round of the cleaner, and waits until its checkpoint is `offset`.
+    /// Triggers a cleaner run, and waits until the topic's cleaner checkpoint reaches `offset`.
     fn clean(&self, topic: &str, offset: i64) {
         self.advance(15_000);
         until(&format!("{topic} is compacted up to {offset}"), || self.cleaned_to(topic) == Some(offset));
@@ -102,7 +102,7 @@ impl Shore {
         assert_eq!(produced.error_code, ErrorCode::NONE, "{:?}", produced.error_message);
     }
 
-    /// Writes three closed segments of two records each, and an active one.
+    /// Writes three closed segments and an active segment, with two records each.
     fn fill(&self, wire: &mut Wire, topic: &str) {
         for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
             self.send(wire, topic, &[(key, value), ("d", value)]);
@@ -111,7 +111,7 @@ impl Shore {
     }
 }
 
-/// Waits for an event of another thread.
+/// Spins until `happened` returns true, and panics after 60 seconds.
 fn until(what: &str, happened: impl Fn() -> bool) {
     let patience = Instant::now() + Duration::from_secs(60);
     while !happened() {
@@ -177,7 +177,7 @@ fn compaction_keeps_latest_record_per_key_across_restarts() {
     shore.fill(&mut wire, "tide");
     assert_eq!(rows(&mut wire, "tide").len(), 8);
     shore.clean("tide", 6);
-    // The active segment is not compacted, and its records do not count.
+    // The active segment is not compacted, and its records do not supersede older ones.
     let kept = vec![row("b", "1", 2), row("a", "2", 4), row("d", "2", 5), row("c", "1", 6), row("d", "1", 7)];
     assert_eq!(rows(&mut wire, "tide"), kept);
     assert_eq!(shore.files("/data/tide-0", ".log"), ["00000000000000000000.log", "00000000000000000006.log"]);
@@ -194,7 +194,7 @@ fn compaction_keeps_latest_record_per_key_across_restarts() {
     shore.start();
     let mut wire = shore.wire();
     assert_eq!(rows(&mut wire, "tide"), kept);
-    // The cleaner remembers what it has compacted: only newer records are dirty.
+    // The cleaner's checkpoint survives the restart, so only newer records are dirty.
     shore.send(&mut wire, "tide", &[("b", "3")]);
     shore.advance(2_000);
     shore.send(&mut wire, "tide", &[("e", "1")]);
@@ -244,7 +244,7 @@ fn a_tombstone_is_removed_after_delete_retention_ms() {
     shore.send(&mut wire, "tide", &[("x", "3"), ("y", "3")]);
     shore.clean("tide", 8);
     let kept = [row("stays", "1", 1), row("other", "1", 3), row("x", "3", 8), row("y", "3", 9)];
-    // Records after offset 8 were not compacted.
+    // The records from offset 8 onward are in the active segment, so they were not compacted.
     assert_eq!(rows(&mut wire, "tide").into_iter().filter(|row| !(6..8).contains(&row.2)).collect::<Rows>(), kept);
     shore.stop();
 }
@@ -262,7 +262,7 @@ fn min_and_max_compaction_lag_delay_and_force_compaction() {
     shore.advance(15_000);
     shore.advance(15_000);
     assert_eq!((shore.cleaned_to("young"), shore.cleaned_to("old")), (None, None));
-    // The active segment is old enough to be closed, and then old enough to be compacted.
+    // The maximum lag first forces the active segment to roll, and then forces its compaction.
     shore.send(&mut wire, "old", &[("a", "3")]);
     shore.clean("old", 2);
     assert_eq!(rows(&mut wire, "old"), [row("a", "2", 1), row("a", "3", 2)]);
@@ -357,13 +357,13 @@ fn cleaner_skips_a_corrupt_log_and_compacts_the_others() {
     wire.create_with("ebb", &COMPACT);
     wire.create_with("flow", &COMPACT);
     shore.fill(&mut wire, "ebb");
-    // The damage is done before the first round, which starts while the other topic is filled.
+    // Corrupt the log before the first cleaner run, which starts while the other topic is being filled.
     shore.fs.damage(Path::new("/data/ebb-0/00000000000000000002.log"), 70);
     shore.fill(&mut wire, "flow");
     shore.clean("flow", 6);
     assert_eq!(shore.cleaned_to("ebb"), None);
     assert!(shore.files("/data/ebb-0", ".cleaned").is_empty());
-    // The undamaged records are still served, and new records are accepted.
+    // Intact records are still served, and new records are accepted.
     shore.send(&mut wire, "ebb", &[("a", "9")]);
     assert_eq!(wire.fetch("ebb", 8), (ErrorCode::NONE, vec!["9".to_owned()]));
     shore.stop();
@@ -386,13 +386,13 @@ fn a_crash_during_compaction_loses_no_key() {
         let image = shore.fs.crash(at, &mut choices(at as u64));
         let mut after = Shore::on(image, now, &[]);
         let found = rows(&mut after.wire(), "tide");
-        // The active segment was never synced, so it may be lost. Nothing else may be.
+        // The active segment was never synced, so it may be lost. All other records must survive.
         let whole: Rows = all[..if found.last().is_some_and(|row| row.2 == 7) { 8 } else { 6 }].to_vec();
         assert_eq!(latest(&found), latest(&whole), "at {at}: {found:?}");
         assert!(found.iter().all(|row| all.contains(row)), "at {at}: {found:?}");
         let compacted = !found.contains(&row("a", "1", 0));
         (early, late) = (early + usize::from(!compacted), late + usize::from(compacted));
-        // The next broker finishes the compaction.
+        // The restarted broker finishes the compaction.
         let mut wire = after.wire();
         after.send(&mut wire, "tide", &[("a", "last")]);
         after.advance(2_000);

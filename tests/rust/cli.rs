@@ -1,4 +1,4 @@
-//! The binary as a user runs it: its output and its exit code.
+//! Tests for the output and exit codes of the `strandline` binary.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -32,8 +32,8 @@ pub(crate) fn answer(dir: &Path, args: &[&str]) -> String {
     stdout
 }
 
-/// Returns a segment of four batches: a plain one, a compressed one of an idempotent producer, one with log append
-/// time, and a transaction marker.
+/// Returns a segment with four batches: a plain batch, a compressed batch from a transactional producer, a batch with
+/// log append time, and a transaction marker.
 fn segment() -> Vec<u8> {
     let header = |key: &'static [u8], value| Header { key, value };
     let mut plain = BatchBuilder::new(BatchOptions::default());
@@ -156,7 +156,7 @@ fn dump_log_checks_indexes_against_their_segment() {
     let (dir, _) = dir_with_segment();
     let write = |name: &str, bytes: &[u8]| fs::write(dir.path().join(name), bytes).unwrap();
     let (offsets, times) = ("00000000000000000000.index", "00000000000000000000.timeindex");
-    // An open index is preallocated with zeros.
+    // An active segment's index is preallocated and padded with zeros.
     write(offsets, &[index(&[&[3, 88], &[7, 261]]), vec![0; 80]].concat());
     write(times, &[index(&[&[0, 2_000, 3], &[0, 5_000, 7]]), vec![0; 48]].concat());
     insta::assert_snapshot!(answer(dir.path(), &["dump-log", offsets, times]), @r"
@@ -317,7 +317,7 @@ fn terminate(serving: Child) -> String {
 #[test]
 fn serve_accepts_the_sample_properties_of_apache_kafka() {
     let dir = tempfile::tempdir().unwrap();
-    // Kafka's config/server.properties without comments, with free ports.
+    // Kafka's `config/server.properties` without its comments, and with an ephemeral client port.
     let properties = "process.roles=broker,controller
 node.id=1
 controller.quorum.bootstrap.servers=localhost:9093

@@ -1,5 +1,5 @@
-//! Three brokers in one process: replicated, elected, healed. Through the library's own producer, on the machine's clock: what
-//! is waited for is an answer or a state, never a time.
+//! Tests for replication, leader election and recovery with three brokers in one process. They use Strandline's own
+//! producer and the system clock, and always wait for a response or a state, never for a fixed time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,7 +28,7 @@ use strandline_security::ClientSecurity;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Three brokers on a disk in memory.
+/// Three brokers that share an in-memory disk.
 pub(crate) struct Shore {
     pub(crate) cluster: LocalCluster,
     pub(crate) disk: Arc<MemoryFs>,
@@ -40,12 +40,12 @@ impl Shore {
         Shore::with(&[]).await
     }
 
-    /// With these settings besides.
+    /// Starts the cluster with additional broker settings.
     pub(crate) async fn with(overrides: &[(&str, &str)]) -> Shore {
         Shore::on_clock(SystemClock::shared(), overrides).await
     }
 
-    /// By this clock, but for sockets.
+    /// Starts the cluster with the given clock, which drives everything except socket timeouts.
     pub(crate) async fn on_clock(clock: SharedClock, overrides: &[(&str, &str)]) -> Shore {
         let disk = Arc::new(MemoryFs::new());
         let mut settings = BrokerSettings::new().with_file_system(disk.clone()).without_sync().with_moved_clock(clock);
@@ -120,13 +120,13 @@ impl Shore {
         self.controllers()[0]
     }
 
-    /// Those that take themselves for the active controller.
+    /// Returns the brokers that believe they are the active controller.
     fn controllers(&self) -> Vec<NodeId> {
         let leads = |broker: &&Arc<strandline_broker::Broker>| broker.controller().leader().borrow().is_us;
         self.cluster.running().iter().filter(leads).map(|broker| broker.node().id).collect()
     }
 
-    /// What partition 0 of a topic holds at one broker, up to its high watermark.
+    /// Returns the record values in partition 0 of a topic on one broker, up to its high watermark.
     pub(crate) async fn values_at(&self, id: NodeId, topic: &str) -> Vec<String> {
         let partition = self.cluster.broker(id).unwrap().open_partition(topic, 0).await.unwrap();
         let (reader, end) = (partition.log_reader(), partition.high_watermark());
@@ -231,7 +231,7 @@ fn new_controller_is_elected_after_a_kill() {
     });
 }
 
-/// Whether a broker that is stopped tells the controller so first.
+/// Stops a partition leader, and returns whether it announced a controlled shutdown to the controller first.
 async fn announces_controlled_shutdown(enabled: &str) -> bool {
     let shore = Shore::with(&[("controlled.shutdown.enable", enabled)]).await;
     shore.create("t", 3).await;
@@ -279,7 +279,7 @@ fn each_broker_advertises_itself_as_controller_and_forwards() {
         for id in shore.cluster.ids() {
             assert_eq!(controller_of(id).await, id);
         }
-        // Also before the others know that the active one is gone.
+        // This holds even before the other brokers detect that the active controller is gone.
         let gone = shore.controller();
         shore.cluster.kill_broker(gone).await.unwrap();
         for id in shore.cluster.ids().into_iter().filter(|id| *id != gone) {
@@ -291,7 +291,7 @@ fn each_broker_advertises_itself_as_controller_and_forwards() {
     });
 }
 
-/// librdkafka gives up where it is told NOT_CONTROLLER.
+/// librdkafka does not retry after `NOT_CONTROLLER`, so the request must be forwarded instead.
 #[test]
 fn a_former_controller_forwards_requests() {
     run(async {
@@ -306,7 +306,7 @@ fn a_former_controller_forwards_requests() {
             CreatableTopic { name: "t".into(), num_partitions: 1, replication_factor: 3, ..CreatableTopic::default() };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..CreateTopicsRequest::default() };
         let asking = tokio::spawn(async move { connection.call(&request).await });
-        // Another leads by now; the first learns of it in the middle of the request.
+        // Wait until another node leads. The former controller learns of it while the request is in flight.
         while shore.controllers().iter().all(|id| *id == first) {
             tokio::task::yield_now().await;
         }
@@ -333,13 +333,14 @@ fn create_topics_waits_for_every_reachable_broker() {
         assert_eq!((known("terns"), known("gulls")), (3, 3));
         let again = shore.cluster.create_topics(&admin, &topics[2..]).await.unwrap();
         assert_eq!(again[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::TOPIC_ALREADY_EXISTS));
-        // Nobody waits for who cannot be heard, nor asks it, though it was asked before.
+        // Topic creation must neither wait for nor query a paused broker, even if the client is already connected to
+        // it.
         admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let paused = shore.cluster.ids().into_iter().find(|id| *id != shore.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
         shore.cluster.pause_broker(paused).unwrap();
         let (cluster, topics) = (&shore.cluster, [NewTopic::new("skuas", 1)]);
-        // Before a request to it would have timed out.
+        // The call must return before a request to the paused broker would time out.
         let made =
             tokio::time::timeout(PATIENCE * 9 / 10, cluster.create_topics(&admin, &topics)).await.unwrap().unwrap();
         assert!(made[0].1.is_ok(), "{made:?}");
@@ -402,7 +403,7 @@ fn cluster_can_run_brokers_in_separate_processes() {
     });
 }
 
-/// A client is answered when every live broker knows of its topic: it may ask any of them next.
+/// The response is sent only after every live broker knows the topic, because the client may contact any of them next.
 #[test]
 fn all_brokers_know_a_topic_when_create_topics_responds() {
     run(async {

@@ -1,4 +1,4 @@
-//! Responses about configs, also if the controller is a node of its own.
+//! Tests for the config APIs, including on a dedicated controller node.
 
 use std::net::SocketAddr;
 
@@ -39,7 +39,7 @@ fn describe(wire: &mut Wire, (resource_type, name): (i8, &str), key: &str) -> De
     wire.call(&request, 4).unwrap().results.remove(0).configs.remove(0)
 }
 
-/// Joins the consumer group `g`. Returns how many topics the member gets at once.
+/// Joins the consumer group `g`, and returns the number of topics assigned in the first response.
 fn join(wire: &mut Wire, member: &str, topic: &str) -> usize {
     let request = ConsumerGroupHeartbeatRequest {
         group_id: "g".into(),

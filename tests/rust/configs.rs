@@ -1,14 +1,14 @@
-//! Every config key that is marked as honoured is read somewhere.
+//! Checks that every config key marked `Honoured` is read somewhere.
 //!
 //! Each entry of the tables in `src/base/config` defines a constant. If no other file uses the constant, the key has no
-//! effect. The table must then say so: `NoEffect` with a reason, or `NotYet`.
+//! effect, and must be marked `NoEffect` (with a reason) or `NotYet`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use regex::Regex;
 
-/// Collects the Rust files below a folder, with their contents.
+/// Recursively collects the Rust files in a directory, with their contents.
 fn sources(dir: &Path, found: &mut Vec<(PathBuf, String)>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -20,7 +20,7 @@ fn sources(dir: &Path, found: &mut Vec<(PathBuf, String)>) {
     }
 }
 
-/// Returns the constants of the honoured keys in a table.
+/// Returns the constant names of the keys marked `Honoured` in a config table.
 fn honoured(table: &str) -> Vec<String> {
     let entry = Regex::new(r#"(?ms)^\s+([A-Z][A-Z0-9_]+): [^="]+= "[^"]+"(.*?);\n"#).unwrap();
     let entries = entry.captures_iter(table).filter(|entry| entry[2].contains("Honoured"));
@@ -40,7 +40,7 @@ fn every_honoured_config_key_is_read() {
         assert!(names.len() > 15, "{table}: {names:?}");
         for name in names {
             let word = Regex::new(&format!(r"\b{name}\b")).unwrap();
-            // A broker key may be only the default of a topic key, in `topic.rs`.
+            // A broker key's only use may be as the default of a topic key, in `topic.rs`.
             if !files.iter().any(|(path, text)| *path != table_path && word.is_match(text)) {
                 unread.push(format!("src/base/config/{table}.rs: {name}"));
             }

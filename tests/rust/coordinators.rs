@@ -1,5 +1,5 @@
-//! Coordinators during the life of their partitions: they are loaded after an election, end with their topic, and use
-//! no resources while unused.
+//! Tests for the coordinator lifecycle: a coordinator loads after a leader election, unloads when its topic is deleted,
+//! and uses no resources while unused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::wire::Wire;
 
 const SESSION: i32 = 10_000;
 
-/// A broker that is restarted several times, with a clock that the test advances.
+/// A restartable broker with a manual clock.
 struct RestartableBroker {
     runtime: Runtime,
     dir: TempDir,
@@ -59,7 +59,7 @@ impl RestartableBroker {
         self.runtime.block_on(self.clock.pass(time));
     }
 
-    /// Returns the number of partition folders of the offsets topic.
+    /// Returns the number of partition directories of the offsets topic.
     fn folders(&self) -> usize {
         let names = std::fs::read_dir(self.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().starts_with("__consumer_offsets-")).count()
@@ -98,7 +98,7 @@ fn committed(wire: &mut Wire, group: &str, topic: &str) -> i64 {
     wire.call(&request, 5).unwrap().topics[0].partitions[0].committed_offset
 }
 
-/// Joins a group as a client that gets its member id at once.
+/// Joins a group with `JoinGroup` v3, which assigns the member ID without an extra round trip.
 fn join(wire: &mut Wire, group: &str) -> JoinGroupResponse {
     rejoin(wire, group, "")
 }

@@ -1,6 +1,6 @@
-//! Delegation tokens on a broker: who may manage them, and what is left after a restart.
+//! Tests for delegation tokens on a broker: who may manage them, and whether they survive a restart.
 //!
-//! The rules of a token's life are tested beside `metadata/plan/delegation_tokens.rs`, and logins in
+//! Token lifecycle rules are tested next to `metadata/plan/delegation_tokens.rs`, and token logins in
 //! `tests/python/security/test_delegation_tokens.py`.
 
 use strandline_common::principal::Principal;
@@ -56,7 +56,7 @@ async fn owners(client: &Client<'_>, owners_filter: Option<&[&str]>) -> Vec<Stri
     owners
 }
 
-/// Returns the error codes of all four APIs.
+/// Returns the error codes of the create, renew, expire and describe APIs.
 async fn codes(client: &Client<'_>) -> [ErrorCode; 4] {
     let renewed = client.call(&RenewDelegationTokenRequest::default(), 2).await;
     let expired = client.call(&ExpireDelegationTokenRequest::default(), 2).await;
@@ -114,7 +114,7 @@ async fn creating_a_token_for_another_user_requires_permission() {
     server.allow("scheduler", "CREATE_TOKENS USER User:alice").await;
     let created = create(&scheduler, Some("alice")).await;
     assert_eq!((created.error_code, &*created.token_requester_principal_name), (ErrorCode::NONE, "scheduler"));
-    // The scheduler created it, but does not own it.
+    // The scheduler created the token, but does not own it.
     assert_eq!(owners(&scheduler, None).await, [""; 0]);
     assert_eq!(owners(&alice, None).await, ["alice", "alice"]);
     let (token, user) = (format!("DESCRIBE DELEGATION_TOKEN {}", created.token_id), "DESCRIBE_TOKENS USER User:alice");

@@ -1,4 +1,4 @@
-//! The tables in `docs/` that repeat definitions of the code are generated from the code.
+//! Checks and regenerates the tables in `docs/` that are derived from definitions in the code.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -34,7 +34,7 @@ fn findings() -> String {
     table
 }
 
-/// Compares the part of a page between two marks with `expected`, or replaces it if `UPDATE_DOCS` is set.
+/// Compares the section of a page between two markers with `expected`, or replaces it if `UPDATE_DOCS` is set.
 fn check(page: &str, mark: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
     let text = std::fs::read_to_string(&path).unwrap();

@@ -1,4 +1,5 @@
-//! The doctor against a real broker: it finds what was broken, and nothing in a healthy cluster.
+//! Tests for `strandline doctor` against a real broker: it must report injected problems, and none in a healthy
+//! cluster.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -24,7 +25,7 @@ use crate::nodes::free_port;
 use crate::transactions::ByHand;
 use crate::wire::{Wire, batch};
 
-/// A running broker, and the clients of a test.
+/// A running broker with a connection to it.
 struct DoctorFixture {
     runtime: Runtime,
     broker: Option<RunningBroker>,
@@ -77,7 +78,7 @@ impl Drop for DoctorFixture {
     }
 }
 
-/// Returns the codes of the findings that are not fine.
+/// Returns the codes of all findings whose severity is not `Fine`.
 fn codes(report: &DiagnosticReport) -> Vec<DiagnosticCode> {
     report
         .findings

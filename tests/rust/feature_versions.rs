@@ -1,4 +1,5 @@
-//! Features of a running cluster are upgraded and downgraded, also through brokers that are not the active controller.
+//! Tests for upgrading and downgrading features on a running cluster, through a broker that is not the active
+//! controller.
 
 use std::time::Duration;
 
@@ -70,11 +71,12 @@ fn eligible_leader_replicas_can_be_enabled_on_a_running_cluster() {
         };
         assert_eq!(known(&without), Some((0, 1)), "it could be on");
 
-        // The cluster is now like one that was created without features. Restarting all brokers must lose nothing.
+        // With the feature disabled, the cluster resembles one created without features. A full restart must lose no
+        // records.
         let producer = shore.producer();
         shore.send(&producer, "t", 0..20).await;
         shore.cluster.stop_all().await.unwrap();
-        // The first broker can only register when a majority of the controllers runs.
+        // Start the brokers concurrently, because none can register until a majority of the controllers is running.
         let starting = shore.cluster.ids().into_iter().map(|id| shore.cluster.start_broker(id));
         for started in futures_util::future::join_all(starting).await {
             started.unwrap();
@@ -88,7 +90,7 @@ fn eligible_leader_replicas_can_be_enabled_on_a_running_cluster() {
         assert_eq!((raised.results[0].feature.as_str(), raised.results[0].error_code), (ELIGIBLE, ErrorCode::NONE));
         assert_eq!(level(&api_versions(&shore).await), Some(1));
 
-        // A replica that leaves the ISR below `min.insync.replicas` stays eligible.
+        // A replica stays eligible for leadership if its removal shrinks the ISR below `min.insync.replicas`.
         let leader = shore.leader("t");
         let others: Vec<_> = shore.cluster.ids().into_iter().filter(|id| *id != leader).collect();
         assert_eq!(shore.values_at(leader, "t").await, numbers(0..40));

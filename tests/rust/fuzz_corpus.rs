@@ -1,9 +1,9 @@
-//! The seeds that the fuzz targets of `tests/fuzz/src/targets` begin from: real messages, batches and files, kept in
-//! `tests/fuzz/corpus`.
+//! Generates and checks the seed corpus in `tests/fuzz/corpus`: valid messages, batches and files for the fuzz targets
+//! in `tests/fuzz/src/targets`.
 //!
-//! `STRANDLINE_CORPUS=write cargo test --test it fuzz_corpus` makes them anew. Without it the kept ones are held to
-//! their word: each is still read without an error, so that a fuzzer begins behind the first checks and not before them.
-//! What a fuzzer found once may be kept beside them, under a name that begins with `found-`.
+//! `STRANDLINE_CORPUS=write cargo test --test it fuzz_corpus` regenerates the seeds. Otherwise, the test checks that
+//! each stored seed still parses, so that fuzzing starts past the initial validation. Inputs found by a fuzzer can be
+//! stored next to the seeds, with names that start with `found-`.
 
 mod log_files;
 mod streams;
@@ -22,27 +22,27 @@ use strandline_protocol::{Str, WireCodec, encode_response};
 use strandline_record::builder::BatchProducerFields;
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression, EndTxnMarker, Header, TimestampType, batches};
 
-/// Targets, then names, then bytes.
+/// The seeds' bytes, keyed by target and then by seed name.
 type Corpus = BTreeMap<&'static str, BTreeMap<String, Vec<u8>>>;
 
-/// No seed of a message is larger: a fuzzer is quick on small inputs.
+/// The maximum size of a message seed. Fuzzers run faster on small inputs.
 const MAX_MESSAGE_BYTES: usize = 600;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus")
 }
 
-/// The lowest and the highest version, which between them have every field.
+/// Returns the lowest and highest versions of a message, which together cover nearly all of its fields.
 fn versions<T: Message>() -> Vec<i16> {
     let mut versions = vec![T::VERSIONS.min, T::VERSIONS.max];
     versions.dedup();
     versions
 }
 
-/// The largest frame under [`MAX_MESSAGE_BYTES`] that a few dozen samples give: the one that says most.
+/// Returns the largest of 64 sampled frames that fits the size limit, because it exercises the most fields.
 fn best(mut sample: impl FnMut(u64) -> Option<Bytes>) -> Vec<u8> {
     let frames = (0..64).filter_map(&mut sample);
-    // A frame begins with its size, which the targets do not read.
+    // Strip the size prefix, which the targets do not read.
     frames
         .map(|frame| frame[4..].to_vec())
         .filter(|frame| frame.len() <= MAX_MESSAGE_BYTES)
@@ -112,7 +112,7 @@ fn record(corpus: &mut Corpus) {
         let marker = EndTxnMarker { committed, coordinator_epoch: 3 };
         all.insert(format!("marker-{committed}"), marker.build(1_000, 7, 1).unwrap().to_vec());
     }
-    // Raw snappy, and zstd without a content size: what librdkafka and streaming encoders send.
+    // Raw snappy as librdkafka sends it, and zstd without a content size as streaming encoders send it.
     let plain = batch(BatchOptions::default(), 12);
     let plain = batches(&plain).next().unwrap().unwrap();
     let raw = snap::raw::Encoder::new().compress_vec(plain.body_bytes()).unwrap();
@@ -122,7 +122,7 @@ fn record(corpus: &mut Corpus) {
     all.insert("zstd-stream".to_owned(), with_body(plain.as_bytes(), Codec::Zstd, &stream.finish().unwrap()));
 }
 
-/// A batch's header before another body. The CRC is not mended: the fuzzers do not ask for it.
+/// Returns `batch` with its body replaced. The CRC is not updated, because the fuzz targets do not check it.
 fn with_body(batch: &[u8], codec: Codec, body: &[u8]) -> Vec<u8> {
     let mut bytes = [&batch[..strandline_record::HEADER_LEN], body].concat();
     let length = (bytes.len() - strandline_record::LOG_OVERHEAD) as i32;
@@ -137,14 +137,14 @@ fn config(corpus: &mut Corpus) {
     let broker = Arc::new(ConfigValues::broker(none).unwrap().0);
     let topic = ConfigValues::topic("t", broker.clone(), none).unwrap();
     for (name, values) in [("broker", &*broker), ("topic", &topic)] {
-        // All keys at their defaults, a few hundred at a time: one file of all would be slow to mutate.
+        // Write all keys with their defaults, 24 per file. A single large file would be slow to mutate.
         let lines: Vec<_> = values
             .describe_all()
             .into_iter()
             .filter_map(|described| Some(format!("{}={}\n", described.def.name, described.value?)))
             .collect();
         for (at, lines) in lines.chunks(24).enumerate() {
-            // The first byte says whose it is.
+            // The first byte selects the config scope.
             files.insert(format!("{name}-{at}"), format!("{}{}", &name[..1], lines.concat()).into_bytes());
         }
     }
@@ -169,7 +169,7 @@ fn config(corpus: &mut Corpus) {
     files.extend(texts.map(|(name, text)| (name.to_owned(), text.as_bytes().to_vec())));
 }
 
-/// Values for each schema that the target `json` knows: see there what the four bytes in front say.
+/// Returns the seeds for the `json` target. See that target for the meaning of the four leading bytes.
 fn json() -> BTreeMap<String, Vec<u8>> {
     let flights =
         ["{\"a\":1,\"b\":\"EWR\"}", "{\"a\":2.5,\"b\":null,\"c\":[1,2]}", "{\"c\":{\"d\":true}}", "{}", "[1]", "{"];
@@ -179,7 +179,7 @@ fn json() -> BTreeMap<String, Vec<u8>> {
         ["{\"a\":{\"b\":1,\"c\":\"\\u0041\\ud83d\\ude00\"}}", "{\"a\":[{\"b\":1,\"c\":\"x\"},null]}", "{\"a\":[]}"];
     let seed = |front: [u8; 4], values: &[&str]| {
         let value = |value: &&str| [&[value.len() as u8], value.as_bytes()].concat();
-        // The last of them is null.
+        // End with a null value.
         [front.to_vec(), values.iter().flat_map(value).collect(), vec![255]].concat()
     };
     let mut seeds = BTreeMap::new();
@@ -191,7 +191,7 @@ fn json() -> BTreeMap<String, Vec<u8>> {
     seeds
 }
 
-/// The seeds of the target `text`.
+/// The seeds for the `text` target.
 const TEXTS: [(&str, &str); 4] = [
     ("nested", r#"{"a":[1,-2.5e-7,{"b":null}],"c":true}"#),
     ("lenient", "[NaN, -Infinity, 007,]"),
@@ -199,7 +199,7 @@ const TEXTS: [(&str, &str); 4] = [
     ("double", "0.33333333333333331483"),
 ];
 
-/// Whether a seed of `json` is whole values.
+/// Checks that a `json` seed consists of complete values.
 fn is_json(mut bytes: &[u8]) -> Result<(), String> {
     bytes = bytes.get(4..).ok_or("it has no values")?;
     while let Some((length, rest)) = bytes.split_first() {
@@ -220,12 +220,12 @@ fn seeds() -> Corpus {
     corpus.insert("broker", streams);
     corpus.insert("json", json());
     corpus.insert("text", TEXTS.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect());
-    // All of them were found: what they say is known to the target only.
+    // This target has no generated seeds: all of its inputs were found by fuzzing.
     corpus.insert("table", BTreeMap::new());
     corpus
 }
 
-/// Reads a request in a version.
+/// Decodes a request body in the given version.
 struct ReadRequest(Bytes, i16);
 
 impl ForRequest for ReadRequest {
@@ -236,7 +236,7 @@ impl ForRequest for ReadRequest {
     }
 }
 
-/// Reads the frame of a response in a version.
+/// Decodes a response frame in the given version.
 struct ReadResponse(Bytes, i16);
 
 impl ForRequest for ReadResponse {
@@ -247,7 +247,7 @@ impl ForRequest for ReadResponse {
     }
 }
 
-/// Whether a seed that we made gets past the first checks of its target.
+/// Checks that a generated seed passes its target's initial validation.
 fn check_seed(target: &str, bytes: &[u8]) -> Result<(), String> {
     match target {
         "request" => {

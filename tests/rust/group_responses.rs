@@ -1,4 +1,4 @@
-//! Error responses about groups, which Kafka's tools and clients depend on.
+//! Tests for the group APIs' error responses, which Kafka's tools and clients depend on.
 
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::consumer_group_describe::ConsumerGroupDescribeRequest;

@@ -1,4 +1,4 @@
-//! Invalid or malicious data on a connection affects only that connection.
+//! Tests that invalid or malicious data on a connection affects only that connection.
 
 use std::io::Write;
 use std::net::Shutdown;
@@ -21,7 +21,7 @@ use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 use crate::process_isolation::{Held, alone};
 use crate::wire::{Wire, batch};
 
-/// The log of this process, as one text.
+/// The captured log output of this process.
 #[derive(Clone, Default)]
 struct Logged(Arc<Mutex<Vec<u8>>>);
 
@@ -45,14 +45,15 @@ impl<'a> MakeWriter<'a> for Logged {
 }
 
 impl Logged {
-    /// Starts to capture the log. A process has only one subscriber, so only tests that run alone may call this.
+    /// Starts capturing the log. A process can have only one global subscriber, so only tests that use `alone` may call
+    /// this.
     fn begin() -> Logged {
         let logged = Logged::default();
         tracing_subscriber::fmt().with_ansi(false).with_writer(logged.clone()).init();
         logged
     }
 
-    /// Returns the log line with the reason for which the connection from `port` ended.
+    /// Returns the warning that explains why the connection from `port` was closed.
     fn reason(&self, port: u16) -> Option<String> {
         let text = String::from_utf8_lossy(&self.0.lock()).into_owned();
         let peer = format!("127.0.0.1:{port}");
@@ -78,7 +79,7 @@ fn hostile() -> Vec<(&'static str, Vec<u8>)> {
         |api: i16, version: i16| [&api.to_be_bytes()[..], &version.to_be_bytes(), &[0, 0, 0, 1, 255, 255]].concat();
     let unknown_api = header(9999, 0);
     let produce = ApiKey::Produce as i16;
-    // An array with a count of two thousand million, and one byte of content.
+    // An array that claims two billion items, followed by a single byte.
     let many = [&header(ApiKey::Metadata as i16, 1)[..], &[0x7f, 0xff, 0xff, 0xff, 0]].concat();
     let cut = [&header(produce, 3)[..], &[255, 255, 0, 1]].concat();
     vec![
@@ -113,7 +114,7 @@ fn an_invalid_frame_closes_its_connection_with_a_logged_reason() {
             println!("{what}: {reason}");
             friend.call(&ApiVersionsRequest::default(), 3).unwrap();
         }
-        // A connection that ends in the middle of a frame.
+        // A connection that closes in the middle of a frame.
         let mut wire = Wire::connect(broker.address());
         let port = wire.stream.local_addr().unwrap().port();
         wire.stream.write_all(&[0, 0, 1, 0, 5]).unwrap();
@@ -135,7 +136,7 @@ fn broker_keeps_serving_after_random_frames() {
         let length = seed.below(300) as usize;
         let mut body: Vec<u8> = (0..length).map(|_| seed.next() as u8).collect();
         if length > 4 && seed.below(4) > 0 {
-            // A valid API and version, so that more than the header is read.
+            // Use a valid API key and version, so that parsing gets past the header.
             let api = ApiKey::ALL[seed.below(ApiKey::ALL.len() as u64) as usize];
             let versions = api.spec().served;
             let version = versions.min + seed.below((versions.max - versions.min + 1) as u64) as i16;
@@ -206,13 +207,13 @@ fn large_announced_frames_allocate_little_memory() {
                 wire
             })
             .collect();
-        // The response proves that the broker has read the frames before this request.
+        // These round trips give the broker time to read the partial frames.
         for _ in 0..200 {
             friend.call(&ApiVersionsRequest::default(), 3).unwrap();
         }
         let during = Held::now();
         println!("{before:?}, {during:?}");
-        // 200 frames of 100 MiB each were announced.
+        // The clients announced 200 frames of 100 MiB each.
         assert!(during.resident_kib < before.resident_kib + 16 * 1024, "{before:?}, {during:?}");
         drop(promises);
         runtime.block_on(broker.stop()).unwrap();
@@ -252,7 +253,7 @@ fn parallel_decompression_bombs_stay_within_the_memory_limit() {
         for (n, wire) in wires.iter_mut().enumerate() {
             assert_eq!(wire.create(&format!("tide-{n}")), ErrorCode::NONE);
         }
-        // Resets the peak memory use of the process.
+        // Reset the process's peak memory counter.
         std::fs::write("/proc/self/clear_refs", "5").unwrap();
         let before = Held::now();
         std::thread::scope(|scope| {
@@ -265,7 +266,7 @@ fn parallel_decompression_bombs_stay_within_the_memory_limit() {
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         let peak: usize = peak.trim_end_matches("kB").trim().parse().unwrap();
         println!("{before:?}, {peak} KiB at most");
-        // One batch is decompressed at a time, and the others only until their size is known to be too large.
+        // Only one batch is fully decompressed at a time. The others pause once they turn out to be large.
         assert!(peak < before.resident_kib + (SIZE >> 10) + 17 * 1024 * BOMBS + 64 * 1024, "{before:?}, {peak} KiB");
         runtime.block_on(broker.stop()).unwrap();
     });

@@ -1,4 +1,5 @@
-//! Internal topics get their own settings whichever request creates them, and the configured number of replicas.
+//! Tests that internal topics get their special configs and the configured replication factor, regardless of which
+//! request creates them.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +46,7 @@ pub(crate) fn on_one_broker(test: impl FnOnce(&mut Wire)) {
     on_one_broker_with(&[], |wire, _| test(wire));
 }
 
-/// Runs a test on a broker with these settings. The test also gets the broker's address.
+/// Runs `test` against a single broker with the given settings, passing it a connection and the broker's address.
 pub(crate) fn on_one_broker_with(overrides: &[(&str, &str)], test: impl FnOnce(&mut Wire, &str)) {
     let runtime = Runtime::new().unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -81,7 +82,7 @@ fn create_topics_can_set_an_internal_topics_partition_count() {
     });
 }
 
-/// Returns the numbers of replicas and of in-sync replicas that partitions of the offsets topic have.
+/// Returns the distinct replica counts and ISR sizes among the offsets topic's partitions.
 fn replicas(node: &Node) -> (BTreeSet<usize>, BTreeSet<usize>) {
     let topic = metadata(&mut node.wire(), OFFSETS);
     let count = |nodes: fn(&strandline_protocol::messages::metadata::MetadataResponsePartition) -> &Vec<i32>| {
@@ -119,7 +120,7 @@ fn internal_topic_gains_replicas_when_brokers_join() {
     assert_eq!(find(&mut first.wire(), "pilots"), ErrorCode::NONE, "one node does not wait for others");
     assert_eq!(replicas(&first).0, BTreeSet::from([1]));
     assert_eq!(first.wire().create("t"), ErrorCode::NONE);
-    // As long as there is one replica, it is enough. More replicas need no other value.
+    // The minimum ISR is capped at the replica count, so the same value works before and after replicas are added.
     assert_eq!(metadata(&mut first.wire(), TRANSACTIONS).partitions.len(), 50);
     assert_eq!(config(&mut first.wire(), TRANSACTIONS, "min.insync.replicas"), "2");
 

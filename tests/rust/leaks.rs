@@ -1,4 +1,4 @@
-//! A stopped broker leaves nothing behind in its process.
+//! Tests that a stopped broker leaks no threads, file descriptors, memory maps or memory.
 
 use std::sync::Arc;
 
@@ -10,12 +10,13 @@ use strandline_log::fs::memory::MemoryFs;
 use crate::process_isolation::{Held, alone};
 use crate::wire::{Wire, batch};
 
-/// The number of brokers, and how many of them start before the first measurement, so that pools and arenas are filled.
+/// The total number of brokers. The first `WARM_UP` run before the baseline measurement, to fill pools and allocator
+/// arenas.
 const BROKERS: usize = 1000;
 const WARM_UP: usize = 100;
 
 fn runtime() -> Runtime {
-    // Limits the blocking threads: tokio would keep as many as were ever needed, which makes the count unstable.
+    // Limit the blocking threads. Otherwise tokio keeps its peak number of them, which makes the thread count unstable.
     Builder::new_multi_thread().worker_threads(2).max_blocking_threads(4).enable_all().build().unwrap()
 }
 
@@ -39,7 +40,7 @@ fn start_use_and_stop(runtime: &Runtime, settings: BrokerSettings) {
     assert_eq!(broker_itself.strong_count(), 0, "somebody still holds the broker");
 }
 
-/// Runs many brokers, and compares the process after the last one with the process after the first ones.
+/// Starts and stops many brokers, and checks that resource usage has not grown since the warm-up.
 fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfile::TempDir>)) {
     let runtime = runtime();
     let mut before = None;

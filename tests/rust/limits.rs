@@ -1,4 +1,4 @@
-//! The limits on connections and on the memory of requests, tested over real sockets.
+//! Tests for the connection limits and the request memory limit, over real sockets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ fn send(wire: &mut Wire) {
     wire.stream.write_all(&frame.into_bytes()).unwrap();
 }
 
-/// Returns whether a response arrives in the time that a broker needs to answer.
+/// Returns whether a response arrives within 50 ms.
 fn is_answered(wire: &mut Wire) -> bool {
     wire.stream.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     let read = wire.stream.peek(&mut [0]);
@@ -56,7 +56,7 @@ fn is_answered(wire: &mut Wire) -> bool {
     }
 }
 
-/// Receives the response to [`send`].
+/// Reads the response to a request from [`send`].
 fn receive(wire: &mut Wire) {
     let mut length = [0; 4];
     wire.stream.read_exact(&mut length).unwrap();
@@ -96,7 +96,7 @@ fn max_connections_can_change_at_runtime() {
     set(&mut first, "max.connections", "3");
     receive(&mut third);
     round_trip(&mut second);
-    // The limit is lowered again, so the connection that was idle longest is closed: the third one.
+    // Lowering the limit closes the connection that has been idle longest, which is the third.
     set(&mut first, "max.connections", "2");
     assert!(third.read_to_end().is_empty());
     round_trip(&mut first);
@@ -133,7 +133,8 @@ fn socket_reads_pause_when_request_memory_is_exhausted() {
     let mut patient = Wire::connect(broker.address());
     round_trip(&mut greedy);
     round_trip(&mut patient);
-    // An ApiVersions request with extra bytes that the broker ignores; the last byte is not sent yet.
+    // An `ApiVersions` request, padded to the limit with bytes that the broker ignores. Its last byte is withheld for
+    // now.
     let mut frame = encode_request(&ApiVersionsRequest::default(), 0, 7, None).unwrap().into_bytes().to_vec();
     frame.resize(4 + MOST, 0);
     frame[..4].copy_from_slice(&(MOST as i32).to_be_bytes());
@@ -145,7 +146,7 @@ fn socket_reads_pause_when_request_memory_is_exhausted() {
     greedy.stream.write_all(&[*last]).unwrap();
     receive(&mut greedy);
     receive(&mut patient);
-    // A connection that closes in the middle of its frame releases the memory of the frame.
+    // Closing a connection in the middle of a frame releases the frame's memory.
     greedy.stream.write_all(all_but_last).unwrap();
     drop(greedy);
     round_trip(&mut patient);
@@ -170,7 +171,7 @@ fn connections_over_the_creation_rate_are_delayed() {
     let runtime = Runtime::new().unwrap();
     let broker = start(&runtime, &[("max.connection.creation.rate", "2")]);
     let begun = Instant::now();
-    // Twenty may come at once. The broker accepts one more, and then pauses for half a second.
+    // The burst allowance is 20 connections. The broker accepts one more, and then pauses for half a second.
     let open = (0..22).map(|_| {
         let mut wire = Wire::connect(broker.address());
         round_trip(&mut wire);

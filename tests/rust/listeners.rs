@@ -1,5 +1,5 @@
-//! Brokers with several listeners: a client gets the addresses of the listener that it connected to, and brokers
-//! connect to each other through `inter.broker.listener.name`.
+//! Tests for brokers with multiple listeners. A client receives the addresses for the listener that it connected to,
+//! and brokers connect to each other through `inter.broker.listener.name`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -25,7 +25,7 @@ use crate::cluster::run;
 use crate::nodes::{CLUSTER, free_port};
 use crate::wire::{Wire, batch};
 
-/// TCP with some unreachable ports. It records all ports that were reached.
+/// A TCP transport on which some ports are unreachable. It records every other port that it connects to.
 #[derive(Debug, Default)]
 struct BlockingTransport {
     ports: BTreeSet<u16>,
@@ -67,7 +67,7 @@ struct Brokers {
 }
 
 impl Brokers {
-    /// Starts the brokers. Connections between them to the ports that `cut` returns fail.
+    /// Starts the brokers. Inter-broker connections to the port that `cut` selects will fail.
     async fn start(cut: impl Fn(&Ports) -> u16) -> Brokers {
         let ports = vec![Ports::free(), Ports::free(), Ports::free()];
         let transport =
@@ -103,7 +103,7 @@ impl Brokers {
         Brokers { running, ports, transport }
     }
 
-    /// Creates a topic with these replicas of its partitions.
+    /// Creates a topic with the given replica assignment for each partition.
     async fn create(&self, name: &'static str, replicas: &[&[i32]]) {
         let assignments = (0..).zip(replicas).map(|(partition_index, brokers)| CreatableReplicaAssignment {
             partition_index,
@@ -122,7 +122,7 @@ impl Brokers {
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE, "{response:?}");
     }
 
-    /// Waits until all brokers know that these replicas are in sync.
+    /// Waits until every broker's metadata shows `replicas` as the ISR of each of the topic's partitions.
     async fn until_in_sync(&self, topic: &str, replicas: &[i32]) {
         for broker in &self.running {
             let mut news = broker.broker().controller().subscribe();
@@ -187,7 +187,8 @@ fn failed_login_closes_the_connection() {
         let handshake = wire.call(&SaslHandshakeRequest { mechanism: "PLAIN".into() }, version).unwrap();
         assert_eq!(handshake.error_code, ErrorCode::NONE);
         if version == 0 {
-            // The messages of the login have no header then, and neither have errors.
+            // After a version 0 handshake, SASL messages have no Kafka header, so there is no way to return an error
+            // code.
             let length = i32::try_from(wrong.len()).unwrap().to_be_bytes();
             wire.stream.write_all(&[&length[..], wrong].concat()).unwrap();
         } else {
@@ -238,7 +239,7 @@ fn each_client_gets_addresses_of_the_listener_it_used() {
                     break (usize::try_from(found.node_id).unwrap(), u16::try_from(found.port).unwrap());
                 }
                 assert_eq!(found.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-                // The partition is on broker 2, which external clients cannot reach.
+                // The coordinator is on broker 2, which external clients cannot reach.
                 if ports.iter().any(|ports| ports.outside == port) {
                     break (2, 0);
                 }
@@ -249,7 +250,7 @@ fn each_client_gets_addresses_of_the_listener_it_used() {
             assert_eq!(found(ports[1].outside), expected);
         });
         asking.await.unwrap();
-        // The brokers use only one listener for each other. Connections to the other one would fail.
+        // The brokers connected to each other through `INSIDE`. Connections to `OUTSIDE` would have failed.
         let inside: BTreeSet<u16> = brokers.ports.iter().map(|ports| ports.inside).collect();
         let reached = brokers.transport.reached.lock().clone();
         assert!(inside.is_subset(&reached), "{reached:?} of {:?}", brokers.ports);
@@ -264,8 +265,8 @@ fn replication_stops_if_inter_broker_listener_is_unreachable() {
         brokers.create("tides", &[&[0, 1, 2]]).await;
         let port = brokers.ports[0].outside;
         let writing = tokio::task::spawn_blocking(move || wire(port).produce("tides", batch(&["ebb"])));
-        // The other replicas leave the ISR, although clients and the controller can reach their brokers. Writes then no
-        // longer wait for them.
+        // The followers drop out of the ISR, although clients and the controller can still reach them. The write then
+        // completes without them.
         brokers.until_in_sync("tides", &[0]).await;
         assert_eq!(writing.await.unwrap().error_code, ErrorCode::NONE);
         let live = brokers.running[0].broker().controller().read(|image| image.live_brokers().count());

@@ -1,4 +1,4 @@
-//! Whole behaviours, through the public face of the crate: one binary, one module a subject.
+//! Integration tests that use only the public APIs of the crates. They form one binary, with one module per subject.
 #![allow(clippy::unwrap_used)]
 
 mod access_matrix;

@@ -1,4 +1,4 @@
-//! The metrics and health checks of a broker, read over HTTP while clients use it.
+//! Tests for a broker's metrics and health checks, read over HTTP while clients use the broker.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,12 +24,12 @@ use tokio::runtime::Runtime;
 
 use crate::wire::{Wire, batch};
 
-/// Returns the status, the headers and the body of a page.
+/// Sends a GET request, and returns the response's status, headers and body.
 fn get(address: SocketAddr, path: &str, headers: &str) -> (u16, String, String) {
     get_as(address, path, "kafka.internal", headers)
 }
 
-/// Does the same, and sends `host` as the name of the server.
+/// Like [`get`], but with a custom `Host` header.
 fn get_as(address: SocketAddr, path: &str, host: &str, headers: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{headers}\r\n").unwrap();
@@ -39,7 +39,7 @@ fn get_as(address: SocketAddr, path: &str, host: &str, headers: &str) -> (u16, S
     (head[9..12].parse().unwrap(), head.to_ascii_lowercase(), body.to_owned())
 }
 
-/// Returns the value of one line of the text format.
+/// Returns the value of a sample in Prometheus text output.
 fn value(text: &str, sample: &str) -> f64 {
     let found = text.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("{sample} is missing in\n{text}")).parse().unwrap()
@@ -87,13 +87,13 @@ fn commit(wire: &mut Wire, group: &str, topic: &str, offset: i64) {
     assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::NONE);
 }
 
-/// Returns the fields of a protobuf message as one field. Each is shorter than 128 bytes.
+/// Encodes `parts` as one length-delimited Protobuf field. Their total length must be under 128 bytes.
 fn field(number: u8, parts: &[&[u8]]) -> Vec<u8> {
     let bytes = parts.concat();
     [&[number << 3 | 2, u8::try_from(bytes.len()).unwrap()], &*bytes].concat()
 }
 
-/// Subscribes to all metrics of clients, and pushes a gauge and a counter in OpenTelemetry's format.
+/// Creates a subscription to all client metrics, and pushes a gauge and a counter in OpenTelemetry format.
 fn push(wire: &mut Wire) {
     let set =
         |name: &str, value: &str| AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) };
@@ -190,7 +190,7 @@ fn every_metric_is_reported_and_documented() {
     commit(&mut wire, "billing", "flights", 0);
     push(&mut wire);
     let _member = crate::share_groups::read_as_member(Wire::connect(served.broker.address()), "flights");
-    // The table is found after a second at most.
+    // The broker can take up to a second to discover the Iceberg table.
     let deadline = Instant::now() + Duration::from_secs(30);
     let mut text = served.metrics();
     while !text.contains(Metric::TableLag.row().name) && Instant::now() < deadline {
@@ -201,7 +201,8 @@ fn every_metric_is_reported_and_documented() {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     for metric in Metric::ALL {
         let name = metric.row().name;
-        // These need other nodes, TLS or a mirror, as in `tests/peers/cluster/test_health.py` and `tests/python/mirror`.
+        // These metrics require other nodes, TLS or a mirror. See `tests/peers/cluster/test_health.py` and
+        // `tests/python/mirror`.
         let is_elsewhere = matches!(metric, Metric::VoterSilence | Metric::CertificateExpiry | Metric::MirrorTopic);
         let is_reported = reported.iter().any(|known| known.trim_end_matches("_total") == name);
         assert!(is_reported || is_elsewhere, "{name} is not in\n{text}");

@@ -1,4 +1,4 @@
-//! Nodes in processes of their own, connected by sockets: they are formatted, join a cluster and become voters.
+//! Tests for nodes that run as separate processes: formatting, joining a cluster and becoming a voter.
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -23,11 +23,11 @@ pub(crate) const CLUSTER: &str = "MkU3OEVBNTcwNTJENDM2Qg";
 /// How long the tests wait for a condition.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Returns a free port that stays free until it is used. The system assigns ports below 32768 only on request, and this
-/// function returns each port once. Python's tests run at the same time, and use the ports below 24000.
+/// Returns a free port that stays free until it is used. The OS does not assign ephemeral ports below 32768, and this
+/// function returns each port only once. The Python tests, which run concurrently, use the ports below 24000.
 pub(crate) fn free_port() -> u16 {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
-    // A parallel run of the tests probably begins elsewhere.
+    // Derive the first port from the process ID, so that concurrent test runs are unlikely to collide.
     let first = std::process::id() as u16 % 40 * 200;
     loop {
         let port = 24_000 + (first + TAKEN.fetch_add(1, Ordering::Relaxed)) % 8_000;
@@ -37,7 +37,7 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
-/// A node: its configuration, and its process while it runs.
+/// A node's configuration, and its process while it is running.
 pub(crate) struct Node {
     pub(crate) id: i32,
     pub(crate) dir: PathBuf,
@@ -48,7 +48,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Creates a node with these roles, and with its own data dir and ports.
+    /// Creates a node with the given roles, and with its own data directory and ports.
     pub(crate) fn new(directory: &TempDir, id: i32, roles: &str, overrides: &[(&str, &str)]) -> Node {
         let (port, controller_port) = (free_port(), free_port());
         let mut node = Node {
@@ -89,18 +89,18 @@ impl Node {
         command
     }
 
-    /// Formats the data dir of the node, and returns the output of the command.
+    /// Formats the node's data directory, and returns the command's output.
     pub(crate) fn format(&self, options: &[&str]) -> Output {
         self.command("format").args(["-t", CLUSTER]).args(options).output().unwrap()
     }
 
-    /// Formats the data dir of the node, which must succeed.
+    /// Formats the node's data directory, and asserts that the command succeeds.
     pub(crate) fn formatted(&self, options: &[&str]) {
         let done = self.format(options);
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     }
 
-    /// Starts the process of the node, without waiting until it is ready.
+    /// Starts the node's process without waiting for it to be ready.
     pub(crate) fn spawn(&mut self) {
         let mut command = self.command("serve");
         command.args(["--log-level", "warn"]).stdout(Stdio::piped());
@@ -126,7 +126,7 @@ impl Node {
         kill_process(pid, Signal::TERM).unwrap();
     }
 
-    /// Waits until the process has ended.
+    /// Waits for the process to exit, and asserts that it succeeded.
     fn until_ended(&mut self) {
         let ended = self.process.take().unwrap().wait().unwrap();
         assert!(ended.success(), "node {}: {ended}", self.id);
@@ -140,12 +140,12 @@ impl Node {
         }
     }
 
-    /// Returns a connection to the listener for clients.
+    /// Returns a connection to the client listener.
     pub(crate) fn wire(&self) -> Wire {
         Wire::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)))
     }
 
-    /// Returns the id of the node's log dir.
+    /// Returns the ID of the node's log directory.
     pub(crate) fn directory_id(&self) -> strandline_common::ids::Uuid {
         MetaProperties::read(RealFs::shared().as_ref(), &self.dir).unwrap().unwrap().directory_id
     }
@@ -175,7 +175,7 @@ impl Drop for Node {
     }
 }
 
-/// Polls a condition until it is true, because another process sends no notification.
+/// Polls a condition until it is true. Polling is necessary because other processes send no notifications.
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
     while !condition() {
@@ -241,7 +241,7 @@ fn an_unformatted_node_does_not_start_in_a_cluster() {
     let mut node = Node::new(&directory, 1, "broker,controller", &others);
     let (code, text) = output_of(&node.command("serve").output().unwrap());
     assert!(code == Some(1) && text.contains("is not formatted, which a multi-node cluster requires"), "{text}");
-    // A node whose only bootstrap server is itself has no other nodes, and starts alone.
+    // A node whose only bootstrap server is itself starts as a single-node cluster.
     node.set("controller.quorum.bootstrap.servers", &node.controller());
     node.start();
     assert_eq!(node.wire().create("tide"), ErrorCode::NONE);
@@ -261,7 +261,7 @@ fn new_nodes_join_as_observers_through_a_bootstrap_server() {
     first.formatted(&["--standalone"]);
     first.start();
     assert_eq!(first.wire().create("tide"), ErrorCode::NONE);
-    // A controller without a vote, and a broker with the properties of Apache Kafka: without a controller listener.
+    // A non-voting controller, and a broker that is configured as in Apache Kafka, without a controller listener.
     let mut second = Node::new(&directory, 2, "broker,controller", &servers);
     let mut third = Node::new(&directory, 3, "broker", &servers);
     second.formatted(&["--no-initial-controllers"]);
@@ -273,14 +273,14 @@ fn new_nodes_join_as_observers_through_a_bootstrap_server() {
     third.until_quorum(&[1], &[2, 3]);
     let directories: Vec<_> = third.quorum().observers.iter().map(|one| one.replica_directory_id).collect();
     assert_eq!(directories, [second.directory_id(), third.directory_id()]);
-    // After a restart they have the same roles.
+    // A restarted node keeps its role.
     third.kill();
     third.start();
     third.until_quorum(&[1], &[2, 3]);
     assert_eq!(third.wire().create("ebb"), ErrorCode::NONE);
 }
 
-/// Three nodes that are only controllers and were formatted together, and the brokers of their cluster.
+/// A cluster with three dedicated controllers, which were formatted together, and separate brokers.
 struct DedicatedControllerCluster {
     controllers: Vec<Node>,
     brokers: Vec<Node>,
@@ -318,7 +318,7 @@ impl DedicatedControllerCluster {
         self.controllers.iter().position(|node| node.id == leader).unwrap()
     }
 
-    /// Writes to a topic through the leader of its partition.
+    /// Produces a record, trying each broker until the partition leader accepts it.
     fn produce(&self, topic: &str) {
         until("somebody leads", || {
             let written = |node: &Node| node.wire().produce(topic, batch(&["a"])).error_code == ErrorCode::NONE;
@@ -340,7 +340,7 @@ fn dedicated_controller_fails_over_quickly() {
     assert_eq!(cluster.brokers[1].wire().create("before"), ErrorCode::NONE);
     cluster.brokers[0].until_quorum(&[101, 102, 103], &[1, 2]);
     assert_eq!(cluster.live(), [1, 2]);
-    // A controller describes only controllers.
+    // A controller's `DescribeCluster` can only list controllers, not brokers.
     let mut wire = Wire::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.controllers[0].controller_port)));
     let response = wire.call(&DescribeClusterRequest { endpoint_type: 2, ..Default::default() }, 1).unwrap();
     assert_eq!(response.brokers.iter().map(|one| one.broker_id).collect::<Vec<_>>(), [101, 102, 103]);
@@ -356,7 +356,7 @@ fn dedicated_controller_fails_over_quickly() {
     assert_eq!(cluster.live(), [1, 2], "the brokers live on");
     cluster.produce("before");
 
-    // A minority of controllers changes nothing, and continues when there is a majority again.
+    // Without a majority of the controllers, the metadata cannot change. The quorum resumes once a majority is back.
     let second = cluster.active();
     assert_ne!(second, active);
     cluster.controllers[second].kill();
@@ -384,7 +384,7 @@ fn voter_that_lost_its_data_can_be_removed_and_added_again() {
     cluster.controllers[lost].start();
     let id = cluster.controllers[lost].id;
     let new = cluster.controllers[lost].directory_id();
-    // The node is rejected until its old vote is removed.
+    // The node is rejected until the voter with its old directory ID is removed.
     let server = format!("127.0.0.1:{}", cluster.brokers[0].port);
     let tool = |args: &[&str], node: Option<&Node>| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_strandline"));
@@ -409,7 +409,7 @@ fn voter_that_lost_its_data_can_be_removed_and_added_again() {
     cluster.brokers[0].until_quorum(&[101, 102, 103], &[1]);
     let status = tool(&["status", "-b", &server], None).1;
     assert!(status.contains("Quorum of 3 voters and 1 observer"), "{status}");
-    // With another voter killed, the quorum needs the vote of this node.
+    // After another voter is killed, the majority depends on the re-added node.
     let active = cluster.active();
     cluster.controllers[(0..3).find(|place| *place != lost && *place != active).unwrap()].kill();
     assert_eq!(cluster.brokers[0].wire().create("ebb"), ErrorCode::NONE);
@@ -427,7 +427,7 @@ fn node_waiting_for_a_quorum_stops_on_sigterm() {
     let began = Instant::now();
     node.terminate();
     node.until_ended();
-    // Without other nodes it gives up after a minute.
+    // If it ignored the signal, the node would wait a minute for the other nodes.
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
 

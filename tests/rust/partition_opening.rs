@@ -1,4 +1,4 @@
-//! A partition misses no change of the metadata that arrives while its log is being opened.
+//! Tests that a partition applies every metadata change that arrives while its log is being opened.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +19,8 @@ use crate::nodes::until;
 const OLD: Uuid = Uuid([7; 16]);
 const NEW: Uuid = Uuid([8; 16]);
 
-/// A disk that holds up the first creation of the folder `tide-0`: it reports the call, and waits for the release.
+/// A file system that blocks the first creation of the directory `tide-0`. It signals the call, and waits to be
+/// released.
 #[derive(Debug)]
 struct HeldFs {
     under: MemoryFs,
@@ -58,7 +59,7 @@ impl FileSystem for HeldFs {
     }
 }
 
-/// A broker that is opening `tide-0` for a request whose client has left.
+/// A broker that is blocked opening `tide-0` for a request that has since been cancelled.
 struct Opening {
     running: RunningBroker,
     fs: MemoryFs,
@@ -84,20 +85,20 @@ impl Opening {
         opening
     }
 
-    /// Changes the image. The runtime has one thread, so the yield lets the broker begin to carry the change out.
+    /// Commits metadata records. The runtime is single-threaded, so the yield lets the broker start applying them.
     async fn change(&self, records: Vec<MetadataRecord>) {
         self.running.broker().controller().propose(|_| Ok(((), records))).await.unwrap();
         tokio::task::yield_now().await;
     }
 
-    /// Lets the disk go on, and waits until the log is open and the changes are carried out.
+    /// Unblocks the disk, and waits until the log is open and the changes are applied.
     async fn release(&self) {
         self.release.send(()).unwrap();
         self.running.broker().published().await;
     }
 }
 
-/// Returns the records of a topic that broker 1 leads and broker 2 follows.
+/// Returns the metadata records that create a topic with broker 1 as leader and broker 2 as follower.
 fn creation(name: &str, topic_id: Uuid) -> Vec<MetadataRecord> {
     let partition = PartitionRecord {
         topic_id,
@@ -132,7 +133,7 @@ async fn isr_shrink_while_the_log_opens_is_applied() {
     let opening = Opening::begin().await;
     opening.change(assignment(&[1, 2], 1)).await;
     opening.release.send(()).unwrap();
-    // The request must find the partition open, and not open it itself.
+    // The request must find the partition already open, instead of opening it.
     until("the log exists", || opening.fs.stat(Path::new("/data/tide-0/partition.metadata")).unwrap().is_some());
     opening.change(creation("other", NEW)).await;
     opening.running.broker().published().await;

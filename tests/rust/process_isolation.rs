@@ -1,11 +1,12 @@
-//! Tests that measure their process: each runs in a process of its own, so that other tests do not disturb it.
+//! Helpers for tests that measure process-wide resources. Each such test runs in its own process, so that other tests
+//! cannot interfere.
 
 use std::fs;
 use std::process::Command;
 
 const ALONE: &str = "STRANDLINE_ALONE";
 
-/// Runs `work`, the body of the test `name` (`module::function`), in a process that runs nothing else.
+/// Runs `work` in a dedicated process, by re-executing the test binary for the test `name` (`module::function`).
 pub(crate) fn alone(name: &str, work: impl FnOnce()) {
     if std::env::var(ALONE).is_ok_and(|word| word == name) {
         return work();
@@ -20,7 +21,7 @@ pub(crate) fn alone(name: &str, work: impl FnOnce()) {
     print!("{shown}");
 }
 
-/// The resources that this process uses.
+/// A snapshot of this process's resource usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) threads: usize,
@@ -30,7 +31,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    /// Returns the resources that this process uses now.
+    /// Measures the current resource usage.
     pub(crate) fn now() -> Held {
         let count = |dir: &str| fs::read_dir(dir).unwrap().count();
         let status = fs::read_to_string("/proc/self/status").unwrap();

@@ -1,6 +1,7 @@
-//! The codec against another one: what we write, the `kafka-protocol` crate reads and writes again byte for byte.
+//! Differential tests for the protocol codec: the `kafka-protocol` crate must decode our messages and re-encode them to
+//! identical bytes.
 //!
-//! It knows nearly every API and version that we serve. It is not asked about the others.
+//! That crate supports nearly every API and version that we serve. The others are skipped.
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages as theirs;
@@ -9,7 +10,7 @@ use strandline_protocol::messages::{ForRequest, for_api};
 use strandline_protocol::primitives::SeededRng;
 use strandline_protocol::{ApiKey, Message, Request};
 
-/// Reads bytes and writes them again with the other codec. The error says if it does not know the version.
+/// Decodes and re-encodes a message with `kafka-protocol`. The error contains "not supported" for an unknown version.
 type RoundTrip = fn(theirs::ApiKey, &mut Bytes, i16) -> Result<BytesMut, String>;
 
 fn round_trip_request(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> Result<BytesMut, String> {
@@ -26,7 +27,7 @@ fn round_trip_response(key: theirs::ApiKey, bytes: &mut Bytes, version: i16) -> 
     Ok(again)
 }
 
-/// Compares samples of a version. Returns whether the other codec knows the version.
+/// Round-trips random messages of one version. Returns whether `kafka-protocol` supports the version.
 fn compare<T: Message>(key: theirs::ApiKey, version: i16, read_again: RoundTrip) -> bool {
     let mut seed = SeededRng(1000 + version as u64);
     for _ in 0..40 {
@@ -44,7 +45,7 @@ fn compare<T: Message>(key: theirs::ApiKey, version: i16, read_again: RoundTrip)
     true
 }
 
-/// Compares both messages of an API. Returns for each version of each whether the other codec knows it.
+/// Round-trips an API's request and response. Returns whether `kafka-protocol` supports each version of each message.
 struct Compare(theirs::ApiKey);
 
 impl ForRequest for Compare {
@@ -81,7 +82,8 @@ fn header_versions_match_the_kafka_protocol_crate() {
     }
 }
 
-/// Names only: whether to try again follows Kafka 4.3.1, which the crate does not everywhere (CONCURRENT_TRANSACTIONS).
+/// Only names are compared. Our retriable flags follow Kafka 4.3.1, from which the crate sometimes differs (for
+/// example, for `CONCURRENT_TRANSACTIONS`).
 #[test]
 fn error_code_names_match_the_kafka_protocol_crate() {
     for code in -1..=200 {

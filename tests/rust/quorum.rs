@@ -1,4 +1,4 @@
-//! The requests about the metadata quorum that Kafka's tools and other controllers send to a broker.
+//! Tests for the metadata quorum requests that Kafka's tools and other controllers send to a broker.
 
 use std::net::SocketAddr;
 
@@ -17,8 +17,8 @@ use tokio::runtime::Runtime;
 
 use crate::wire::Wire;
 
-/// Starts a broker with id 3. Returns its runtime, the broker, the address of its controller listener, and its data
-/// dir.
+/// Starts a broker with ID 3. Returns the runtime, the broker, its controller listener's address and its data
+/// directory.
 fn start() -> (Runtime, RunningBroker, SocketAddr, TempDir) {
     let (runtime, dir) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
     let mut settings = BrokerSettings::new().without_sync();

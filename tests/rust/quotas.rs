@@ -1,4 +1,4 @@
-//! Quotas of clients: they are served, told to pause, and held to it.
+//! Tests for client quotas: a client over its quota receives a throttle time, and the broker enforces it.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ fn producer_over_quota_gets_a_response_and_is_then_muted() {
         let topic_data = vec![TopicProduceData { name: "t".into(), partition_data, ..Default::default() }];
         let request = ProduceRequest { acks: 1, timeout_ms: 1000, topic_data, ..Default::default() };
         let response = wire.call(&request, 9).unwrap();
-        // Ten seconds' worth may come at once: 12,000 bytes are too many.
+        // The burst allowance is ten seconds of quota (500,000 bytes), which this request exceeds by 12,000 bytes.
         assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::NONE);
         assert!((200..=300).contains(&response.throttle_time_ms), "{} ms", response.throttle_time_ms);
         let answered = Instant::now();
@@ -79,13 +79,13 @@ fn create(wire: &mut Wire, topic: &str, num_partitions: i32, version: i16) -> Cr
 fn create_topics_is_throttled_by_the_controller_mutation_quota() {
     on_one_broker(|wire| {
         assert_eq!(alter(wire, "controller_mutation_rate", 5.0), ErrorCode::NONE);
-        // The burst is 55 partitions.
+        // The burst allowance is 55 partitions.
         let created = create(wire, "large", 65, 7);
         assert_eq!((created.topics[0].error_code, created.throttle_time_ms), (ErrorCode::NONE, 0));
         let refused = create(wire, "next", 1, 6);
         assert_eq!(refused.topics[0].error_code, ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         assert!((1..=2000).contains(&refused.throttle_time_ms), "{} ms", refused.throttle_time_ms);
-        // The connection is muted until the next topic is allowed. Older versions are always served.
+        // The connection is muted until the quota allows the next topic. Older request versions are never rejected.
         assert_eq!(create(wire, "next", 1, 6).topics[0].error_code, ErrorCode::NONE);
         let served = create(wire, "old", 2, 5);
         assert_eq!(served.topics[0].error_code, ErrorCode::NONE);
@@ -125,7 +125,7 @@ fn admin_client_retries_throttled_topic_creation() {
         tokio::task::block_in_place(|| {
             assert_eq!(alter(&mut Wire::connect(address), "controller_mutation_rate", 5.0), ErrorCode::NONE);
         });
-        // The first topic uses up the quota, so the broker refuses the second one.
+        // The first topic exhausts the quota, so the broker initially rejects the second.
         let topics = [NewTopic::new("large", 65), NewTopic::new("next", 1)];
         let created = shore.admin().create_topics(&topics, false).await.unwrap();
         assert!(created.iter().all(|(_, result)| result.is_ok()), "{created:?}");
@@ -146,13 +146,13 @@ fn connections_over_the_per_ip_creation_rate_are_closed() {
 #[test]
 fn client_over_its_request_percentage_quota_is_throttled() {
     on_one_broker(|wire| {
-        // Ten millionths of a second are more than this allows.
+        // This quota is so small that 10 microseconds of request handling exceed it.
         assert_eq!(alter(wire, "request_percentage", 1e-6), ErrorCode::NONE);
         assert_eq!(wire.call(&ApiVersionsRequest::default(), 2).unwrap().throttle_time_ms, 1000);
     });
 }
 
-/// Sends the next request of a fetch session; the first one lists partition 0 of "t".
+/// Sends the next request in a fetch session. Only the first request lists the partition (`t-0`).
 fn fetch(wire: &mut Wire, (session_id, session_epoch): (i32, i32)) -> FetchResponse {
     let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
@@ -165,7 +165,7 @@ fn fetch(wire: &mut Wire, (session_id, session_epoch): (i32, i32)) -> FetchRespo
 fn consumer_over_quota_gets_its_records_after_the_throttle_time() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        // Ten seconds' worth is enough to read the record once.
+        // The burst allowance (ten seconds of quota) is enough to read the record once.
         let value = "x".repeat(50_000);
         assert_eq!(wire.produce("t", batch(&[&value])).error_code, ErrorCode::NONE);
         assert_eq!(alter(wire, "consumer_byte_rate", 6_000.0), ErrorCode::NONE);
@@ -176,7 +176,7 @@ fn consumer_over_quota_gets_its_records_after_the_throttle_time() {
         assert!(is_full(&first) && first.session_id != 0 && first.throttle_time_ms == 0);
         assert_eq!(alter(wire, "consumer_byte_rate", 50_000.0), ErrorCode::NONE);
         let address = wire.stream.peer_addr().unwrap();
-        // Another consumer shares the limit.
+        // A second consumer shares the same quota.
         let full = fetch(&mut Wire::connect(address), (0, 0));
         assert!(full.responses.is_empty() && full.session_id == 0 && full.throttle_time_ms > 0, "{full:?}");
         let throttled = fetch(wire, (first.session_id, 1));

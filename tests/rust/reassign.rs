@@ -1,5 +1,5 @@
-//! Partitions are moved between three brokers while they are written: new replicas are fetched, and old ones are
-//! deleted.
+//! Tests for partition reassignment among three brokers, with concurrent writes: new replicas catch up, and old
+//! replicas are deleted.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use strandline_protocol::ErrorCode;
 use crate::cluster::{PATIENCE, Shore, numbers, run};
 
 impl Shore {
-    /// Starts three brokers with partition 0 of topic "t" on some of them.
+    /// Starts three brokers, and creates the partition `t-0` on `replicas`.
     async fn placed(replicas: &[NodeId], overrides: &[(&str, &str)]) -> Shore {
         let shore = Shore::with(overrides).await;
         let assignments = [(0, replicas.to_vec())].into();
@@ -21,7 +21,7 @@ impl Shore {
         shore
     }
 
-    /// Moves the partition; without a target, cancels the move.
+    /// Reassigns the partition to `target`, or cancels the reassignment if `target` is `None`.
     async fn reassign(&self, target: Option<&[NodeId]>) -> Result<(), ErrorCode> {
         let admin = self.admin();
         let moves = [(TopicPartition::new("t", 0), target.map(<[NodeId]>::to_vec))];
@@ -37,7 +37,7 @@ impl Shore {
         moving
     }
 
-    /// Waits until a broker's metadata of the partition meets a condition.
+    /// Waits until the partition's metadata on the first running broker satisfies a condition.
     async fn until(&self, condition: impl Fn(&PartitionImage) -> bool) {
         let broker = self.cluster.running().remove(0);
         let mut news = broker.controller().subscribe();
@@ -54,13 +54,13 @@ impl Shore {
         self.cluster.wait_healthy(PATIENCE).await.unwrap();
     }
 
-    /// Returns whether a broker has the partition's folder.
+    /// Returns whether the partition's directory exists on a broker.
     fn lies_at(&self, id: NodeId) -> bool {
         let entries = self.disk.list(Path::new(&format!("/data/broker-{id}"))).unwrap();
         entries.iter().any(|entry| entry.name == "t-0")
     }
 
-    /// Waits until a broker has deleted the partition's folder, a moment after the metadata changed.
+    /// Waits until a broker has deleted the partition's directory, which happens shortly after the metadata change.
     async fn until_gone_from(&self, id: NodeId) {
         let waiting = async {
             while self.lies_at(id) {
@@ -158,7 +158,7 @@ fn reassigned_replica_survives_metadata_replay_on_restart() {
         shore.reassign(Some(&[2])).await.unwrap();
         shore.until_at(&[2]).await;
         shore.until_gone_from(0).await;
-        // The restarted broker replays its metadata log, in which the partition was first on another broker.
+        // The restarted broker replays its metadata log, whose early records place the partition on another broker.
         shore.cluster.kill_broker(2).await.unwrap();
         shore.cluster.start_broker(2).await.unwrap();
         shore.until(|now| now.leader == 2).await;

@@ -1,5 +1,5 @@
-//! Responses that tools and clients depend on, in cases where a broker could easily differ from Kafka. The expected
-//! values are those of Apache Kafka 4.3.1.
+//! Tests for edge-case responses that tools and clients depend on, where a broker could easily diverge from Kafka. The
+//! expected values come from Apache Kafka 4.3.1.
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ async fn broker(dir: &Path) -> (RunningBroker, Wire) {
     (broker, wire)
 }
 
-/// Runs `test` with a connection to a new broker, in a thread that may block.
+/// Runs `test` with a connection to a new broker. `test` runs outside the runtime, so it may block.
 fn with_broker(test: impl FnOnce(&mut Wire, &Path) + Send + 'static) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let dir = TempDir::new().unwrap();
@@ -124,7 +124,7 @@ fn without_an_authorizer_every_operation_is_authorized() {
         let by_name = MetadataRequestTopic { name: Some("t".into()), ..Default::default() };
         let named = wire.call(&ask(vec![by_name]), 12).unwrap().topics.remove(0);
         assert_eq!(named.topic_authorized_operations, 3576);
-        // Java's client sends an empty name with a topic id, not null.
+        // When it requests a topic by ID, the Java client sends an empty name instead of null.
         let by_id = MetadataRequestTopic { name: Some(Str::default()), topic_id: named.topic_id };
         let found = wire.call(&ask(vec![by_id]), 12).unwrap().topics.remove(0);
         assert_eq!((found.error_code, found.name.as_deref()), (ErrorCode::NONE, Some("t")));
@@ -200,7 +200,8 @@ fn moving_a_replica_to_its_own_log_dir_succeeds() {
     });
 }
 
-/// A backlog is read at full speed whatever `fetch.min.bytes` is: a response that cannot become larger does not wait.
+/// A backlog is read at full speed regardless of `fetch.min.bytes`, because a response that cannot grow is sent
+/// immediately.
 #[test]
 fn fetch_that_reaches_max_bytes_does_not_wait_for_min_bytes() {
     with_broker(|wire, _| {
@@ -210,7 +211,7 @@ fn fetch_that_reaches_max_bytes_does_not_wait_for_min_bytes() {
         (0..3).for_each(|_| assert_eq!(wire.produce("backlog", records.clone()).error_code, ErrorCode::NONE));
         let partition = FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() };
         let topics = vec![FetchTopic { topic: "backlog".into(), partitions: vec![partition], ..Default::default() }];
-        // Longer than the connection waits for a response.
+        // `max_wait_ms` exceeds the connection's read timeout, so the test fails if the fetch waits.
         let request = FetchRequest {
             max_wait_ms: 600_000,
             min_bytes: 1_000_000,

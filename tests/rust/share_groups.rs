@@ -1,4 +1,4 @@
-//! Share groups over the network: members get each record once, and the broker remembers what they did with it.
+//! Tests for share groups over TCP: each record goes to one member at a time, and the broker persists acknowledgements.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 
-/// A broker that can be restarted, with a clock that the test advances.
+/// A restartable broker with a manual clock.
 struct Server {
     runtime: Runtime,
     dir: TempDir,
@@ -87,7 +87,8 @@ impl Drop for Server {
     }
 }
 
-/// Joins the group and fetches once. The broker has the share partitions as long as the returned connection is open.
+/// Joins the group and fetches once. The broker keeps the share partitions loaded while the returned connection is
+/// open.
 pub(crate) fn read_as_member(wire: Wire, topic: &str) -> Wire {
     let mut member = Member::join_on(wire, "reader", topic);
     let request = member.request(0);
@@ -135,7 +136,7 @@ impl Member {
         }
     }
 
-    /// Returns the values of the records that the member gets, with their delivery count.
+    /// Fetches records, and returns the offset, value and delivery count of each acquired record.
     fn fetch(&mut self, max_wait_ms: i32) -> Vec<(i64, String, i16)> {
         let request = self.request(max_wait_ms);
         let response = self.wire.call(&request, 2).unwrap();
@@ -198,7 +199,7 @@ fn records(response: &ShareFetchResponse) -> Vec<(i64, String, i16)> {
     found
 }
 
-/// Returns the start offset and the lag of the group.
+/// Returns the group's start offset and lag for each partition.
 fn progress(wire: &mut Wire) -> Vec<(i64, i64)> {
     let group = DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), ..Default::default() };
     let response = wire.call(&DescribeShareGroupOffsetsRequest { groups: vec![group] }, 1).unwrap();
@@ -217,7 +218,7 @@ fn each_record_goes_to_one_member_until_it_is_accepted() {
     let mut wire = server.wire();
     wire.create("emails");
     wire.produce("emails", batch(&["before"]));
-    // The first heartbeat brings the partition, and nothing after it is left out.
+    // The first heartbeat assigns the partition, and every record produced afterwards is delivered.
     let mut a = Member::join(&server, "a", "emails");
     wire.produce("emails", batch(&["1", "2"]));
     wire.produce("emails", batch(&["3"]));
@@ -232,20 +233,20 @@ fn each_record_goes_to_one_member_until_it_is_accepted() {
     assert_eq!(values(&b.fetch(0)), [("2", 2)]);
     assert_eq!(progress(&mut wire), [(2, 2)]);
 
-    // A member that waits gets the records of one that disappears.
+    // When a member disconnects, its records go to a member with a waiting fetch.
     let request = b.request(20_000);
     let waiting = std::thread::spawn(move || (b.wire.call(&request, 2).unwrap(), b));
     drop(a);
     let (response, mut b) = waiting.join().unwrap();
     assert_eq!(values(&records(&response)), [("3", 2)]);
 
-    // Without an answer of the member, the lock ends.
+    // The acquisition lock expires if the member does not acknowledge in time.
     server.runtime.block_on(server.clock.pass(Duration::from_secs(30)));
     assert_eq!(b.acknowledge(2, 2, ACCEPT), ErrorCode::INVALID_RECORD_STATE);
     assert_eq!(values(&b.fetch(0)), [("2", 3), ("3", 3)]);
     assert_eq!(b.acknowledge(3, 3, ACCEPT), ErrorCode::NONE);
 
-    // The next broker knows what is done.
+    // Acknowledgements survive a broker restart.
     server.start();
     let mut c = Member::join(&server, "c", "emails");
     assert_eq!(values(&c.fetch(0)), [("2", 3)], "the last delivery was not written, and 3 is done");
@@ -314,7 +315,7 @@ fn empty_share_fetch_responses_match_kafka() {
     let server = Server::new();
     server.wire().create("emails");
     let mut member = Member::join(&server, "a", "emails");
-    // The connection would time out first.
+    // `max_wait_ms` exceeds the connection's read timeout, so the test fails if the fetch waits.
     let request = ShareFetchRequest { min_bytes: 0, ..member.request(600_000) };
     let opened = member.wire.call(&request, 2).unwrap();
     assert_eq!((opened.responses[0].topic_id, opened.responses[0].partitions.len()), (member.topic, 1));

@@ -1,4 +1,4 @@
-//! A client that sends requests and never reads the responses affects only its own connection, and uses little memory.
+//! Tests that a client that never reads its responses affects only its own connection, and uses little broker memory.
 
 use std::io::{ErrorKind, Write};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ fn frame<R: Request>(request: &R, version: i16) -> Vec<u8> {
     encode_request(request, version, 7, None).unwrap().into_bytes().to_vec()
 }
 
-/// Requests all configs of the broker with their descriptions: a large response to a small request.
+/// Returns a small request with a large response: all broker configs with their documentation.
 fn large_response_request() -> Vec<u8> {
     let resource = DescribeConfigsResource { resource_type: 4, resource_name: "1".into(), configuration_keys: None };
     let request =
@@ -39,7 +39,7 @@ fn large_response_request() -> Vec<u8> {
     frame(&request, 4)
 }
 
-/// Requests a long poll, so that all responses behind it wait too.
+/// Returns a long-poll fetch request, which delays all responses queued behind it.
 fn waiting(topic: &str) -> Vec<u8> {
     let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic: topic.into(), partitions, ..Default::default() }];
@@ -81,15 +81,15 @@ fn unread_responses_cost_little_memory() {
         friend.call(&ApiVersionsRequest::default(), 3).unwrap();
         let during = Held::now();
         println!("{before:?}, {during:?}");
-        // Ten connections may have a megabyte of responses each, and the others one response.
+        // Ten connections may buffer a megabyte of responses each, and the other ten a single response.
         assert!(during.resident_kib < before.resident_kib + 24 * 1024, "{before:?}, {during:?}");
         drop(silent);
         runtime.block_on(broker.stop()).unwrap();
     });
 }
 
-/// Advances the clock until a stop has ended: the broker gives its clients some time to read. A faster clock would reach
-/// the stop's deadline before the logs are closed.
+/// Advances the clock until `stop` completes, because the broker gives its clients a grace period to read. Advancing
+/// any faster would reach the shutdown deadline before the logs are closed.
 async fn while_time_passes<T>(clock: &ManualClock, stop: impl Future<Output = T>) -> T {
     let mut stop = std::pin::pin!(stop);
     loop {
@@ -118,8 +118,8 @@ fn client_that_never_reads_is_closed_after_the_idle_timeout() {
     let broker = start(&runtime, Some(clock.clone()));
     let mut silent = Wire::connect(broker.address());
     flood(&mut silent, &large_response_request());
-    // The broker does not read from this connection, so it notices the closed socket only when it writes. It may also
-    // still be filling the socket's buffer.
+    // The client never reads, so it can only detect the closed connection by writing. Retry, because the broker may
+    // still be filling the socket buffer.
     let ended = loop {
         clock.advance(Duration::from_secs(601));
         match silent.stream.write(&[0]) {

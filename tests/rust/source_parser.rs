@@ -1,10 +1,10 @@
-//! A small parser of Rust sources for the rules of this repository: it finds the paths that a file uses, with their
-//! lines.
+//! A small Rust parser for the checks in `source_rules.rs`. It finds the paths that a file uses, with their line
+//! numbers.
 //!
-//! It knows comments, strings, characters, `use` trees and inline modules. It does not know types, so paths are
-//! returned as they are written.
+//! It handles comments, string and character literals, `use` trees and inline modules. It does not resolve names, so
+//! paths are returned as written.
 
-/// A path as it is written in a file. `use` trees are expanded.
+/// A path as written in a file. `use` trees are expanded into separate paths.
 pub(crate) struct UsedPath {
     pub(crate) parts: Vec<String>,
     pub(crate) line: usize,
@@ -14,12 +14,12 @@ pub(crate) struct UsedPath {
 /// The properties of a file that the rules check.
 pub(crate) struct Source {
     pub(crate) file: String,
-    /// The path of its module, from the name of its crate on. It is empty for the root.
+    /// The file's module path, starting with its crate's name. It is empty for the root crate.
     pub(crate) module: Vec<String>,
     pub(crate) text: String,
     pub(crate) lines: usize,
     pub(crate) paths: Vec<UsedPath>,
-    /// The lines with the word `unsafe`.
+    /// The numbers of the lines that contain the keyword `unsafe`.
     pub(crate) unsafes: Vec<usize>,
 }
 
@@ -29,7 +29,7 @@ struct Token {
 }
 
 impl Source {
-    /// Reads `text`, the contents of `file` (its path from the root of the repository).
+    /// Parses `text`, the contents of `file`. `file` is relative to the repository root.
     pub(crate) fn read(file: &str, text: &str) -> Source {
         let mut module: Vec<String> = file.trim_end_matches(".rs").split('/').skip(2).map(str::to_owned).collect();
         module.pop_if(|last| last == "mod" || last == "lib" || last == "main");
@@ -80,7 +80,7 @@ fn paths(tokens: &[Token], in_tests: bool) -> Vec<UsedPath> {
     found
 }
 
-/// Expands the path or `use` tree that starts at `at` into `found`, and returns its end.
+/// Expands the path or `use` tree that starts at token `at` into `found`, and returns the index of the next token.
 fn expand_path(tokens: &[Token], mut at: usize, before: &[String], found: &mut Vec<(Vec<String>, usize)>) -> usize {
     let text = |at: usize| tokens.get(at).map_or("", |token| token.text.as_str());
     let mut parts = before.to_vec();
@@ -114,7 +114,7 @@ fn is_word(text: &str) -> bool {
     text.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
 
-/// Returns the words and symbols of `text` without comments, strings, characters and lifetimes.
+/// Splits `text` into words and symbols, skipping comments, string and character literals, and the quotes of lifetimes.
 fn tokens(text: &str) -> Vec<Token> {
     let chars: Vec<char> = text.chars().collect();
     let at_is = |at: usize, what: char| chars.get(at) == Some(&what);
@@ -191,7 +191,8 @@ fn raw_string(chars: &[char], start: usize) -> Option<usize> {
     Some(at)
 }
 
-/// Returns the end of the character literal that starts at `start`. Of a lifetime it returns only the end of the quote.
+/// Returns the end of the character literal that starts at `start`. For a lifetime, returns the position after the
+/// quote.
 fn end_of_character(chars: &[char], start: usize) -> usize {
     match (chars.get(start + 1), chars.get(start + 2)) {
         (Some('\\'), _) => {

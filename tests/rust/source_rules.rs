@@ -1,9 +1,9 @@
-//! The rules for the sources, checked.
+//! Checks the repository's source code rules.
 //!
-//! Each folder of `src` is a group of crates, and no crate depends on a crate of a later group. The other rules are
-//! about the length of a file, its first line, access to the outside, and `unsafe`. A breach is reported as
-//! `file:line: what is wrong: what would be right`. A small lexer reads the sources, so that paths in comments and strings
-//! do not count, and `use` trees do.
+//! Each directory in `src` is a group of crates, and no crate may depend on a crate in a later group. The other rules
+//! cover file length, module docs, direct access to the clock, network and file system, and `unsafe`. A violation is
+//! reported as `file:line: problem: fix`. A small lexer reads the sources, so that paths in comments and strings are
+//! ignored and `use` trees are expanded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,16 +13,16 @@ use strandline_common::log_levels::{PARTS, logger_of};
 
 use super::source_parser::Source;
 
-/// How long a file may be, tests included.
+/// The maximum length of a file, including its tests.
 const MAX_LINES: usize = 700;
 
 /// Paths that only certain files may use.
 struct Restriction {
     uses: &'static [&'static [&'static str]],
-    /// The files that may, by the beginnings of their paths.
+    /// The path prefixes of the files that are exempt.
     files: &'static [&'static str],
     instead: &'static str,
-    /// Whether test code may use it too.
+    /// Whether test code is exempt too.
     open_to_tests: bool,
 }
 
@@ -36,8 +36,8 @@ const RESTRICTIONS: &[Restriction] = &[
             &["thread", "sleep_ms"],
             &["tokio", "time"],
         ],
-        // The bindings wait for a person's Ctrl-C in the real world's time, and files and log lines have times of their own.
-        // The watchdog of appends must run while the timers of the clock do not.
+        // The bindings poll for Ctrl-C in wall-clock time, and files and log lines carry real timestamps. The append
+        // watchdog must keep running even when the clock's timers are stalled.
         files: &[
             "src/base/common/log_levels.rs",
             "src/base/common/clock.rs",
@@ -65,8 +65,8 @@ const RESTRICTIONS: &[Restriction] = &[
     },
     Restriction {
         uses: &[&["std", "fs"], &["tokio", "fs"], &["File", "open"], &["File", "create"]],
-        // The command line reads the user's own files, also packed ones, and certificates are files of their own. An
-        // object store may be a folder.
+        // The CLI reads the user's files, including compressed files. Certificates are loaded from ordinary files, and
+        // an object store can be a local directory.
         files: &[
             "src/broker/log/fs",
             "src/base/common/os/",
@@ -82,7 +82,7 @@ const RESTRICTIONS: &[Restriction] = &[
     },
 ];
 
-/// Where `unsafe` may be, each with its SAFETY line.
+/// The path prefixes where `unsafe` is allowed. Each use also needs a `SAFETY` comment.
 const UNSAFE: &[&str] = &[
     "src/broker/broker/tiered/cache/chunk_files.rs",
     "src/broker/bucket/fs.rs",
@@ -114,7 +114,7 @@ fn crates() -> BTreeMap<String, usize> {
     roots.map(entry).collect()
 }
 
-/// Returns the lines of a crate's manifest that name its dependencies, apart from those of its tests.
+/// Returns the lines of the `[dependencies]` section in a crate's manifest.
 fn manifest_lines(name: &str) -> Vec<String> {
     let path = |group| Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/{group}/{name}/Cargo.toml"));
     let manifest = GROUPS.iter().find_map(|group| fs::read_to_string(path(group)).ok()).unwrap();
@@ -122,13 +122,13 @@ fn manifest_lines(name: &str) -> Vec<String> {
     lines.skip(1).map(str::to_owned).collect()
 }
 
-/// Returns the crates of this workspace that a crate needs, apart from its tests.
+/// Returns a crate's direct dependencies within this workspace, excluding dev-dependencies.
 fn dependencies(name: &str) -> Vec<String> {
     let own = |line: &String| Some(line.strip_prefix("strandline-")?.split(['.', ' ']).next()?.to_owned());
     manifest_lines(name).iter().filter_map(own).collect()
 }
 
-/// Returns a crate and all that it needs, also through others.
+/// Returns a crate and its transitive dependencies within this workspace.
 fn needs(name: &str) -> BTreeSet<String> {
     dependencies(name).iter().flat_map(|other| needs(other)).chain([name.to_owned()]).collect()
 }
@@ -236,7 +236,7 @@ fn test_features_lists_the_dependencies_of_the_other_crates() {
     let crates = crates().into_keys().filter(|name| name != "test-features" && !name.starts_with("python"));
     let external = crates.flat_map(|name| manifest_lines(&name)).filter(|line| !line.starts_with("strandline-"));
     let names: BTreeSet<String> = external.filter_map(|line| Some(line.split(['.', ' ']).next()?.to_owned())).collect();
-    // `half` and `proptest` are optional, and `tokio` has a line with a feature.
+    // `half` and `proptest` are optional, and `tokio` is listed separately, with an extra feature.
     let names = names.iter().filter(|name| !["#", "half", "proptest", "tokio"].contains(&name.as_str()));
     let expected: String = names.map(|name| format!("{name}.workspace = true\n")).collect();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/dev/test-features/Cargo.toml");
@@ -274,7 +274,7 @@ fn every_source_file_follows_the_rules() {
     assert_no_violations(violations);
 }
 
-/// What the rules say of a file of the given name and text.
+/// Returns the rule violations for a file with the given path and text.
 fn violations_in(file: &str, text: &str) -> String {
     let source = Source::read(file, &format!("//! For a test.\n{text}\n"));
     let mut violations = Vec::new();

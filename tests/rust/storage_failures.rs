@@ -1,6 +1,6 @@
-//! A disk that is full, read-only or broken: writes are refused while reads succeed, and writes succeed again when
-//! there is space. Or reads are refused. If a crash interrupts a stop, the stop is marked as clean only if no data can
-//! be lost.
+//! Tests for disk failures. A full or read-only disk rejects writes but serves reads, and accepts writes again once it
+//! recovers. An unreadable disk rejects reads. If a crash interrupts a shutdown, the clean shutdown marker exists only
+//! if no data can be lost.
 
 use std::io;
 use std::path::Path;
@@ -23,7 +23,7 @@ fn start(runtime: &Runtime, fs: &MemoryFs) -> RunningBroker {
     runtime.block_on(RunningBroker::start(settings)).unwrap()
 }
 
-/// Lets the disk fail from now on. The first failed write still writes `written` bytes.
+/// Makes all subsequent writes fail. The first failed write still stores `written` bytes.
 fn fail(fs: &MemoryFs, kind: io::ErrorKind, written: usize) {
     fs.fail_at(Some(MemoryFsFault { at: fs.operations(), kind, stays: true, written }));
 }
@@ -51,7 +51,7 @@ fn check_write_failure_and_recovery(kind: io::ErrorKind, written: usize) {
     assert_eq!(wire.create("another"), ErrorCode::NONE);
     runtime.block_on(broker.stop()).unwrap();
 
-    // The refused records do not return after a restart.
+    // The rejected records do not reappear after a restart.
     let broker = start(&runtime, &fs);
     let mut wire = Wire::connect(broker.address());
     assert_eq!(wire.fetch("tide", 0), (ErrorCode::NONE, vec!["ebb".to_owned(), "flow".to_owned()]));
@@ -101,7 +101,7 @@ fn clean_shutdown_marker_is_written_after_all_logs_are_synced() {
     let fs = MemoryFs::new();
     let broker = start(&runtime, &fs);
     let mut wire = Wire::connect(broker.address());
-    // More logs than are synced one by one.
+    // Create more logs than the broker syncs individually.
     let topics: Vec<String> = (0..40).map(|n| format!("tide-{n}")).collect();
     for topic in &topics {
         assert_eq!(wire.create(topic), ErrorCode::NONE);

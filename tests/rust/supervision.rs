@@ -21,7 +21,8 @@ fn supervisor_of(cluster: &LocalCluster, id: i32) -> Supervisor {
     cluster.broker(id).unwrap().node().shutdown.supervisor().clone()
 }
 
-/// Injects panics into the tasks that `file` starts until one has taken effect. A short task may finish first.
+/// Injects panics into the tasks spawned in `file` until a panic takes effect. Retries are needed because a short task
+/// may finish first.
 async fn inject(supervisor: &Supervisor, file: &str) {
     while supervisor.failure().is_none() && supervisor.request_panics() == 0 {
         for site in supervisor.running_sites().into_iter().filter(|site| site.file().contains(file)) {

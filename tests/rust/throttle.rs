@@ -1,4 +1,4 @@
-//! Throttled moves of partitions (KIP-73) between three brokers in one process, with a clock that the test advances.
+//! Tests for throttled partition reassignment (KIP-73) among three in-process brokers, with a manual clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use strandline_common::ids::{NodeId, Offset, TopicPartition};
 
 use crate::cluster::{PATIENCE, Shore, run};
 
-/// The size of a fetch: two records.
+/// The replica fetch size, which fits two records.
 const FETCH: &str = "100000";
-/// The limit in bytes per second. The first second allows all of it at once.
+/// The throttle rate in bytes per second. One second's quota can be used in a single burst.
 const RATE: u64 = 150_000;
 const RECORD: usize = 45_000;
-/// After this time, the quota has forgotten all earlier bytes.
+/// The time after which all earlier bytes have left the quota window.
 const QUOTA_EXPIRY: Duration = Duration::from_secs(12);
 
 struct Throttled {
@@ -26,10 +26,10 @@ struct Throttled {
 }
 
 impl Throttled {
-    /// Starts brokers with partition 0 of "t" on brokers 0 and 1, and writes this number of records.
+    /// Starts a cluster with `t-0` on brokers 0 and 1, and writes `records` records.
     async fn with(records: usize) -> Throttled {
         let clock = ManualClock::new(1_700_000_000_000);
-        // A long poll is answered in time only if the clock or a change wakes it.
+        // With this long wait, a replica fetch completes in time only if the clock or a change wakes it.
         let overrides = [
             ("replica.fetch.max.bytes", FETCH),
             ("replica.fetch.response.max.bytes", FETCH),
@@ -45,7 +45,7 @@ impl Throttled {
         throttled
     }
 
-    /// Writes records one by one, each to all in-sync replicas before the next.
+    /// Writes records one at a time, waiting for all in-sync replicas to acknowledge each.
     async fn send(&self, records: usize) {
         let value = vec![b'v'; RECORD];
         for _ in 0..records {
@@ -64,7 +64,7 @@ impl Throttled {
         admin.close();
     }
 
-    /// Starts to move the partition, without waiting for the end.
+    /// Starts reassigning the partition, without waiting for completion.
     async fn begin_move(&self, target: &[NodeId]) {
         let admin = self.shore.admin();
         let moves = [(TopicPartition::new("t", 0), Some(target.to_vec()))];
@@ -87,7 +87,7 @@ impl Throttled {
         let broker = self.shore.cluster.broker(2).unwrap();
         match broker.open_partition("t", 0).await {
             Ok(partition) => partition.log_end_offset(),
-            // The broker does not know of its replica yet.
+            // The broker has not learned of its new replica yet.
             Err(_) => 0,
         }
     }
@@ -116,7 +116,7 @@ impl Throttled {
     }
 }
 
-/// Only one side is throttled: the leader or the new replica.
+/// Checks that a reassignment is throttled when only `side` (`leader` or `follower`) has a rate limit.
 fn check_throttled_reassignment(side: &'static str) {
     run(async move {
         let throttled = Throttled::with(20).await;
@@ -129,7 +129,7 @@ fn check_throttled_reassignment(side: &'static str) {
         throttled.configure(&changes).await;
         throttled.begin_move(&[0, 2]).await;
         throttled.until_reached(2).await;
-        // Broker 1 is in sync: its fetches are not delayed, but they count for the quota.
+        // Broker 1 is in sync, so its fetches are not delayed, but they count toward the quota.
         throttled.send(20).await;
         let held_at = throttled.reach().await;
         assert!(held_at <= 6, "{held_at} records at once");
@@ -162,7 +162,7 @@ fn follower_throttle_slows_a_reassignment() {
     check_throttled_reassignment("follower");
 }
 
-/// At that time a fetch waits at the leader, and must be woken by the change.
+/// A fetch is waiting on the leader when the throttle is removed, and the config change must wake it.
 #[test]
 fn reassignment_resumes_when_the_leader_rate_is_deleted() {
     run(async {
@@ -197,7 +197,7 @@ fn reassignment_resumes_after_lift_throttles() {
         throttled.send(10).await;
         assert!(throttled.reach().await < 20 && !throttled.is_at(&[2, 1]));
         assert!(admin.is_throttled("t").await.unwrap());
-        // The clock is not advanced here.
+        // Lifting the throttles must be enough, without advancing the clock.
         for (_, lifted) in admin.lift_throttles(&["t".to_owned()]).await.unwrap() {
             lifted.unwrap();
         }

@@ -1,5 +1,5 @@
-//! Transactions on a real broker: what a client sees at each step, in the exact responses; then the library's own producer
-//! on three brokers, one of which is killed.
+//! Tests for transactions. The first tests check the exact responses of a single broker at each step. The last tests
+//! use Strandline's producer on three brokers, including a coordinator failure.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -36,7 +36,7 @@ use crate::wire::Wire;
 
 const ID: &str = "billing";
 
-/// A transactional producer by hand: each step is one request.
+/// A minimal transactional producer that sends one raw request per step.
 pub(crate) struct ByHand<'a> {
     wire: &'a mut Wire,
     id: i64,
@@ -69,13 +69,13 @@ impl ByHand<'_> {
         ByHand { wire, id: begun.producer_id, epoch: begun.producer_epoch, sequences: BTreeMap::new() }
     }
 
-    /// Writes one record in a version of Produce.
+    /// Writes one record with the given `Produce` version.
     pub(crate) fn write(&mut self, topic: &str, value: &str, version: i16) -> ErrorCode {
         let sequence = self.sequences.entry(topic.to_owned()).or_default();
         let producer = BatchProducerFields { id: self.id, epoch: self.epoch, base_sequence: *sequence };
         let options = BatchOptions { producer, transactional: true, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);
-        // The markers have the current time too, so that all batches are in one segment.
+        // Use the current time, as the markers do, so that all batches stay in one segment.
         builder.append(SystemClock::shared().now(), None, Some(value.as_bytes()), std::iter::empty());
         let data =
             PartitionProduceData { index: 0, records: Some(Records(builder.build().unwrap())), ..Default::default() };
@@ -122,10 +122,10 @@ impl ByHand<'_> {
     }
 }
 
-/// The readable records of a topic for consumers of committed records.
+/// What a `read_committed` fetch returns for a topic.
 #[derive(Debug, PartialEq)]
 struct Committed {
-    /// The values of all batches up to the last stable offset, with those of aborted transactions.
+    /// The values of all batches up to the last stable offset, including those from aborted transactions.
     values: Vec<String>,
     last_stable_offset: i64,
     /// The first offsets of the aborted transactions.
@@ -172,7 +172,7 @@ fn read_committed_sees_records_after_their_transaction_ends() {
 
         let ended = producer.end(false);
         assert_eq!((ended.error_code, ended.producer_epoch), (ErrorCode::NONE, first_epoch + 1));
-        // The next transaction can only write when the markers of this one are in the log.
+        // The next transaction cannot write until the previous transaction's markers are in the log.
         until("the next transaction writes", || producer.write("t", "c", 12).is_none());
         let ended = producer.end(true);
         assert_eq!((ended.error_code, ended.producer_epoch), (ErrorCode::NONE, first_epoch + 2));
@@ -257,7 +257,7 @@ fn transactions_are_listed_and_described() {
     });
 }
 
-/// Without verification, old clients can write to a partition that the coordinator does not know.
+/// With verification disabled, an old client can write to a partition that it never added to its transaction.
 #[test]
 fn the_command_line_finds_and_aborts_a_hanging_transaction() {
     on_one_broker_with(&[("transaction.partition.verification.enable", "false")], |wire, address| {
@@ -282,7 +282,7 @@ fn the_command_line_finds_and_aborts_a_hanging_transaction() {
         let aborted = Committed { values: vec!["b".to_owned()], last_stable_offset: 2, aborted: vec![0] };
         assert_eq!(committed(producer.wire, "hanging"), aborted);
         assert_eq!(find(&[]), []);
-        // The transaction that the coordinator knows is not affected.
+        // The transaction that the coordinator tracks is unaffected.
         assert_eq!(producer.end(true).error_code, ErrorCode::NONE);
         until("the marker is in the log", || committed(producer.wire, "known").last_stable_offset == 2);
         assert!(committed(producer.wire, "known").aborted.is_empty());
@@ -299,7 +299,7 @@ async fn transaction(producer: &Producer, topic: &str, numbers: std::ops::Range<
     }
 }
 
-/// Returns the first committed values of a topic.
+/// Reads at least `count` committed values from the start of a topic.
 async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
     let own = [("isolation.level", "read_committed"), ("auto.offset.reset", "earliest")];
     let mut consumer = shore.consumer_with(&own);

@@ -1,4 +1,4 @@
-//! The waits of a cluster return when its brokers act on a state, not when they have only heard of it.
+//! Tests that a cluster's `wait_*` methods return only after the brokers have applied a change, not just received it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn wait_methods_block_until_the_partition_applies_a_change() {
         let partition = broker.open_partition("t", 0).await.unwrap();
         let (topic_id, epoch) = (partition.topic_id(), partition.leader_epoch());
 
-        // While its log is locked, the partition cannot take the new leader epoch.
+        // While its log is locked, the partition cannot apply the new leader epoch.
         let ((locked, is_locked), (unlock, is_unlocked)) = (oneshot::channel(), oneshot::channel::<()>());
         let held = partition.clone();
         std::thread::spawn(move || held.with_log(|_| (locked.send(()), is_unlocked.blocking_recv())));

@@ -15,7 +15,7 @@ use strandline_protocol::messages::produce::{
 use strandline_protocol::{ErrorCode, Records, Request, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
-/// No response takes this long. A test that waits for one fails instead of hanging.
+/// The read timeout, which makes a test fail instead of hanging when no response arrives.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A connection to a broker.
@@ -75,7 +75,7 @@ impl Wire {
         self.call(&request, 9).unwrap().responses.remove(0).partition_responses.remove(0)
     }
 
-    /// Returns the records of partition 0 of a topic from `offset` on: the error code and the values.
+    /// Fetches partition 0 of a topic starting at `offset`, and returns the error code and the record values.
     pub(crate) fn fetch(&mut self, topic: &str, offset: i64) -> (ErrorCode, Vec<String>) {
         let partitions =
             vec![FetchPartition { fetch_offset: offset, partition_max_bytes: 1 << 20, ..FetchPartition::default() }];
@@ -93,11 +93,11 @@ impl Wire {
         (read.error_code, values)
     }
 
-    /// Waits until the broker closes the connection, and returns the bytes that it sent until then.
+    /// Waits until the broker closes the connection, and returns the bytes received until then.
     pub(crate) fn read_to_end(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         match self.stream.read_to_end(&mut bytes) {
-            // The broker had not read all of our bytes, so its close resets the connection.
+            // Closing a socket with unread data resets the connection.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
             read => drop(read.expect("the broker closes the connection")),
         }

@@ -15,7 +15,7 @@ use crate::record::batch;
 use crate::{LARGE, SMALL};
 
 pub(crate) const NOW: i64 = 1_700_000_000_000;
-/// The number of 16 KiB batches in the log that is read.
+/// The number of 16 KiB batches in the log used by the read benchmarks.
 const BATCHES: usize = 4096;
 
 pub(crate) fn open(dir: &Path) -> Log {
@@ -54,7 +54,7 @@ fn append(bencher: Bencher, size: usize) {
         .bench_local(|| log.append(batch.clone(), 0, AppendOrigin::Client, NOW).unwrap());
 }
 
-/// Reads 1 MiB from an offset in the middle, as for a consumer: an index lookup and a slice of the map.
+/// Reads 1 MiB from the middle of the log, as a consumer fetch does: an index lookup and a slice of the memory map.
 #[divan::bench]
 fn read(bencher: Bencher) {
     let (_dir, log) = filled_log();
@@ -92,8 +92,7 @@ fn recover_a_segment(bencher: Bencher) {
     bencher.counter(BytesCount::new(size)).bench_local(|| open(dir.path()).log_end_offset());
 }
 
-/// Fills a segment of 64 MiB, which is written to the disk in steps meanwhile. Its file has its space in advance, or gets it
-/// while it grows. Only Linux reserves space.
+/// Fills a 64 MiB segment with incremental writeback, with and without preallocation. Only Linux preallocates.
 #[cfg(target_os = "linux")]
 #[divan::bench(args = [true, false], sample_count = 20)]
 fn fill_a_segment(bencher: Bencher, preallocate: bool) {

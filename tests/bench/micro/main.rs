@@ -1,8 +1,8 @@
 //! Micro-benchmarks of the modules that every record passes through. They show which module causes a regression in
 //! `make bench`.
 //!
-//! `make bench-micro` runs all of them, `make bench-micro ONLY=log` those with `log` in their path. Each file measures
-//! one module. The output lists each benchmark by file and function, with its rate if it processes bytes or records.
+//! `make bench-micro` runs all of them, and `make bench-micro ONLY=log` runs those whose path contains `log`. Each file
+//! measures one module. The output lists each benchmark by file and function, with its throughput where that applies.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,7 +19,7 @@ fn main() {
     divan::main();
 }
 
-/// A batch of 1 MiB for fast operations, so that the resolution of the clock does not matter.
+/// A 1 MiB batch, large enough that clock resolution does not affect fast operations.
 const LARGE: usize = 1 << 20;
 /// Kafka's default `batch.size`.
 const SMALL: usize = 16 << 10;

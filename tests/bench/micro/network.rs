@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::{LARGE, SMALL};
 
-/// How much each sample reads.
+/// The number of bytes read per sample.
 const READ: usize = 64 << 20;
 
 /// Reads requests while another thread writes them.
@@ -23,7 +23,7 @@ fn read_requests(bencher: Bencher, size: usize) {
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let frame = [&i32::try_from(size).unwrap().to_be_bytes()[..], &vec![7; size]].concat();
-        // Until the reader closes the connection.
+        // Write until the reader closes the connection.
         while stream.write_all(&frame).is_ok() {}
     });
     let mut stream = runtime.block_on(TcpStream::connect(address)).unwrap();

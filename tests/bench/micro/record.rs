@@ -1,4 +1,4 @@
-//! Benchmarks of record batches: they are built, validated and read with each codec.
+//! Benchmarks for building, validating and reading record batches with each codec.
 
 use bytes::Bytes;
 use divan::counter::{BytesCount, ItemsCount};
@@ -10,7 +10,7 @@ use crate::{LARGE, SMALL};
 const NOW: i64 = 1_700_000_000_000;
 const LIMIT: usize = 1 << 30;
 
-/// Returns the values of the records: JSON of about a hundred bytes, which compresses like typical data.
+/// Returns record values: JSON objects of about 100 bytes, which compress like typical data.
 fn values(size: usize) -> Vec<String> {
     let value = |at: usize| {
         let (delay, distance, flight) = (at * 7919 % 240, at * 104_729 % 4983, at * 31 % 9999);
@@ -31,7 +31,7 @@ fn build(values: &[String], codec: Codec) -> Bytes {
     builder.build().unwrap()
 }
 
-/// Returns a batch with this size before compression.
+/// Returns a batch of about `size` bytes before compression.
 pub(super) fn batch(size: usize, codec: Codec) -> Bytes {
     build(&values(size), codec)
 }
@@ -63,7 +63,7 @@ fn decompress(bencher: Bencher, codec: Codec) {
     });
 }
 
-/// Validates a batch like a broker that received it.
+/// Validates a batch as a broker does on receipt.
 #[divan::bench(args = Codec::ALL)]
 fn validate(bencher: Bencher, codec: Codec) {
     let values = values(SMALL);
@@ -75,7 +75,7 @@ fn validate(bencher: Bencher, codec: Codec) {
         .bench_local(|| Batch::parse(&batch).unwrap().validate(LIMIT, &mut scratch));
 }
 
-/// Reads the records like a consumer.
+/// Iterates over the records as a consumer does.
 #[divan::bench]
 fn walk_the_records(bencher: Bencher) {
     let values = values(LARGE);

@@ -1,4 +1,4 @@
-//! Benchmarks of reads from a folder as object store.
+//! Benchmarks for reads from an object store backed by a local directory.
 
 use divan::Bencher;
 use divan::counter::BytesCount;
@@ -9,7 +9,7 @@ use strandline_store::{self as store, Store};
 
 use crate::LARGE;
 
-/// Reads a part of an object, as for a consumer of remote records.
+/// Reads a byte range of an object, as a fetch from tiered storage does.
 #[divan::bench(args = [LARGE, 8 * LARGE])]
 fn read_folder(bencher: Bencher, size: usize) {
     let dir = tempfile::tempdir().unwrap();

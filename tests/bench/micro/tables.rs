@@ -1,4 +1,4 @@
-//! Benchmarks of tables: a log is converted to Arrow, as bytes and as JSON, and to Parquet; and rows of a table to records.
+//! Benchmarks for table conversions: log to Arrow (as bytes and as JSON), Arrow to Parquet, and Arrow rows to records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::log::{NOW, open};
 
 const ROWS: usize = 100_000;
 
-/// Returns a log with a flight in each record, about 235 bytes of JSON.
+/// Returns a log in which each record is one flight, about 235 bytes of JSON.
 fn flights() -> (TempDir, Arc<LocalLogSource>) {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path());
@@ -58,7 +58,7 @@ fn scan_to_views(bencher: Bencher) {
     bencher.counter(ItemsCount::new(ROWS)).bench_local(|| assert_eq!(read(&scan), ROWS));
 }
 
-/// Returns a scan with a column for each field of the values.
+/// Returns a scan with one column per JSON field.
 fn scan_of_fields(source: Arc<LocalLogSource>) -> TopicScan {
     let scan = TopicScan::new(source, ScanOptions::default()).unwrap();
     let json = Some(Arc::new(scan.infer_json(1000).unwrap()));
@@ -72,7 +72,7 @@ fn scan_json_to_columns(bencher: Bencher) {
     bencher.counter(ItemsCount::new(ROWS)).bench_local(|| assert_eq!(read(&scan), ROWS));
 }
 
-/// Writes the columns as the Iceberg table of a topic does.
+/// Writes the columns to a Parquet data file, as the Iceberg sink does.
 #[divan::bench]
 fn columns_to_a_data_file(bencher: Bencher) {
     let (_dir, source) = flights();

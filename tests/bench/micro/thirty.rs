@@ -10,7 +10,7 @@ const TOPICS: i32 = 1_000;
 /// The number of partitions of each topic.
 const PARTITIONS: i32 = 100;
 
-/// Returns the image after all its records were applied.
+/// Builds the image by applying all of the cluster's metadata records.
 pub(crate) fn image() -> MetadataImage {
     let mut image = MetadataImage::default();
     let mut records: Vec<MetadataRecord> = Vec::new();

@@ -1,5 +1,5 @@
-//! Creates Arrow arrays of any type from bytes. Each array is valid, and as unusual as Arrow allows: slices, nulls
-//! under nulls, dictionaries of nulls, runs, views, empty and nested lists.
+//! Generates Arrow arrays of arbitrary types from fuzzer input. Every array is valid, but as unusual as Arrow allows:
+//! slices, nested nulls, dictionaries of nulls, run-end encoding, views, and empty or nested lists.
 
 use std::sync::Arc;
 
@@ -17,22 +17,22 @@ use arrow_array::{
 use arrow_buffer::{NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow_schema::{DataType, Field, Fields};
 
-/// The deepest nesting of lists, structs, dictionaries and runs.
+/// The maximum nesting depth of lists, structs, dictionaries and run-end encoded arrays.
 const MAX_DEPTH: usize = 3;
 
-/// The rest of the input.
+/// The unconsumed fuzzer input.
 #[derive(Debug)]
 pub struct Bytes<'a>(pub &'a [u8]);
 
 impl<'a> Bytes<'a> {
-    /// Returns the next byte, or 0 at the end.
+    /// Returns the next byte, or 0 if the input is exhausted.
     pub fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
         *first
     }
 
-    /// Returns the next bytes; fewer at the end.
+    /// Returns the next `count` bytes, or fewer if the input runs out.
     pub fn take(&mut self, count: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(count.min(self.0.len()));
         self.0 = rest;
@@ -46,7 +46,7 @@ impl<'a> Bytes<'a> {
 
     fn word(&mut self) -> [u8; 8] {
         let mut word = [0; 8];
-        // Mostly small numbers, sometimes any.
+        // Generate a mix of small and full-width numbers.
         let length = [1, 1, 1, 2, 4, 8, 8, 8][self.below(8)];
         let taken = self.take(length);
         word[..taken.len()].copy_from_slice(taken);
@@ -94,9 +94,9 @@ fn valid<T>(nulls: Option<&NullBuffer>, values: impl IntoIterator<Item = T>) -> 
         .map(move |(row, value)| nulls.is_none_or(|nulls| nulls.is_valid(row)).then_some(value))
 }
 
-/// Returns an array with this number of rows.
+/// Returns an arbitrary array with `rows` rows.
 pub fn array(bytes: &mut Bytes<'_>, rows: usize) -> ArrayRef {
-    // The array is created with more rows and sliced, because code often handles the offsets of slices incorrectly.
+    // Generate extra rows and slice them off, because code often mishandles slice offsets.
     let (before, after) = match bytes.byte() {
         cut if cut < 128 => (0, 0),
         cut => (usize::from(cut & 7), usize::from(cut >> 3 & 3)),
@@ -141,7 +141,7 @@ fn any(bytes: &mut Bytes<'_>, rows: usize, depth: usize) -> ArrayRef {
             _ => numbers::<DurationMillisecondType>(bytes, rows, i64::from_le_bytes),
         },
         20 => {
-            // The smallest precision that has any i64.
+            // 19 is the smallest precision that can hold every `i64`.
             let numbers = numbers::<Decimal128Type>(bytes, rows, |word| i64::from_le_bytes(word).into());
             let data = numbers.to_data().into_builder().data_type(DataType::Decimal128(19, 5));
             arrow_array::make_array(data.build().expect("a scale changes no buffer"))
@@ -224,7 +224,7 @@ fn dictionary(bytes: &mut Bytes<'_>, rows: usize, depth: usize) -> ArrayRef {
     let words = any(bytes, count, depth + 1);
     let nulls = bytes.nulls(rows);
     let keys: Vec<i8> = (0..rows).map(|_| bytes.below(count) as i8).collect();
-    // Without dictionary values, each row is null.
+    // An empty dictionary can only have null rows.
     let nulls = if count == 0 { Some(NullBuffer::new_null(rows)) } else { nulls };
     Arc::new(DictionaryArray::<Int8Type>::new(PrimitiveArray::new(keys.into(), nulls), words))
 }
@@ -239,7 +239,7 @@ fn runs(bytes: &mut Bytes<'_>, rows: usize, depth: usize) -> ArrayRef {
     let values = any(bytes, ends.len(), depth + 1);
     match RunArray::try_new(&PrimitiveArray::<Int32Type>::from(ends), &values) {
         Ok(runs) => Arc::new(runs),
-        // Some types have no such array.
+        // Some value types cannot be run-end encoded.
         Err(_) => Arc::new(NullArray::new(rows)),
     }
 }
@@ -252,7 +252,7 @@ fn structs(bytes: &mut Bytes<'_>, rows: usize, depth: usize) -> ArrayRef {
     Arc::new(StructArray::new(fields, columns, bytes.nulls(rows)))
 }
 
-/// Returns a column with the type of headers: a list of key-value pairs.
+/// Returns a column shaped like record headers: a list of key-value pairs.
 fn headers(bytes: &mut Bytes<'_>, rows: usize) -> ArrayRef {
     let lengths = lengths(bytes, rows);
     let count = lengths.iter().sum();

@@ -1,10 +1,10 @@
-//! What the targets share: memory that is counted, so that asking for too much of it is a finding.
+//! Shared code for the fuzz targets, including a counting allocator that turns excessive memory usage into a crash.
 //!
-//! libFuzzer's own `-malloc_limit_mb` needs a sanitizer, which stable Rust does not have; this does the same and more:
-//! one allocation over [`MAX_ALLOCATION`] is refused, and [`within`] holds a piece of work to what it may cost.
+//! libFuzzer's `-malloc_limit_mb` requires a sanitizer, which stable Rust lacks. Instead, any single allocation above
+//! [`MAX_ALLOCATION`] fails, and [`within`] limits the peak memory usage of a closure.
 //!
-//! `cargo test` of the library builds this file as a test of its own, which gives each target the inputs that are kept for
-//! it in `corpus`: a finding stays mended without a fuzzer.
+//! The main crate's `cargo test` builds this file as a separate test, which replays the inputs in `corpus` against each
+//! target. That catches regressions of past findings without running a fuzzer.
 #![allow(unsafe_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod arrays;
@@ -13,7 +13,7 @@ pub mod targets;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The largest single allocation, in bytes; a larger one fails, and a failed one aborts.
+/// The maximum size of a single allocation, in bytes. A larger allocation fails, which aborts the process.
 pub const MAX_ALLOCATION: usize = 64 << 20;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
@@ -31,8 +31,8 @@ impl CountingAllocator {
     }
 }
 
-// SAFETY: every call goes to the system's allocator as it came; what is added is counting, and null for what is too
-// large, which the trait allows.
+// SAFETY: every call is forwarded unchanged to the system allocator. This type only adds counting, and returns null for
+// oversized requests, which the trait allows.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if layout.size() > MAX_ALLOCATION {
@@ -65,7 +65,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
-/// Runs `work`, and panics if at any moment it held more than `bytes` beyond what was there before.
+/// Runs `work`, and panics if its peak memory usage exceeds the usage at entry by more than `bytes`.
 pub fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     let before = LIVE.load(Relaxed);
     PEAK.store(before, Relaxed);
@@ -75,7 +75,7 @@ pub fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// A producer snapshot's bytes with the CRC that fits, at the place where it stands.
+/// Returns a copy of a producer snapshot with its CRC field set to the correct value.
 pub fn seal_snapshot(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some((head, body)) = bytes.split_at_mut_checked(6) {
@@ -90,7 +90,7 @@ mod tests {
 
     use super::targets;
 
-    /// One after the other, because the memory of the whole process is counted.
+    /// Runs the targets sequentially, because the allocator counts the memory of the whole process.
     #[test]
     fn targets_pass_on_every_corpus_input() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus");
@@ -99,7 +99,7 @@ mod tests {
             files.sort();
             assert!(!files.is_empty(), "{name} has no input");
             for file in files {
-                // Shown if the target panics.
+                // The test harness shows this output if the target panics.
                 println!("{}", file.display());
                 target(&std::fs::read(&file).unwrap());
             }

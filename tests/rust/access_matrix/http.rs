@@ -1,4 +1,4 @@
-//! The rows for HTTP routes. They run in order.
+//! The access tables for HTTP routes. Their rows are called in order.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,7 +8,7 @@ use regex::Regex;
 use super::Access::{self, Cluster, Disabled, Filtered, Public, Team, Users};
 use super::{ADMIN, OUTSIDER, OWNER, Outcome};
 
-/// The method, the path, the body and who may call it.
+/// The method, path, body and required access of a request.
 type Row = (&'static str, &'static str, &'static str, Access);
 
 const SCHEMA: &str = r#"{"schema": "{\"type\": \"fixed\", \"name\": \"Wage\", \"size\": 4}"}"#;
@@ -18,7 +18,8 @@ const ALIAS: &str = r#"{"alias": "a-data-value"}"#;
 const CONFIG: &str = r#"{"compatibility": "NONE"}"#;
 const MODE: &str = r#"{"mode": "READWRITE"}"#;
 
-/// Only the administrator may use a subject of team B that leads to a subject of team A.
+/// The schema registry's routes. Only the administrator may use a team B subject that aliases or references a team A
+/// subject.
 const REGISTRY: &[Row] = &[
     ("POST", "/subjects/a-data-value/versions", SCHEMA, Team),
     ("GET", "/", "", Users),
@@ -110,7 +111,7 @@ const NODE: &[Row] = &[
 
 /// Returns the status and the whole response.
 fn call(address: SocketAddr, user: &str, method: &str, path: &str, body: &str) -> (u16, String) {
-    // Each is `USER:pw` in Base64.
+    // The credentials are `USER:pw` in Base64.
     let login = match user {
         OWNER => "Authorization: Basic YW5uOnB3\r\n",
         OUTSIDER => "Authorization: Basic Ym86cHc=\r\n",
@@ -130,7 +131,7 @@ fn call(address: SocketAddr, user: &str, method: &str, path: &str, body: &str) -
     (response[9..12].parse().unwrap(), response)
 }
 
-/// Returns a pattern like `GET /subjects/[^/]+` for each arm of a `match` on path segments.
+/// Returns a regex such as `GET /subjects/[^/]+` for each arm of a `match` on path segments.
 fn matched_routes(source: &str) -> Vec<String> {
     let arm = Regex::new(r#"(?m)^ +(?:\(("[A-Z"| ]+), \[(.*?)\]\)|\[("v1".*?)\]) (?:=>|if)"#).unwrap();
     let mut routes = Vec::new();
@@ -173,7 +174,7 @@ fn assert_every_route_has_a_row() {
     }
 }
 
-/// Calls every route, and describes each unexpected result.
+/// Calls every route, and returns a description of each unexpected result.
 pub(super) fn check_all(registry: SocketAddr, catalog: SocketAddr, node: SocketAddr) -> Vec<String> {
     assert_every_route_has_a_row();
     let (_, registered) = call(registry, OWNER, "POST", "/subjects/a-data-value/versions", SCHEMA);

@@ -1,4 +1,4 @@
-//! The rows for Kafka APIs.
+//! The access table for Kafka APIs.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -19,7 +19,8 @@ use strandline_protocol::{ApiKey, ErrorCode, Request, decode_response};
 use super::{Access, OWNER, Outcome, RESOURCE};
 use crate::authorization::{Client, DENIED, Server, collect};
 
-/// The table. It has no wildcard, so a new API does not compile without a row.
+/// Returns who may call an API. The match has no wildcard arm, so adding an API without listing it here is a compile
+/// error.
 fn access(api: ApiKey, version: i16) -> Access {
     use ApiKey::*;
     match api {
@@ -30,10 +31,10 @@ fn access(api: ApiKey, version: i16) -> Access {
         | GetTelemetrySubscriptions
         | PushTelemetry => Access::Public,
         RenewDelegationToken | ExpireDelegationToken | DescribeDelegationToken => Access::Users,
-        // From version 3 on, the request names another owner.
+        // Starting at version 3, the test request names another user as the token's owner.
         CreateDelegationToken if version < 3 => Access::Users,
         ListGroups | ListTransactions => Access::Filtered,
-        // From version 4 on, only brokers send it.
+        // Starting at version 4, only brokers send this request.
         AddPartitionsToTxn if version < 4 => Access::Team,
         Produce
         | Fetch
@@ -116,7 +117,7 @@ fn access(api: ApiKey, version: i16) -> Access {
     }
 }
 
-/// Makes a field name team A's resources, and gives each list one item.
+/// Fills a request field so that it refers to team A's resources. Each list gets one item.
 fn fill(name: &str, value: FieldValueMut<'_>, version: i16, topic_id: Uuid) {
     match (name, value) {
         ("member_id" | "group_instance_id" | "forgotten_topics_data" | "transactional_id_pattern", _) => {}
@@ -141,7 +142,7 @@ fn fill_fields(fields: &mut dyn VisitMessageFields, version: i16, topic_id: Uuid
     fields.each_field(version, &mut |field| fill(field.name, field.value, version, topic_id));
 }
 
-/// Makes a request name its topics, where null would mean all topics.
+/// Replaces a null topic list, which means all topics, with an explicit list.
 fn replace_null_topics(request: &mut dyn Any, version: i16) {
     if let Some(request) = request.downcast_mut::<MetadataRequest>() {
         request.topics = Some(Vec::new());
@@ -179,7 +180,7 @@ impl<'a> ForRequest for Call<'a> {
                 [ErrorCode::DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, ErrorCode::DELEGATION_TOKEN_AUTHORIZATION_FAILED];
             let has_denial = DENIED.iter().chain(&token_denials).any(|code| codes.contains(code));
 
-            // A response without a field for the error is left empty.
+            // A response that has no error field signals denial by being empty.
             let text = format!("{response:?}");
             let is_blank = codes.is_empty() && text == format!("{:?}", R::Response::default());
             Outcome { is_denied: has_denial || is_blank, text }
@@ -206,7 +207,7 @@ pub(super) async fn create_resources(server: &Server) -> Uuid {
     {
         let find = FindCoordinatorRequest { key_type, key: RESOURCE.into(), ..Default::default() };
         let deadline = Instant::now() + crate::cluster::PATIENCE;
-        // Each coordinator first creates and loads its topic.
+        // Retry, because each coordinator must first create and load its internal topic.
         while !call(list).await.text.contains(RESOURCE) {
             let found = server.client(OWNER).call(&find, 3).await;
             let created = call(create).await;
@@ -216,7 +217,7 @@ pub(super) async fn create_resources(server: &Server) -> Uuid {
     topic_id
 }
 
-/// Calls every version of every API, and describes each unexpected result.
+/// Calls every version of every API, and returns a description of each unexpected result.
 pub(super) async fn check_all(server: &Server, topic_id: Uuid) -> Vec<String> {
     let mut apis = ApiKey::ALL.to_vec();
     apis.sort_by_key(|api| *api == ApiKey::DeleteTopics);

@@ -1,4 +1,4 @@
-//! Seeds of the fuzz targets `file` and `partition`: the files of a log.
+//! Seeds for the `file` and `partition` fuzz targets: the files of a log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, Codec, 
 const DIR: &str = "/t-0";
 const NOW: i64 = 1_700_000_000_000;
 
-/// The file names that `tests/fuzz/src/targets/partition.rs` knows, in its order.
+/// The first 16 file names from `tests/fuzz/src/targets/partition.rs`, in the same order.
 const NAMES: [&str; 16] = [
     "00000000000000000000.log",
     "00000000000000000000.index",
@@ -50,8 +50,8 @@ pub(super) fn batch(
     builder.build().unwrap()
 }
 
-/// Returns the files of a log with three segments, which begin at offsets 0, 5 and 9: an idempotent batch, an aborted
-/// transaction, and plain batches.
+/// Returns the files of a log with three segments, starting at offsets 0, 5 and 9. The log contains idempotent batches,
+/// an aborted transaction and a plain batch.
 fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     let fs = MemoryFs::new();
     let (mut log, _) = Log::open(LogOptions {
@@ -83,7 +83,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     names.map(|name| (name.clone(), read_file(&fs, &Path::new(DIR).join(name), 1 << 20).unwrap().unwrap())).collect()
 }
 
-/// Returns the input format of the target: flags, recovery point, log start offset, files.
+/// Encodes the `partition` target's input: flags, recovery point, log start offset, and the files selected by `keep`.
 fn packed(head: [u8; 3], files: &BTreeMap<String, Vec<u8>>, keep: impl Fn(&str) -> bool) -> Vec<u8> {
     let mut bytes = head.to_vec();
     for (which, name) in NAMES.iter().enumerate() {

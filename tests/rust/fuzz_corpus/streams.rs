@@ -1,4 +1,4 @@
-//! Seeds of the target `broker`: what a client sends on one connection, frame by frame.
+//! Seeds for the `broker` fuzz target: sequences of request frames on one connection.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ fn remove() -> Vec<u8> {
     [records, more, topics].concat()
 }
 
-/// The seeds. `samples` are requests of each API in its newest version, as the target `request` has them.
+/// Returns the seeds. `samples` contains the seeds of the `request` target.
 pub(super) fn streams(samples: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, Vec<u8>> {
     let hello = || frame(&ApiVersionsRequest::default(), 3);
     let plain = || produce(batch(Compression::NONE, strandline_record::BatchProducerFields::NONE, false, 3));
@@ -107,7 +107,7 @@ pub(super) fn streams(samples: &BTreeMap<String, Vec<u8>>) -> BTreeMap<String, V
         ("group".to_owned(), [metadata(), create(), join(), commit(), join()].concat()),
         ("admin".to_owned(), [create(), plain(), configure(), packed(), remove(), create()].concat()),
     ]);
-    // Each seed has the APIs of a range of keys, so that another API changes only one seed.
+    // Each seed covers a range of eight API keys, so that adding an API changes only one seed.
     for frame in samples.values() {
         let key = i16::from_be_bytes([frame[0], frame[1]]);
         let first = key - key % 8;

@@ -1,6 +1,6 @@
-//! The input is the data of one connection, frame by frame, for a whole broker with its disk in memory.
+//! Feeds the input, as one connection's request frames, to a complete broker with an in-memory disk.
 //!
-//! Whatever the input is, the broker must stop cleanly, and the next broker must start from its disk.
+//! For any input, the broker must shut down cleanly and then restart from the same disk.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -19,9 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::within;
 
-/// A request without a response by then waits for other requests, or for the clock.
+/// How long to wait for a response. A request that takes longer is assumed to be waiting for other requests or for the
+/// clock.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(5);
-/// The memory that a broker and its requests may use. The most expensive request creates a topic with many partitions.
+/// The memory limit for a broker and its requests. The most expensive request creates a topic with many partitions.
 const MEMORY_LIMIT: usize = 128 << 20;
 
 /// Checks one input.
@@ -44,7 +45,7 @@ async fn serve_and_restart(mut bytes: &[u8]) {
         bytes = remaining;
         let mut reply = broker.handle(&connection, Bytes::copy_from_slice(frame));
         match tokio::time::timeout(RESPONSE_TIMEOUT, &mut reply).await {
-            // A closed connection sends nothing more.
+            // The client cannot send more requests on a closed connection.
             Ok(ResponseAction::Close(reason)) => {
                 assert!(!reason.is_empty());
                 break;

@@ -1,4 +1,5 @@
-//! One byte that says whose it is (`b`roker, `t`opic, `p`roducer, `c`onsumer, `a`dmin), then a `.properties` file.
+//! Config parsing. The first byte selects the scope (`b`roker, `t`opic, `p`roducer, `c`onsumer or `a`dmin), and the
+//! rest is a `.properties` file.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +14,7 @@ use crate::within;
 pub fn run(bytes: &[u8]) {
     let [scope_byte, text @ ..] = bytes else { return };
     let base = broker();
-    // Each key is kept, shown and described a few times over; the tables themselves are a constant.
+    // Each key is copied a few times to store, format and describe it. The config tables add a constant overhead.
     within((1 << 20) + 64 * bytes.len(), || exercise(*scope_byte, &String::from_utf8_lossy(text), base));
 }
 
@@ -57,7 +58,7 @@ fn topic<'a, I: Iterator<Item = (&'a str, &'a str)>>(base: &Arc<ConfigValues>, g
     let Ok(values) = ConfigValues::topic("t", Arc::clone(base), given()) else { return };
     let owner = ConfigOwner::topic("t");
     for described in values.describe_all() {
-        // What we tell is what we take.
+        // Every value that is reported must also be accepted as input, and round-trip unchanged.
         if let Some(value) = described.value
             && let Ok((_, again)) = check(&owner, described.def.name, &value)
         {

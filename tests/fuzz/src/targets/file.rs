@@ -1,7 +1,7 @@
-//! The small files of a log dir: one byte selects the kind of file, and the rest is its content.
+//! The small metadata files in a log directory. The first byte selects the kind of file, and the rest is its content.
 //!
-//! A file that can be read is written and read again, and must stay the same. A producer snapshot gets a valid CRC,
-//! because otherwise nothing after the CRC check would be tested.
+//! A file that decodes must survive an encode-decode round trip. Producer snapshots are given a valid CRC, because
+//! otherwise nothing after the CRC check would be tested.
 
 use strandline_log::leader_epoch::LeaderEpochs;
 use strandline_log::meta_properties::MetaProperties;

@@ -1,5 +1,5 @@
-//! Values that should be JSON, read as typed columns: each row must be returned or reported, independent of the other
-//! rows in its batch.
+//! Decodes arbitrary record values as JSON into typed columns. Each row must be either decoded or reported as an error,
+//! regardless of the other rows in its batch.
 //!
 //! ```text
 //! schema | policy | key | layout | value | value | ...          value: length u8 (255: null) | bytes
@@ -102,7 +102,7 @@ fn log_of(values: &[Option<&[u8]>], layout: u8) -> Log {
     for chunk in values.chunks(1 + usize::from(layout >> 1 & 7)) {
         let mut builder = BatchBuilder::new(BatchOptions { compression, ..BatchOptions::default() });
         for value in chunk {
-            // The key is the start of the value, so keys have any length.
+            // Use a prefix of the value as the key, so that key lengths vary.
             builder.append(NOW, value.map(|value| &value[..value.len().min(8)]), *value, std::iter::empty());
         }
         log.append_as_leader(builder.build().expect("a good batch"), 0, NOW).expect("memory does not fail");

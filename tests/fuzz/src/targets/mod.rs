@@ -1,4 +1,4 @@
-//! The fuzz targets. Each takes any bytes, and panics if the library breaks a guarantee.
+//! The fuzz targets. Each accepts arbitrary bytes, and panics if the library violates a guarantee.
 
 mod broker;
 mod config;
@@ -17,7 +17,7 @@ mod text;
 /// Checks one input.
 pub type Target = fn(&[u8]);
 
-/// Every target with its name, which is also the name of its folder in `corpus`.
+/// All targets by name. A target's name is also its directory in `corpus`.
 pub const ALL: &[(&str, Target)] = &[
     ("broker", broker::run),
     ("certificate", security::certificate),

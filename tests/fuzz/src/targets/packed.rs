@@ -1,10 +1,10 @@
-//! A file that `load` gets, which may be packed with gzip, zstd or zip.
+//! Input files for `strandline load`, optionally compressed with gzip, zstd or zip.
 
 use std::io::{Read, Write};
 
 use strandline_load::InputFile;
 
-/// Checks one input: a file that can be read yields the same bytes twice.
+/// Checks that reading the same file twice gives the same result.
 pub fn run(bytes: &[u8]) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(bytes).unwrap();

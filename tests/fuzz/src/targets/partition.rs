@@ -1,11 +1,11 @@
-//! A partition's folder after a crash, or with other damage: opening repairs it or returns an error. An opened log can
-//! be read, written, truncated, closed and opened again.
+//! Opens a partition directory with arbitrary corruption. Opening must either repair the log or return an error. An
+//! opened log must support reading, writing, truncating, closing and reopening.
 //!
 //! ```text
 //! flags | recovery point | log start offset | file | file | ...        one byte each; flags: 1 the last close was clean
 //! file: which u8 (see `name`) | length u16 | bytes                     the last may be truncated
 //! ```
-//! The disk is in memory, and panics if a map is read after the end of its file.
+//! The disk is in memory, and panics if a memory map is read past the end of its file.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -55,7 +55,7 @@ pub fn run(bytes: &[u8]) {
         if log.close(NOW).is_ok() {
             drop(log);
             let (log, report) = open(true, end, start).expect("what was closed can be opened");
-            // A damaged transaction index is reported each time, because it is not rebuilt yet.
+            // A corrupt transaction index is not rebuilt, so it is reported on every open.
             let new = report.notes.iter().filter(|note| !note.contains(".txnindex")).count();
             assert!(report.truncated_at.is_none() && new == 0, "{report:?}");
             assert_eq!((log.log_start_offset(), log.log_end_offset()), (start, end));
@@ -108,7 +108,7 @@ fn name(which: u8) -> &'static str {
     NAMES[usize::from(which & 127) % NAMES.len()]
 }
 
-/// Returns the batches with valid CRCs, so that their content is parsed.
+/// Returns `content` with each batch's CRC corrected, so that the batch contents are parsed.
 fn with_valid_crcs(content: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(content.len());
     for batch in batches(content).flatten() {
@@ -137,7 +137,7 @@ fn read(log: &Log) {
     reader.aborted_transactions(start, end);
 }
 
-/// Reads the whole log like a consumer: each read must end after the offset where it began.
+/// Reads the whole log as a consumer does. Every read must advance the offset.
 fn walk(reader: &LogReader, start: i64, end: i64) {
     let mut offset = start;
     for _ in 0..10_000 {

@@ -1,4 +1,4 @@
-//! Record batches from any source: parsed, validated, decompressed, iterated and compressed again.
+//! Parses, validates, decompresses, iterates over and recompresses arbitrary record batches.
 //!
 //! The CRC is not checked first, because almost no input would pass.
 
@@ -8,8 +8,7 @@ use crate::within;
 
 /// The limit for the decompressed size of a batch.
 const LIMIT: usize = 1 << 20;
-/// The memory that the codecs need for themselves: lz4 reads and writes blocks of up to 4 MiB, and of 8 MiB in its
-/// oldest format.
+/// The codecs' own working memory. lz4 uses blocks of up to 4 MiB, or 8 MiB in its legacy format.
 const CODEC: usize = 24 << 20;
 
 /// Checks one input.
@@ -57,7 +56,7 @@ fn exercise(batch: &Batch<'_>, scratch: &mut Vec<u8>) {
         assert!((0..summary.record_count).contains(&summary.index_of_max_timestamp));
     }
 
-    // After a broker's changes to a batch, its CRC is valid and its records are the same.
+    // The rewrites that a broker applies must leave a valid CRC, and recompression must preserve the records.
     let codec = Codec::ALL[usize::from(batch.as_bytes().last().copied().unwrap_or(0)) % Codec::ALL.len()];
     let packed = batch.recompressed(Compression::new(codec), LIMIT).expect("what can be read can be packed");
     let packed = Batch::parse(&packed).expect("what we packed can be parsed");

@@ -1,4 +1,4 @@
-//! A frame from a broker, as our client reads it: two bytes for the API's key, one for the version, then the response.
+//! Decodes a response frame as our client does. The input is a two-byte API key, a one-byte version, and the response.
 
 use bytes::Bytes;
 use strandline_protocol::messages::{ForRequest, for_api};

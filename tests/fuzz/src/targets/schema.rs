@@ -1,4 +1,4 @@
-//! Schemas in the three languages, and values in Avro and Protobuf.
+//! Parses Avro, JSON Schema and Protobuf schemas, and decodes Avro and Protobuf values.
 //!
 //! ```text
 //! language | schema | 0 | another schema, or a value          language: A, J or P
@@ -10,7 +10,7 @@ use strandline_registry::{ParsedSchema, SchemaType, framing};
 
 use crate::within;
 
-/// Returns the language, the schema, and what follows it.
+/// Splits the input into the schema type, the schema text and the remaining bytes.
 fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {
     let (language, rest) = bytes.split_first()?;
     let kind = match language {
@@ -22,13 +22,14 @@ fn parts(bytes: &[u8]) -> Option<(SchemaType, &str, &[u8])> {
     Some((kind, str::from_utf8(&rest[..end]).ok()?, rest.get(end + 1..).unwrap_or_default()))
 }
 
-/// Checks that the stored text of a schema is the same schema, and that any two can be compared.
+/// Checks that a schema round-trips through its stored text, and that any two schemas can be compared.
 pub fn parse(bytes: &[u8]) {
     let Some((kind, text, other)) = parts(bytes) else { return };
     within((64 << 20) + 4096 * bytes.len(), || {
         let Ok(schema) = ParsedSchema::of(kind, text, &[]) else { return };
         let stored = schema.text(false);
-        // A descriptor may have names that no text can have. The registry refuses it then.
+        // A Protobuf descriptor can contain names that are invalid in `.proto` text. The registry rejects such a
+        // schema.
         let is_descriptor = kind == SchemaType::Protobuf && !text.contains([';', '{']);
         match ParsedSchema::of(kind, &stored, &[]) {
             Ok(again) => {
@@ -44,7 +45,7 @@ pub fn parse(bytes: &[u8]) {
     });
 }
 
-/// Checks that a value is one valid row and valid JSON, or an error.
+/// Checks that decoding a value either fails, or produces one valid Arrow row and valid JSON.
 pub fn decode(bytes: &[u8]) {
     let Some((kind, text, data)) = parts(bytes).filter(|(kind, ..)| *kind != SchemaType::Json) else { return };
     within((64 << 20) + 4096 * bytes.len(), || {

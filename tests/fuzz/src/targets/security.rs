@@ -1,4 +1,5 @@
-//! What `security` parses by hand: certificates, which arrive before the authentication, keys, keystores and tokens.
+//! The hand-written parsers in `security`: certificates (which arrive before authentication), keys, keystores and
+//! tokens.
 
 use strandline_security::jwt::{self, ExpectedJwtClaims};
 use strandline_security::rewritten::{CertificateRewrittenAsV3, in_version_3};
@@ -6,7 +7,7 @@ use strandline_security::{der, encrypted_key, jaas, jks, names, pem};
 
 use crate::within;
 
-/// Checks a certificate in DER.
+/// Checks a DER-encoded certificate.
 pub fn certificate(bytes: &[u8]) {
     within((1 << 20) + 256 * bytes.len(), || {
         let certificate = bytes.into();
@@ -19,7 +20,8 @@ pub fn certificate(bytes: &[u8]) {
     });
 }
 
-/// Checks a file with keys: PEM, DER or JKS. A key may ask for much memory, up to a stated limit.
+/// Checks a key file in PEM, DER or JKS format. Decrypting a key may legitimately use a lot of memory, up to a
+/// documented limit.
 pub fn key(bytes: &[u8]) {
     let _ = jks::read(bytes, None, Some("hush"), true);
     let blocks = pem::text(bytes).and_then(|text| pem::blocks(&text).ok()).unwrap_or_default();
@@ -36,7 +38,7 @@ pub fn key(bytes: &[u8]) {
     }
 }
 
-/// Checks a key set and, after the first newline, a token. A JAAS config may hold a token too.
+/// Checks a JSON Web Key Set on the first line, and a token after it. The token is also parsed as a JAAS config.
 pub fn token(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (set, token) = text.split_once('\n').unwrap_or(("", &text));

@@ -1,5 +1,5 @@
-//! A table with any types, sent with any options. Each row becomes a record or an error, and the result is the same
-//! however the table is split into batches. A JSON object must be readable by other parsers.
+//! Converts an arbitrary Arrow table to records with arbitrary options. Each row must become a record or an error,
+//! regardless of how the table is split into batches. Generated JSON objects must be readable by other parsers.
 //!
 //! ```text
 //! key | value | partition | timestamp | headers | rows | columns | column | column | ...      see `strandline_fuzz::arrays`
@@ -45,7 +45,7 @@ pub fn run(bytes: &[u8]) {
             let one = records(&plan, &batch.slice(start, 1));
             assert_eq!(one.as_deref(), Some(&all[start..=start]), "row {start} by itself");
         }
-        // The same rows in buffers of their own.
+        // Copying the rows into fresh buffers must not change the result.
         let every: UInt64Array = (0..rows as u64).collect();
         if let Ok(copied) = arrow_select::take::take_record_batch(&batch, &every) {
             assert_eq!(records(&plan, &copied), Some(all.clone()));
@@ -76,7 +76,7 @@ fn column_mapping(bytes: &mut Bytes<'_>) -> KeyOrValueColumnMapping {
     }
 }
 
-/// Returns the records of the rows, or `None` if the whole batch is refused.
+/// Returns the record or error for each row, or `None` if the whole batch is rejected.
 fn records(plan: &ArrowProducePlan, batch: &RecordBatch) -> Option<Vec<Row>> {
     let mut rows = Vec::new();
     let whole = plan.each_record(batch, "t", |row, made| {

@@ -1,4 +1,5 @@
-//! Any bytes as JSON text: the reader agrees with `serde_json`, and its ways to read one text agree with each other.
+//! Parses arbitrary bytes as JSON. Our reader must agree with `serde_json`, and its parsing modes must agree with each
+//! other.
 
 use serde_json::Value;
 use strandline_json::Strictness::{Lenient, Python, Standard};
