@@ -1,87 +1,91 @@
 //! # Strandline: a Kafka-compatible event streaming system
 //!
-//! A strandline is the mark that the highest water leaves on a beach: the high watermark.
+//! A strandline is the line that high tide leaves on a beach: a high watermark.
 //!
-//! **There is one data format: the Kafka record batch (magic 2).** The bytes that a producer builds are the bytes that
-//! are sent over the network, stored in the segment file, sent to consumers and read by every view of a record. A batch
-//! is checked once and stamped once (base offset and leader epoch, which its CRC leaves out). It is never encoded again
-//! unless a topic's configuration requires it.
+//! **Strandline has one data format: the Kafka record batch (magic 2).** The bytes that a producer builds are sent over
+//! the network, stored in the segment file, served to consumers and read in place, without conversion. The broker
+//! validates a batch once and sets its base offset and leader epoch, which the CRC does not cover. A batch is never
+//! re-encoded unless the topic's configuration requires it.
 //!
-//! ## A map of the code
+//! ## Crate overview
 //!
-//! Each folder of `src` is a group of crates, and each crate is named `strandline-` and its folder. **The crates are not
-//! offered as libraries**: their items change without notice. This crate has only the binary and the tests of whole
-//! behaviours.
+//! Each directory in `src` is a group of crates, and the crate in `src/<group>/<name>` is called `strandline-<name>`.
+//! **The crates are internal**: their APIs change without notice. This root crate contains only the binary and the
+//! integration tests.
 //!
-//! A crate depends only on crates of its own group and of the groups before it in this table. The broker and the client
-//! build without each other. `tests/rust/source_rules.rs` checks both rules.
+//! A crate may depend only on crates in its own group or in groups listed earlier in this table. The broker and the
+//! client do not depend on each other. `tests/rust/source_rules.rs` enforces both rules.
 //!
-//! | group | crate | what it contains |
+//! | group | crate | contents |
 //! |---|---|---|
-//! | **base** | `common` | ids, the clock, transports, shutdown, page-aligned buffers |
-//! | | `config` | each broker, topic and client key once: type, default, range, text, whether it may change |
-//! | | `metrics` | the table of all metrics, their counters and their text format |
-//! | | `store` | object stores by their URL: folders, S3, GCS, Azure |
-//! | **wire** | `record` | views of batches and records, the builder, compression, CRC |
-//! | | `protocol` | the wire protocol: primitive types, one file per API with its message as a table, error codes |
-//! | | `security` | TLS, and the SASL mechanisms as state machines for both sides |
-//! | | `connection` | one connection to one broker, for clients and between brokers |
-//! | **formats** | `json` | the one reader and the one writer of JSON text |
-//! | | `registry` | schemas in Avro, JSON Schema and Protobuf; a registry as a state machine; the HTTP client for other registries |
-//! | | `columns` | JSON values as Arrow columns, and back; the one join of two types |
-//! | | `codecs` | Avro, Protobuf and JSON Schema as Arrow columns, and back: a folder for each format |
-//! | | `iceberg` | tables in Iceberg's format: columns, lists of files, commits, data files |
-//! | | `load` | CSV and JSON files as records, and back, for the command line |
-//! | **broker** | `log` | one partition on disk: segments, indexes, recovery, retention, producer state, epochs, mapped reads |
-//! | | `tiered` | tiered storage: the format of remote segments, and a state machine that decides who uploads and deletes them |
-//! | | `bucket` | a data dir in an object store: a file system that stores its changes in rounds |
-//! | | `metadata` | the cluster image and the records that change it: a pure state machine |
-//! | | `controller` | the image replicated by Raft (openraft): its log, its snapshots, the active controller |
-//! | | `replica` | leader and follower partitions: appends, reads, in-sync replicas, high watermark, fetchers, waits |
-//! | | `coordinator` | groups and transactions: pure state machines over their internal topics |
-//! | | `broker` | connects the crates above, joins the cluster; `handlers/` has one file per API, which opens with its versions and rules |
-//! | | `server` | listeners, connections, ordered responses, memory and connection limits |
-//! | **client** | `network` | a client's view of any Kafka cluster: its pool of connections, metadata and offsets |
-//! | | `admin` | the admin client and the doctor |
-//! | | `client` | producer, consumer and queue |
-//! | **tables** | `scan` | scans, streams and `send_table`: record batches, mapped, fetched or in a store, to Arrow arrays and back |
-//! | | `iceberg-sink` | topics as Iceberg tables, and their catalog; a broker gets it through `BrokerOptions` |
-//! | **tools** | `snapshot` | forks, snapshots and restored clusters, as log dirs |
-//! | | `mirror` | a live copy of topics of any Kafka cluster, with the same offsets |
-//! | | `console` | the web page that shows a cluster, and its JSON API, for any Kafka cluster |
-//! | | `cluster` | the brokers of one cluster, in this process or in their own: start, stop, kill, disconnect, disk failures |
-//! | | `cli` | the command line |
-//! | **bindings** | `python-names` | each name in the Python package that the bindings use |
-//! | | `python-json` | Python's objects as JSON, and back |
-//! | | `python-runtime` | waiting without the GIL, fork and exit, conversions |
-//! | | `python-source` | what the clients of one cluster share |
+//! | **base** | `common` | IDs, the clock, transports, the shutdown signal and page-aligned buffers |
+//! | | `config` | the definition of every broker, topic and client config key: type, default, range, description and mutability |
+//! | | `metrics` | metric definitions, counters and the text exposition format |
+//! | | `store` | object store access by URL: local directories, S3, GCS and Azure |
+//! | **wire** | `record` | record batches: zero-copy views, the batch builder, compression and CRC |
+//! | | `protocol` | the Kafka wire protocol: primitive types, error codes and message definitions (one file per API) |
+//! | | `security` | TLS, and client and server state machines for the SASL mechanisms |
+//! | | `connection` | a single connection to a broker, used by clients and by other brokers |
+//! | **formats** | `json` | the shared JSON reader and writer |
+//! | | `registry` | Avro, JSON Schema and Protobuf schemas, the schema registry's state machine, and an HTTP client for external registries |
+//! | | `columns` | conversion between JSON values and Arrow columns, and the rule for merging two column types |
+//! | | `codecs` | conversion between Arrow columns and Avro, Protobuf or JSON Schema values (one directory per format) |
+//! | | `iceberg` | the Iceberg table format: schemas, manifests, commits and data files |
+//! | | `load` | conversion between records and CSV or JSON files, for the CLI |
+//! | **broker** | `log` | a partition's on-disk log: segments, indexes, recovery, retention, producer state, leader epochs and memory-mapped reads |
+//! | | `tiered` | tiered storage: the remote segment format, and a state machine that decides which broker uploads and deletes segments |
+//! | | `bucket` | a data directory in an object store: a file system that uploads its changes in rounds |
+//! | | `metadata` | the cluster metadata image and the records that change it, as a pure state machine |
+//! | | `controller` | replication of the metadata image with Raft (openraft): the metadata log, snapshots and the active controller |
+//! | | `replica` | partition leaders and followers: appends, reads, in-sync replicas, the high watermark, fetchers and delayed requests |
+//! | | `coordinator` | the group and transaction coordinators, as pure state machines backed by internal topics |
+//! | | `broker` | wires the crates above together and joins the cluster; `handlers/` has one file per API, starting with its versions and rules |
+//! | | `server` | listeners, connections, response ordering, and memory and connection limits |
+//! | **client** | `network` | the networking layer shared by all clients: the connection pool, cluster metadata and offset lookups |
+//! | | `admin` | the admin client and the diagnostics behind `strandline doctor` |
+//! | | `client` | the producer, the consumer and the queue (share consumer) |
+//! | **tables** | `scan` | scans, streams and `send_table`: conversion between Arrow and record batches from a local log, a cluster or an object store |
+//! | | `iceberg-sink` | writes topics to Iceberg tables and serves their catalog; plugged into a broker through `BrokerOptions` |
+//! | **tools** | `snapshot` | cluster forks, snapshots and restores, written as log directories |
+//! | | `mirror` | continuous, offset-preserving replication of topics from any Kafka cluster |
+//! | | `console` | the web console and its JSON API, for any Kafka cluster |
+//! | | `cluster` | runs a local cluster's brokers in-process or as subprocesses, and injects faults: kills, disconnects and disk failures |
+//! | | `cli` | the command-line interface |
+//! | **bindings** | `python-names` | the names in the Python package that the bindings refer to |
+//! | | `python-json` | conversion between Python objects and JSON |
+//! | | `python-runtime` | waiting with the GIL released, fork and exit handling, and type conversions |
+//! | | `python-source` | the state shared by all clients of one cluster |
 //! | | `python-scan` | scans and streams |
-//! | | `python-records` | producers, consumers and queues, with the rules for when a consumer commits |
-//! | | `python` | the extension module, with admin clients and clusters |
-//! | **dev** | `simulation` | only tests: brokers and the state machines of clients under faults, by seeds |
-//! | | `test-features` | no code: one set of features for the tests of all crates |
+//! | | `python-records` | producers, consumers and queues, including the rules for when a consumer commits |
+//! | | `python` | the extension module, including admin clients and clusters |
+//! | **dev** | `simulation` | tests only: seeded simulations of brokers and client state machines under injected faults |
+//! | | `test-features` | no code: unifies dependency features across the tests of all crates |
 //!
-//! ## What is optimized
+//! ## Optimized crates
 //!
-//! `pip install .` optimizes only the crates that each record or request passes; `[profile.pip]` in `Cargo.toml` lists them.
-//! Keep other code out of those crates. The body of an `async fn` is compiled in each crate that awaits it, at the level of
-//! that crate, so a large one that other crates await returns a `BoxFuture` instead.
+//! `pip install .` optimizes only the crates on the hot path of records and requests, which `[profile.pip]` in
+//! `Cargo.toml` lists. Keep other code out of those crates. An `async fn` is compiled in every crate that awaits it, at
+//! that crate's optimization level, so a large function that other crates await should return a `BoxFuture` instead.
 //!
-//! ## Access to the outside
+//! ## Time, network and file access
 //!
-//! A broker's I/O goes through three small traits, which the code that starts it provides:
-//! `common::clock::Clock` (the current time and every timer), `common::transport::Transport` (listen, connect) and
-//! the log's `FileSystem` (files, maps, sync). Other code that reads the system clock or opens a file is listed, with
-//! its reason, in `tests/rust/source_rules.rs`: the command line and the bindings, certificates, object stores in a
-//! folder, and packed input files. The system's Kerberos library does its own I/O.
+//! A broker does its I/O through three small traits, whose implementations are supplied when it starts:
+//!
+//! - `common::clock::Clock` provides the current time and all timers.
+//! - `common::transport::Transport` listens for and opens connections.
+//! - The `log` crate's `FileSystem` provides files, memory maps and fsync.
+//!
+//! `tests/rust/source_rules.rs` lists the code that may read the system clock or open files directly, with the reasons.
+//! It includes the CLI, the bindings, certificate loading, local object stores and compressed input files. The system's
+//! Kerberos library does its own I/O.
 //!
 //! ## Where to make a change
 //!
 //! | to add | edit |
 //! |---|---|
-//! | an API | one row in `protocol/api.rs`, its message table in `protocol/messages/`, its handler in `broker/handlers/` |
-//! | a coordinator | its state machine in `coordinator/`, its topic and its runtime in `broker/coordinators/` |
+//! | an API | a row in `protocol/api.rs`, a message definition in `protocol/messages/` and a handler in `broker/handlers/` |
+//! | a coordinator | a state machine in `coordinator/`, and its topic and runtime in `broker/coordinators/` |
 //! | a config key | one line in `config/` |
 //! | an error code | one line in `protocol/error.rs` |
-//! | a metric | one row in `metrics/table.rs`, its value in `broker/metrics/` |
-//! | a command | one file in `cli/`, one line in `cli/lib.rs` |
+//! | a metric | a row in `metrics/table.rs`, and the code that reports its value in `broker/metrics/` |
+//! | a command | a new file in `cli/` and one line in `cli/lib.rs` |
