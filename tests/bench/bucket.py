@@ -103,7 +103,7 @@ def small_writes(site: Site) -> Figures:
         def commit_and_pause() -> None:
             time.sleep(5 - timed(commit))
 
-        def note_latency(delivery: sl.Delivery, began: float) -> None:
+        def record_latency(delivery: sl.Delivery, began: float) -> None:
             delivery.result()
             latencies.append(time.perf_counter() - began)
 
@@ -111,7 +111,7 @@ def small_writes(site: Site) -> Figures:
             began = time.perf_counter()
             for partition in range(partitions):
                 delivery = producer.send(f"of-{partitions}", os.urandom(100), partition=partition)
-            waiting.submit(note_latency, delivery, began)
+            waiting.submit(record_latency, delivery, began)
             time.sleep(0.05)
 
         figures = {
@@ -136,7 +136,7 @@ def default_producer(site: Site, seconds: int = 60) -> Figures:
     """Measure confluent-kafka with default settings, for long enough to exhaust the burst allowance of uploads."""
     latencies: list[float] = []
 
-    def note_latency(error: ck.KafkaError | None, message: ck.Message) -> None:
+    def record_latency(error: ck.KafkaError | None, message: ck.Message) -> None:
         latency = message.latency()
         assert error is None, error
         assert latency is not None
@@ -148,7 +148,7 @@ def default_producer(site: Site, seconds: int = 60) -> Figures:
         began = time.monotonic()
         for number in range(1000 * seconds):
             time.sleep(max(0, began + number / 1000 - time.monotonic()))
-            producer.produce("clicks", b"x" * 100, key=str(number), on_delivery=note_latency)
+            producer.produce("clicks", b"x" * 100, key=str(number), on_delivery=record_latency)
             producer.poll(0)
         assert producer.flush(120) == 0
     p99 = statistics.quantiles(latencies, n=100)[-1]

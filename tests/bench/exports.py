@@ -23,7 +23,7 @@ JOBS = {
 }
 
 
-def ours(job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
+def ours(job: str, bootstrap: str, directory: str, name: str, count: int) -> None:
     import pyarrow as pa
 
     import strandline as sl
@@ -33,14 +33,14 @@ def ours(job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
     schema = pa.schema(zip(["id", "at", "name", "kind", "amount", "n"], kinds, strict=True))
     if job == "scan":
         scan = client.topic(f"rows-{count}").scan(value_format="json", schema=schema, columns=["value"])
-        assert scan.write_parquet(Path(folder) / "rows.parquet") == count
+        assert scan.write_parquet(Path(directory) / "rows.parquet") == count
         return
     options: dict[str, Any] = {"format": "delta" if job == "delta" else "parquet", "schema": schema}
-    export = client.export(name, f"rows-{count}", folder, **options)
+    export = client.export(name, f"rows-{count}", directory, **options)
     assert export.run(until="latest").written == count
 
 
-def quix(_job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
+def quix(_job: str, bootstrap: str, directory: str, name: str, count: int) -> None:
     from quixstreams import Application
     from quixstreams.sinks.community.file.local import LocalFileSink
 
@@ -50,9 +50,9 @@ def quix(_job: str, bootstrap: str, folder: str, name: str, count: int) -> None:
         )
         # The sink writes one file per key, so give all rows the same key.
         rows = app.dataframe(app.topic(f"rows-{count}", key_deserializer=same_key()))
-        rows.sink(LocalFileSink(directory=folder, format="parquet"))
+        rows.sink(LocalFileSink(directory=directory, format="parquet"))
         app.run(count=count)
-    assert any(Path(folder).rglob("*.parquet*"))
+    assert any(Path(directory).rglob("*.parquet*"))
 
 
 def same_key() -> Any:

@@ -98,16 +98,16 @@ def requests(bootstrap: str) -> dict[str, Callable[[], None]]:
         connection.write(member.request(0))
         member.answered(wire.Reader(connection.read()[4:]))
 
-    def of_orders(fields: bytes) -> bytes:
+    def orders_topic_array(fields: bytes) -> bytes:
         return array([string("orders") + array([i32(0) + fields])])
 
     # A partition's error code follows the correlation ID, two array lengths, the topic name and the partition index.
-    error_at = 4 + len(of_orders(b""))
+    error_at = 4 + len(orders_topic_array(b""))
     batch = wire.batch([wire.record(offset, None, bytes(100)) for offset in range(10)])
-    fetch = i32(-1) + i32(0) + i32(1) + i32(1 << 20) + i8(0) + of_orders(i64(0) + i32(len(batch)))
+    fetch = i32(-1) + i32(0) + i32(1) + i32(1 << 20) + i8(0) + orders_topic_array(i64(0) + i32(len(batch)))
     idle_partitions = array([i32(index) + i64(0) + i32(1 << 20) for index in range(100)])
     long_poll = i32(-1) + i32(1) + i32(1) + i32(1 << 20) + i8(0) + array([string("idle") + idle_partitions])
-    commit = string("committing") + i32(-1) + string("") + of_orders(i64(1) + string(None))
+    commit = string("committing") + i32(-1) + string("") + orders_topic_array(i64(1) + string(None))
     return {
         "Produce of ten records": partial(
             repeat, wire.request(wire.PRODUCE, 7, wire.produce("orders", batch)), error_at
@@ -131,9 +131,9 @@ def replicate(connection: wire.Connection) -> None:
             assert reply[0][1] == 0, reply
 
 
-def counted(folder: Path, bootstrap: str) -> dict[str, int]:
+def counted(directory: Path, bootstrap: str) -> dict[str, int]:
     """Return the instruction count per operation, keyed by operation name."""
-    options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={folder}/count"]
+    options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={directory}/count"]
     command = ["valgrind", *options, sys.executable, __file__, "--child", bootstrap]
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
     with subprocess.Popen(
@@ -144,7 +144,7 @@ def counted(folder: Path, bootstrap: str) -> dict[str, int]:
             here()
             print(name, file=process.stdin, flush=True)
             assert process.stdout.readline(), "the child has ended"
-            newest = max(folder.glob("count.*"), key=lambda file: int(file.suffix[1:]))
+            newest = max(directory.glob("count.*"), key=lambda file: int(file.suffix[1:]))
             return int(re.findall(r"(?m)^(?:summary|totals): (\d+)", newest.read_text())[0])
 
         operations = {name: (send, REQUESTS) for name, send in requests(process.stdout.readline().strip()).items()}

@@ -18,7 +18,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 BASE = {"log_level": 0}
 
 
-def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[int], bool]) -> dict[str, float]:
+def produce_while(
+    bootstrap: str, topic: str, size: int, batch: int, should_continue: Callable[[int], bool]
+) -> dict[str, float]:
     """Produce records of `size` bytes as fast as possible, until `should_continue` returns false."""
     failed = [0]
 
@@ -42,7 +44,7 @@ def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[i
     # Reuse one list, because building it would dominate the cost of sending small records.
     step = [{"value": bytes([n & 255]) * size} for n in range(1000)]
     start, used, count = time.monotonic(), time.process_time(), 0
-    while goes_on(count) and not failed[0]:
+    while should_continue(count) and not failed[0]:
         count += len(step)
         waiting = step
         while waiting:
@@ -65,23 +67,23 @@ def sent(bootstrap: str, topic: str, size: int, batch: int, goes_on: Callable[[i
 
 def produce(bootstrap: str, topic: str, count: int, size: int, batch: int) -> dict[str, float]:
     """Produce `count` records, rounded up to a full thousand."""
-    return sent(bootstrap, topic, size, batch, lambda so_far: so_far < count)
+    return produce_while(bootstrap, topic, size, batch, lambda so_far: so_far < count)
 
 
-def flood(bootstrap: str, topic: str, size: int, batch: int, most: int | None = None) -> dict[str, float]:
+def flood(bootstrap: str, topic: str, size: int, batch: int, max_mb_per_second: int | None = None) -> dict[str, float]:
     """Produce until stdin closes, optionally rate-limited. A line on stderr signals the start."""
     print("begins", file=sys.stderr, flush=True)
     begun = 0.0
 
-    def goes_on(so_far: int) -> bool:
+    def should_continue(so_far: int) -> bool:
         nonlocal begun
         # Start the clock once the producer is ready, so that it does not burst to make up for its startup time.
         begun = begun or time.monotonic()
-        early = so_far * size / 1e6 / most - (time.monotonic() - begun) if most else 0
+        early = so_far * size / 1e6 / max_mb_per_second - (time.monotonic() - begun) if max_mb_per_second else 0
         time.sleep(max(early, 0))
         return not select.select([sys.stdin], [], [], 0)[0]
 
-    return sent(bootstrap, topic, size, batch, goes_on)
+    return produce_while(bootstrap, topic, size, batch, should_continue)
 
 
 def percentiles(values: list[float]) -> dict[str, float]:

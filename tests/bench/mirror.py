@@ -40,7 +40,7 @@ def command(action: str, source: str, target: str) -> list[str]:
 
 
 @contextmanager
-def ours(_folder: Path, source: str, target: str) -> Iterator[subprocess.Popen[bytes]]:
+def ours(_directory: Path, source: str, target: str) -> Iterator[subprocess.Popen[bytes]]:
     with subprocess.Popen(command("run", source, target), stderr=subprocess.DEVNULL) as process:
         try:
             yield process
@@ -48,8 +48,8 @@ def ours(_folder: Path, source: str, target: str) -> Iterator[subprocess.Popen[b
             process.kill()
 
 
-def theirs(folder: Path, source: str, target: str) -> AbstractContextManager[subprocess.Popen[bytes]]:
-    return mirror_maker(folder, source, target, ",".join(TOPICS), jvm=["-Xmx2G", *SERVER_JVM])
+def theirs(directory: Path, source: str, target: str) -> AbstractContextManager[subprocess.Popen[bytes]]:
+    return mirror_maker(directory, source, target, ",".join(TOPICS), jvm=["-Xmx2G", *SERVER_JVM])
 
 
 def lag_ms(source: Broker, target: Broker, seconds: int = 10) -> float:
@@ -66,9 +66,9 @@ def lag_ms(source: Broker, target: Broker, seconds: int = 10) -> float:
     return statistics.quantiles(ages, n=100)[-1]
 
 
-def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Figures:
+def measure(copier: Copier, source: Broker, directory: Path, megabytes: int) -> Figures:
     """Mirror to a new broker. CPU time is counted from the first copied record, which excludes JVM startup."""
-    target = start_strandline(folder)
+    target = start_strandline(directory)
     try:
         with sl.connect(source.bootstrap) as old, sl.connect(target.bootstrap) as new:
 
@@ -80,7 +80,7 @@ def measure(copier: Copier, source: Broker, folder: Path, megabytes: int) -> Fig
             with old.producer() as producer:
                 for topic in TOPICS:
                     producer.send(topic, "first", partition=0)
-            with copier(folder, source.bootstrap, target.bootstrap) as process:
+            with copier(directory, source.bootstrap, target.bootstrap) as process:
                 until("it copies", lambda: all(has(topic, 1) for topic in TOPICS), 600)
                 figures = {"memory": resident_mib(process.pid)}
                 before = cpu_seconds(process.pid)

@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
 # Builds the fuzz targets and runs each for FUZZ_SECONDS (default: 30), one target per core.
 #
-#   tests/fuzz/run.sh             every target
-#   tests/fuzz/run.sh record json these
-#   tests/fuzz/run.sh record FILE what this one makes of a file: a finding, say
+#   tests/fuzz/run.sh             run every target
+#   tests/fuzz/run.sh record json run only these targets
+#   tests/fuzz/run.sh record FILE run one target on one input, for example to reproduce a crash
 #
-# Stable Rust, no cargo-fuzz: LLVM's coverage pass is asked for by hand, libFuzzer comes with the crate libfuzzer-sys (which
-# wants a C++ compiler). A run begins from the seeds in corpus/ and from what earlier runs found in target/corpus/; what
-# kills a target lands in artifacts/.
+# This uses stable Rust without cargo-fuzz: RUSTFLAGS enables LLVM's coverage pass, and the libfuzzer-sys crate provides
+# libFuzzer (which requires a C++ compiler). A run starts from the seeds in corpus/ and the inputs that earlier runs saved
+# in target/corpus/. Crashing inputs are written to artifacts/.
 set -euo pipefail
 cd "$(dirname "$0")"
 seconds=${FUZZ_SECONDS:-30}
 host=$(rustc -vV | sed -n 's/^host: //p')
-# A target of its own, whatever the caller's: these flags would have everything built again.
+# Always use a separate target directory, because these flags would force a full rebuild of a shared one.
 export CARGO_TARGET_DIR=$PWD/target
-# Naming the host keeps the flags away from build scripts, which do not link libFuzzer.
+# An explicit --target keeps RUSTFLAGS from applying to build scripts, which do not link libFuzzer.
 RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
 -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares" \
   cargo build --locked --quiet --release --bins --target "$host"
@@ -29,7 +29,7 @@ fuzz() {
   mkdir -p "target/corpus/$target" artifacts
   local flags=(-max_total_time="$seconds" -max_len=4096 -rss_limit_mb=512 -timeout=5 -artifact_prefix="artifacts/$target-")
   if FUZZ_TARGET=$target "$bin" "${flags[@]}" "target/corpus/$target" "corpus/$target" >"$log" 2>&1; then
-    # "#1234 DONE cov: 809 ft: 1522 corp: 29/6513b ..."
+    # The summary line looks like "#1234 DONE cov: 809 ft: 1522 corp: 29/6513b ..."
     local cov runs
     cov=$(sed -n 's/.*DONE *cov: \([0-9]*\).*/\1/p' "$log")
     runs=$(sed -n 's/^Done \([0-9]*\) runs.*/\1/p' "$log")

@@ -33,7 +33,7 @@ const COMPACT: [(&str, &str); 3] =
 type Rows = Vec<(String, String, i64)>;
 
 /// A broker with an in-memory disk and a manual clock.
-struct Shore {
+struct BrokerFixture {
     runtime: Runtime,
     fs: MemoryFs,
     clock: Arc<ManualClock>,
@@ -41,16 +41,16 @@ struct Shore {
     broker: Option<RunningBroker>,
 }
 
-impl Shore {
-    fn new(extra: &[(&'static str, &'static str)]) -> Shore {
-        Shore::on(MemoryFs::new(), NOW, extra)
+impl BrokerFixture {
+    fn new(extra: &[(&'static str, &'static str)]) -> BrokerFixture {
+        BrokerFixture::on(MemoryFs::new(), NOW, extra)
     }
 
-    fn on(fs: MemoryFs, now: i64, extra: &[(&'static str, &'static str)]) -> Shore {
+    fn on(fs: MemoryFs, now: i64, extra: &[(&'static str, &'static str)]) -> BrokerFixture {
         let (runtime, clock) = (Runtime::new().unwrap(), ManualClock::new(now));
-        let mut shore = Shore { runtime, fs, clock, extra: extra.to_vec(), broker: None };
-        shore.start();
-        shore
+        let mut fixture = BrokerFixture { runtime, fs, clock, extra: extra.to_vec(), broker: None };
+        fixture.start();
+        fixture
     }
 
     fn start(&mut self) {
@@ -171,111 +171,112 @@ fn latest(rows: &Rows) -> BTreeMap<String, String> {
 
 #[test]
 fn compaction_keeps_latest_record_per_key_across_restarts() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("tide", &COMPACT);
-    shore.fill(&mut wire, "tide");
+    fixture.fill(&mut wire, "tide");
     assert_eq!(rows(&mut wire, "tide").len(), 8);
-    shore.clean("tide", 6);
+    fixture.clean("tide", 6);
     // The active segment is not compacted, and its records do not supersede older ones.
     let kept = vec![row("b", "1", 2), row("a", "2", 4), row("d", "2", 5), row("c", "1", 6), row("d", "1", 7)];
     assert_eq!(rows(&mut wire, "tide"), kept);
-    assert_eq!(shore.files("/data/tide-0", ".log"), ["00000000000000000000.log", "00000000000000000006.log"]);
+    assert_eq!(fixture.files("/data/tide-0", ".log"), ["00000000000000000000.log", "00000000000000000006.log"]);
 
     // The replaced files and their indexes are deleted after `file.delete.delay.ms`.
-    let has_deleted = |shore: &Shore| shore.files("/data/tide-0", ".deleted").iter().any(|name| name.starts_with('0'));
-    assert!(has_deleted(&shore));
-    shore.advance(61_000);
-    until("removed files are unlinked", || !has_deleted(&shore));
-    until("their snapshots too", || shore.files("/data/tide-0", ".snapshot").len() == 1);
+    let has_deleted =
+        |fixture: &BrokerFixture| fixture.files("/data/tide-0", ".deleted").iter().any(|name| name.starts_with('0'));
+    assert!(has_deleted(&fixture));
+    fixture.advance(61_000);
+    until("removed files are unlinked", || !has_deleted(&fixture));
+    until("their snapshots too", || fixture.files("/data/tide-0", ".snapshot").len() == 1);
 
-    shore.stop();
-    assert_eq!(shore.cleaned_to("tide"), Some(6));
-    shore.start();
-    let mut wire = shore.wire();
+    fixture.stop();
+    assert_eq!(fixture.cleaned_to("tide"), Some(6));
+    fixture.start();
+    let mut wire = fixture.wire();
     assert_eq!(rows(&mut wire, "tide"), kept);
     // The cleaner's checkpoint survives the restart, so only newer records are dirty.
-    shore.send(&mut wire, "tide", &[("b", "3")]);
-    shore.advance(2_000);
-    shore.send(&mut wire, "tide", &[("e", "1")]);
-    shore.clean("tide", 9);
+    fixture.send(&mut wire, "tide", &[("b", "3")]);
+    fixture.advance(2_000);
+    fixture.send(&mut wire, "tide", &[("e", "1")]);
+    fixture.clean("tide", 9);
     let kept = vec![row("a", "2", 4), row("c", "1", 6), row("d", "1", 7), row("b", "3", 8), row("e", "1", 9)];
     assert_eq!(rows(&mut wire, "tide"), kept);
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn log_not_opened_since_startup_is_compacted() {
-    let mut shore = Shore::new(&[("log.cleaner.enable", "false")]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[("log.cleaner.enable", "false")]);
+    let mut wire = fixture.wire();
     wire.create_with("tide", &COMPACT);
     wire.create_with("still", &COMPACT);
-    shore.send(&mut wire, "still", &[("a", "1")]);
-    shore.fill(&mut wire, "tide");
-    shore.advance(15_000);
-    shore.advance(15_000);
-    assert_eq!((shore.cleaned_to("tide"), rows(&mut wire, "tide").len()), (None, 8), "log.cleaner.enable is false");
-    shore.stop();
-    shore.extra.clear();
-    shore.start();
-    shore.clean("tide", 6);
-    assert_eq!(rows(&mut shore.wire(), "tide").len(), 5);
-    assert_eq!(shore.cleaned_to("still"), None);
-    shore.stop();
+    fixture.send(&mut wire, "still", &[("a", "1")]);
+    fixture.fill(&mut wire, "tide");
+    fixture.advance(15_000);
+    fixture.advance(15_000);
+    assert_eq!((fixture.cleaned_to("tide"), rows(&mut wire, "tide").len()), (None, 8), "log.cleaner.enable is false");
+    fixture.stop();
+    fixture.extra.clear();
+    fixture.start();
+    fixture.clean("tide", 6);
+    assert_eq!(rows(&mut fixture.wire(), "tide").len(), 5);
+    assert_eq!(fixture.cleaned_to("still"), None);
+    fixture.stop();
 }
 
 #[test]
 fn a_tombstone_is_removed_after_delete_retention_ms() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("tide", &[&COMPACT[..], &[("delete.retention.ms", "60000")]].concat());
     for pairs in [[("gone", "1"), ("stays", "1")], [("gone", ""), ("other", "1")], [("x", "1"), ("y", "1")]] {
-        shore.send(&mut wire, "tide", &pairs);
-        shore.advance(2_000);
+        fixture.send(&mut wire, "tide", &pairs);
+        fixture.advance(2_000);
     }
-    shore.clean("tide", 4);
+    fixture.clean("tide", 4);
     let is_there = |wire: &mut Wire| rows(wire, "tide").contains(&row("gone", "", 2));
     assert!(is_there(&mut wire), "who reads must have time to see it");
-    shore.advance(30_000);
-    shore.send(&mut wire, "tide", &[("x", "2"), ("y", "2")]);
-    shore.clean("tide", 6);
+    fixture.advance(30_000);
+    fixture.send(&mut wire, "tide", &[("x", "2"), ("y", "2")]);
+    fixture.clean("tide", 6);
     assert!(is_there(&mut wire));
-    shore.advance(60_000);
-    shore.send(&mut wire, "tide", &[("x", "3"), ("y", "3")]);
-    shore.clean("tide", 8);
+    fixture.advance(60_000);
+    fixture.send(&mut wire, "tide", &[("x", "3"), ("y", "3")]);
+    fixture.clean("tide", 8);
     let kept = [row("stays", "1", 1), row("other", "1", 3), row("x", "3", 8), row("y", "3", 9)];
     // The records from offset 8 onward are in the active segment, so they were not compacted.
     assert_eq!(rows(&mut wire, "tide").into_iter().filter(|row| !(6..8).contains(&row.2)).collect::<Rows>(), kept);
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn min_and_max_compaction_lag_delay_and_force_compaction() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("young", &[&COMPACT[..], &[("min.compaction.lag.ms", "60000")]].concat());
     // Neither the age of a segment nor the dirty ratio alone would trigger a compaction.
     let old = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "1.0"), ("max.compaction.lag.ms", "20000")];
     wire.create_with("old", &old);
-    shore.fill(&mut wire, "young");
-    shore.send(&mut wire, "old", &[("a", "1"), ("a", "2")]);
-    shore.advance(15_000);
-    shore.advance(15_000);
-    assert_eq!((shore.cleaned_to("young"), shore.cleaned_to("old")), (None, None));
+    fixture.fill(&mut wire, "young");
+    fixture.send(&mut wire, "old", &[("a", "1"), ("a", "2")]);
+    fixture.advance(15_000);
+    fixture.advance(15_000);
+    assert_eq!((fixture.cleaned_to("young"), fixture.cleaned_to("old")), (None, None));
     // The maximum lag first forces the active segment to roll, and then forces its compaction.
-    shore.send(&mut wire, "old", &[("a", "3")]);
-    shore.clean("old", 2);
+    fixture.send(&mut wire, "old", &[("a", "3")]);
+    fixture.clean("old", 2);
     assert_eq!(rows(&mut wire, "old"), [row("a", "2", 1), row("a", "3", 2)]);
-    assert_eq!(shore.cleaned_to("young"), None);
-    shore.advance(30_000);
-    shore.clean("young", 6);
-    shore.stop();
+    assert_eq!(fixture.cleaned_to("young"), None);
+    fixture.advance(30_000);
+    fixture.clean("young", 6);
+    fixture.stop();
 }
 
 #[test]
 fn compact_delete_policy_applies_both_compaction_and_retention() {
-    let mut shore = Shore::new(&[("log.retention.check.interval.ms", "100000")]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[("log.retention.check.interval.ms", "100000")]);
+    let mut wire = fixture.wire();
     let both = [
         ("cleanup.policy", "compact,delete"),
         ("segment.ms", "1000"),
@@ -283,22 +284,22 @@ fn compact_delete_policy_applies_both_compaction_and_retention() {
         ("retention.ms", "90000"),
     ];
     wire.create_with("tide", &both);
-    shore.fill(&mut wire, "tide");
-    shore.clean("tide", 6);
+    fixture.fill(&mut wire, "tide");
+    fixture.clean("tide", 6);
     assert_eq!(rows(&mut wire, "tide").len(), 5);
-    shore.advance(70_000);
-    shore.send(&mut wire, "tide", &[("late", "1")]);
-    shore.advance(30_000);
-    until("what is old is deleted", || shore.wire().fetch("tide", 7).0 == ErrorCode::OFFSET_OUT_OF_RANGE);
+    fixture.advance(70_000);
+    fixture.send(&mut wire, "tide", &[("late", "1")]);
+    fixture.advance(30_000);
+    until("what is old is deleted", || fixture.wire().fetch("tide", 7).0 == ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(rows_from(&mut wire, "tide", 8), [row("late", "1", 8)]);
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn repeated_offset_commits_are_compacted() {
     let extra = [("offsets.topic.num.partitions", "1"), ("offsets.topic.segment.bytes", "1048576")];
-    let mut shore = Shore::new(&extra);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&extra);
+    let mut wire = fixture.wire();
     wire.create("tide");
     let note = "n".repeat(4_000);
     for offset in 0..800 {
@@ -314,77 +315,77 @@ fn repeated_offset_commits_are_compacted() {
     }
     let directory = "/data/__consumer_offsets-0";
     let size = || -> u64 {
-        let name_size =
-            |name: &String| shore.fs.stat(&Path::new(directory).join(name)).unwrap().map_or(0, |stat| stat.len);
-        shore.files(directory, ".log").iter().map(file_size).sum()
+        let file_size =
+            |name: &String| fixture.fs.stat(&Path::new(directory).join(name)).unwrap().map_or(0, |stat| stat.len);
+        fixture.files(directory, ".log").iter().map(file_size).sum()
     };
     let before = size();
     assert!(before > 3 << 20, "{before}");
-    shore.advance(15_000);
-    until("the offsets are compacted", || shore.cleaned_to("__consumer_offsets").is_some());
+    fixture.advance(15_000);
+    until("the offsets are compacted", || fixture.cleaned_to("__consumer_offsets").is_some());
     assert!(size() < before / 2, "{} of {before} bytes are left", size());
-    shore.stop();
-    shore.start();
+    fixture.stop();
+    fixture.start();
     let topics = Some(vec![OffsetFetchRequestTopic { name: "tide".into(), partition_indexes: vec![0] }]);
     let request = OffsetFetchRequest { group_id: "gulls".into(), topics, ..OffsetFetchRequest::default() };
-    let response = shore.wire().call(&request, 7).unwrap();
+    let response = fixture.wire().call(&request, 7).unwrap();
     assert_eq!(response.topics[0].partitions[0].committed_offset, 799);
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn recreated_topic_does_not_inherit_the_cleaner_checkpoint() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("tide", &COMPACT);
-    shore.fill(&mut wire, "tide");
-    shore.clean("tide", 6);
+    fixture.fill(&mut wire, "tide");
+    fixture.clean("tide", 6);
     let request = DeleteTopicsRequest { topic_names: vec!["tide".into()], ..DeleteTopicsRequest::default() };
     assert_eq!(wire.call(&request, 5).unwrap().responses[0].error_code, ErrorCode::NONE);
-    let text = read_file(&shore.fs, &Path::new("/data").join(checkpoint::CLEANER), 100).unwrap().unwrap();
+    let text = read_file(&fixture.fs, &Path::new("/data").join(checkpoint::CLEANER), 100).unwrap().unwrap();
     assert_eq!(String::from_utf8(text).unwrap(), "0\n0\n");
     assert_eq!(wire.create_with("tide", &COMPACT), ErrorCode::NONE);
-    shore.fill(&mut wire, "tide");
-    shore.clean("tide", 6);
+    fixture.fill(&mut wire, "tide");
+    fixture.clean("tide", 6);
     assert_eq!(rows(&mut wire, "tide").len(), 5);
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn cleaner_skips_a_corrupt_log_and_compacts_the_others() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("ebb", &COMPACT);
     wire.create_with("flow", &COMPACT);
-    shore.fill(&mut wire, "ebb");
+    fixture.fill(&mut wire, "ebb");
     // Corrupt the log before the first cleaner run, which starts while the other topic is being filled.
-    shore.fs.damage(Path::new("/data/ebb-0/00000000000000000002.log"), 70);
-    shore.fill(&mut wire, "flow");
-    shore.clean("flow", 6);
-    assert_eq!(shore.cleaned_to("ebb"), None);
-    assert!(shore.files("/data/ebb-0", ".cleaned").is_empty());
+    fixture.fs.damage(Path::new("/data/ebb-0/00000000000000000002.log"), 70);
+    fixture.fill(&mut wire, "flow");
+    fixture.clean("flow", 6);
+    assert_eq!(fixture.cleaned_to("ebb"), None);
+    assert!(fixture.files("/data/ebb-0", ".cleaned").is_empty());
     // Intact records are still served, and new records are accepted.
-    shore.send(&mut wire, "ebb", &[("a", "9")]);
+    fixture.send(&mut wire, "ebb", &[("a", "9")]);
     assert_eq!(wire.fetch("ebb", 8), (ErrorCode::NONE, vec!["9".to_owned()]));
-    shore.stop();
+    fixture.stop();
 }
 
 #[test]
 fn a_crash_during_compaction_loses_no_key() {
-    let mut shore = Shore::new(&[]);
-    let mut wire = shore.wire();
+    let mut fixture = BrokerFixture::new(&[]);
+    let mut wire = fixture.wire();
     wire.create_with("tide", &COMPACT);
-    shore.fill(&mut wire, "tide");
+    fixture.fill(&mut wire, "tide");
     let all = rows(&mut wire, "tide");
-    let begin = shore.fs.operations();
-    shore.clean("tide", 6);
-    let end = shore.fs.operations();
+    let begin = fixture.fs.operations();
+    fixture.clean("tide", 6);
+    let end = fixture.fs.operations();
     assert!(end > begin + 10);
-    let now = shore.clock.now();
+    let now = fixture.clock.now();
     let (mut early, mut late) = (0, 0);
     for at in begin..=end {
-        let image = shore.fs.crash(at, &mut choices(at as u64));
-        let mut after = Shore::on(image, now, &[]);
+        let image = fixture.fs.crash(at, &mut choices(at as u64));
+        let mut after = BrokerFixture::on(image, now, &[]);
         let found = rows(&mut after.wire(), "tide");
         // The active segment was never synced, so it may be lost. All other records must survive.
         let whole: Rows = all[..if found.last().is_some_and(|row| row.2 == 7) { 8 } else { 6 }].to_vec();
@@ -404,5 +405,5 @@ fn a_crash_during_compaction_loses_no_key() {
         after.stop();
     }
     assert!(early > 3 && late > 0, "{early} before the swap, {late} after it");
-    shore.stop();
+    fixture.stop();
 }

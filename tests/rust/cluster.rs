@@ -29,24 +29,24 @@ use strandline_security::ClientSecurity;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Three brokers that share an in-memory disk.
-pub(crate) struct Shore {
+pub(crate) struct ClusterFixture {
     pub(crate) cluster: LocalCluster,
     pub(crate) disk: Arc<MemoryFs>,
     pub(crate) connector: ConnectionFactory,
 }
 
-impl Shore {
-    pub(crate) async fn new() -> Shore {
-        Shore::with(&[]).await
+impl ClusterFixture {
+    pub(crate) async fn new() -> ClusterFixture {
+        ClusterFixture::with(&[]).await
     }
 
     /// Starts the cluster with additional broker settings.
-    pub(crate) async fn with(overrides: &[(&str, &str)]) -> Shore {
-        Shore::on_clock(SystemClock::shared(), overrides).await
+    pub(crate) async fn with(overrides: &[(&str, &str)]) -> ClusterFixture {
+        ClusterFixture::on_clock(SystemClock::shared(), overrides).await
     }
 
     /// Starts the cluster with the given clock, which drives everything except socket timeouts.
-    pub(crate) async fn on_clock(clock: SharedClock, overrides: &[(&str, &str)]) -> Shore {
+    pub(crate) async fn on_clock(clock: SharedClock, overrides: &[(&str, &str)]) -> ClusterFixture {
         let disk = Arc::new(MemoryFs::new());
         let mut settings = BrokerSettings::new().with_file_system(disk.clone()).without_sync().with_moved_clock(clock);
         settings.set("broker.session.timeout.ms", "3000");
@@ -61,7 +61,7 @@ impl Shore {
             tokens: None,
             security: ClientSecurity::default(),
         };
-        Shore { cluster, disk, connector }
+        ClusterFixture { cluster, disk, connector }
     }
 
     pub(crate) fn values(&self, scope: ConfigScope, overrides: &[(&str, &str)]) -> ConfigValues {
@@ -158,87 +158,87 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
 #[test]
 fn acknowledged_records_are_on_all_replicas() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..100).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..100).await;
         producer.close(PATIENCE).await;
-        for id in shore.cluster.ids() {
-            let partition = shore.cluster.broker(id).unwrap().open_partition("t", 0).await.unwrap();
+        for id in fixture.cluster.ids() {
+            let partition = fixture.cluster.broker(id).unwrap().open_partition("t", 0).await.unwrap();
             assert_eq!(partition.log_end_offset(), 100, "broker {id}");
         }
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn killing_the_leader_loses_no_records() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..50).await;
-        let first = shore.leader("t");
-        shore.cluster.kill_broker(first).await.unwrap();
-        shore.send(&producer, "t", 50..100).await;
-        let second = shore.leader("t");
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..50).await;
+        let first = fixture.leader("t");
+        fixture.cluster.kill_broker(first).await.unwrap();
+        fixture.send(&producer, "t", 50..100).await;
+        let second = fixture.leader("t");
         assert_ne!(second, first);
-        assert_eq!(shore.values_at(second, "t").await, numbers(0..100));
-        shore.cluster.start_broker(first).await.unwrap();
-        shore.cluster.wait_healthy(PATIENCE).await.unwrap();
-        shore.send(&producer, "t", 100..110).await;
+        assert_eq!(fixture.values_at(second, "t").await, numbers(0..100));
+        fixture.cluster.start_broker(first).await.unwrap();
+        fixture.cluster.wait_healthy(PATIENCE).await.unwrap();
+        fixture.send(&producer, "t", 100..110).await;
         producer.close(PATIENCE).await;
-        for id in shore.cluster.ids() {
-            let partition = shore.cluster.broker(id).unwrap().open_partition("t", 0).await.unwrap();
+        for id in fixture.cluster.ids() {
+            let partition = fixture.cluster.broker(id).unwrap().open_partition("t", 0).await.unwrap();
             assert_eq!(partition.log_end_offset(), 110, "broker {id}");
         }
-        assert_eq!(shore.values_at(shore.leader("t"), "t").await, numbers(0..110));
-        shore.cluster.stop_all().await.unwrap();
+        assert_eq!(fixture.values_at(fixture.leader("t"), "t").await, numbers(0..110));
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn rolling_restart_loses_no_records() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let producer = shore.producer();
-        for (round, id) in (0..).zip(shore.cluster.ids()) {
-            shore.cluster.stop_broker(id).await.unwrap();
-            shore.send(&producer, "t", round * 10..round * 10 + 10).await;
-            shore.cluster.start_broker(id).await.unwrap();
-            shore.cluster.wait_healthy(PATIENCE).await.unwrap();
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let producer = fixture.producer();
+        for (round, id) in (0..).zip(fixture.cluster.ids()) {
+            fixture.cluster.stop_broker(id).await.unwrap();
+            fixture.send(&producer, "t", round * 10..round * 10 + 10).await;
+            fixture.cluster.start_broker(id).await.unwrap();
+            fixture.cluster.wait_healthy(PATIENCE).await.unwrap();
         }
         producer.close(PATIENCE).await;
-        assert_eq!(shore.values_at(shore.leader("t"), "t").await, numbers(0..30));
-        shore.cluster.stop_all().await.unwrap();
+        assert_eq!(fixture.values_at(fixture.leader("t"), "t").await, numbers(0..30));
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn new_controller_is_elected_after_a_kill() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let first = shore.controller();
-        shore.cluster.kill_broker(first).await.unwrap();
-        shore.create("u", 2).await;
-        assert_ne!(shore.controller(), first);
-        let producer = shore.producer();
-        shore.send(&producer, "u", 0..10).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let first = fixture.controller();
+        fixture.cluster.kill_broker(first).await.unwrap();
+        fixture.create("u", 2).await;
+        assert_ne!(fixture.controller(), first);
+        let producer = fixture.producer();
+        fixture.send(&producer, "u", 0..10).await;
         producer.close(PATIENCE).await;
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 /// Stops a partition leader, and returns whether it announced a controlled shutdown to the controller first.
 async fn announces_controlled_shutdown(enabled: &str) -> bool {
-    let shore = Shore::with(&[("controlled.shutdown.enable", enabled)]).await;
-    shore.create("t", 3).await;
-    let stopped = shore.leader("t");
-    let witness = shore.cluster.ids().into_iter().find(|id| *id != stopped).unwrap();
-    let mut news = shore.cluster.broker(witness).unwrap().controller().subscribe();
-    shore.cluster.stop_broker(stopped).await.unwrap();
+    let fixture = ClusterFixture::with(&[("controlled.shutdown.enable", enabled)]).await;
+    fixture.create("t", 3).await;
+    let stopped = fixture.leader("t");
+    let witness = fixture.cluster.ids().into_iter().find(|id| *id != stopped).unwrap();
+    let mut news = fixture.cluster.broker(witness).unwrap().controller().subscribe();
+    fixture.cluster.stop_broker(stopped).await.unwrap();
     let mut is_listed = false;
     let mut note = |news: MetadataUpdate| {
         if let MetadataUpdate::Records { records, .. } = news {
@@ -247,14 +247,14 @@ async fn announces_controlled_shutdown(enabled: &str) -> bool {
             });
         }
     };
-    let broker = shore.cluster.broker(witness).unwrap();
+    let broker = fixture.cluster.broker(witness).unwrap();
     while broker.controller().read(|image| image.partition("t", 0).unwrap().leader) == stopped {
         note(news.recv().await.unwrap());
     }
     while let Some(Some(news)) = news.recv().now_or_never() {
         note(news);
     }
-    shore.cluster.stop_all().await.unwrap();
+    fixture.cluster.stop_all().await.unwrap();
     is_listed
 }
 
@@ -269,25 +269,25 @@ fn stopping_broker_uses_controlled_shutdown_unless_disabled() {
 #[test]
 fn each_broker_advertises_itself_as_controller_and_forwards() {
     run(async {
-        let shore = Shore::new().await;
-        let admin = shore.admin();
+        let fixture = ClusterFixture::new().await;
+        let admin = fixture.admin();
         admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let controller_of = async |id| {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
             admin.network().call(id, &request).await.unwrap().controller_id
         };
-        for id in shore.cluster.ids() {
+        for id in fixture.cluster.ids() {
             assert_eq!(controller_of(id).await, id);
         }
         // This holds even before the other brokers detect that the active controller is gone.
-        let gone = shore.controller();
-        shore.cluster.kill_broker(gone).await.unwrap();
-        for id in shore.cluster.ids().into_iter().filter(|id| *id != gone) {
+        let gone = fixture.controller();
+        fixture.cluster.kill_broker(gone).await.unwrap();
+        for id in fixture.cluster.ids().into_iter().filter(|id| *id != gone) {
             assert_eq!(controller_of(id).await, id);
         }
-        shore.create("t", 2).await;
+        fixture.create("t", 2).await;
         admin.close();
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
@@ -295,88 +295,88 @@ fn each_broker_advertises_itself_as_controller_and_forwards() {
 #[test]
 fn a_former_controller_forwards_requests() {
     run(async {
-        let shore = Shore::new().await;
-        let first = shore.controller();
-        let others: BTreeSet<NodeId> = shore.cluster.ids().into_iter().filter(|id| *id != first).collect();
-        let admin = shore.admin();
+        let fixture = ClusterFixture::new().await;
+        let first = fixture.controller();
+        let others: BTreeSet<NodeId> = fixture.cluster.ids().into_iter().filter(|id| *id != first).collect();
+        let admin = fixture.admin();
         admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
         let connection = admin.network().connection(first).await.unwrap();
-        shore.cluster.change_links(|links| links.partition(&[BTreeSet::from([first]), others])).await;
+        fixture.cluster.change_links(|links| links.partition(&[BTreeSet::from([first]), others])).await;
         let topic =
             CreatableTopic { name: "t".into(), num_partitions: 1, replication_factor: 3, ..CreatableTopic::default() };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..CreateTopicsRequest::default() };
         let asking = tokio::spawn(async move { connection.call(&request).await });
         // Wait until another node leads. The former controller learns of it while the request is in flight.
-        while shore.controllers().iter().all(|id| *id == first) {
+        while fixture.controllers().iter().all(|id| *id == first) {
             tokio::task::yield_now().await;
         }
-        shore.cluster.change_links(LinkFaults::heal).await;
+        fixture.cluster.change_links(LinkFaults::heal).await;
         let response = asking.await.unwrap().unwrap();
         assert_eq!(response.topics[0].error_code, ErrorCode::NONE, "{:?}", response.topics[0].error_message);
         admin.close();
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn create_topics_waits_for_every_reachable_broker() {
     run(async {
-        let shore = Shore::new().await;
-        let admin = shore.admin();
+        let fixture = ClusterFixture::new().await;
+        let admin = fixture.admin();
         let topics = ["terns", "gulls", "terns"].map(|name| NewTopic::new(name, 1));
         let known = |name: &str| {
-            let running = shore.cluster.running();
+            let running = fixture.cluster.running();
             running.iter().filter(|broker| broker.controller().read(|image| image.topic(name).is_some())).count()
         };
-        let made = shore.cluster.create_topics(&admin, &topics[..2]).await.unwrap();
+        let made = fixture.cluster.create_topics(&admin, &topics[..2]).await.unwrap();
         assert!(made.iter().all(|(_, made)| made.is_ok()), "{made:?}");
         assert_eq!((known("terns"), known("gulls")), (3, 3));
-        let again = shore.cluster.create_topics(&admin, &topics[2..]).await.unwrap();
+        let again = fixture.cluster.create_topics(&admin, &topics[2..]).await.unwrap();
         assert_eq!(again[0].1.as_ref().unwrap_err().code(), Some(ErrorCode::TOPIC_ALREADY_EXISTS));
         // Topic creation must neither wait for nor query a paused broker, even if the client is already connected to
         // it.
         admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
-        let paused = shore.cluster.ids().into_iter().find(|id| *id != shore.controller()).unwrap();
+        let paused = fixture.cluster.ids().into_iter().find(|id| *id != fixture.controller()).unwrap();
         admin.network().connection(paused).await.unwrap();
-        shore.cluster.pause_broker(paused).unwrap();
-        let (cluster, topics) = (&shore.cluster, [NewTopic::new("skuas", 1)]);
+        fixture.cluster.pause_broker(paused).unwrap();
+        let (cluster, topics) = (&fixture.cluster, [NewTopic::new("skuas", 1)]);
         // The call must return before a request to the paused broker would time out.
         let made =
             tokio::time::timeout(PATIENCE * 9 / 10, cluster.create_topics(&admin, &topics)).await.unwrap().unwrap();
         assert!(made[0].1.is_ok(), "{made:?}");
-        shore.cluster.resume_broker(paused).unwrap();
+        fixture.cluster.resume_broker(paused).unwrap();
         admin.close();
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn unknown_broker_id_and_wrong_broker_state_are_errors() {
     run(async {
-        let shore = Shore::new().await;
-        assert!(matches!(shore.cluster.kill_broker(7).await, Err(LocalError::Unknown { id: 7, .. })));
-        assert!(matches!(shore.cluster.start_broker(1).await, Err(LocalError::State { .. })));
-        shore.cluster.kill_broker(1).await.unwrap();
-        assert!(matches!(shore.cluster.stop_broker(1).await, Err(LocalError::State { .. })));
-        shore.cluster.stop_all().await.unwrap();
+        let fixture = ClusterFixture::new().await;
+        assert!(matches!(fixture.cluster.kill_broker(7).await, Err(LocalError::Unknown { id: 7, .. })));
+        assert!(matches!(fixture.cluster.start_broker(1).await, Err(LocalError::State { .. })));
+        fixture.cluster.kill_broker(1).await.unwrap();
+        assert!(matches!(fixture.cluster.stop_broker(1).await, Err(LocalError::State { .. })));
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn every_replica_reports_its_log_end_offset() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..10).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..10).await;
         producer.close(PATIENCE).await;
-        let admin = shore.admin();
+        let admin = fixture.admin();
         let [(_, view)] = admin.describe_topics(&["t".to_owned()]).await.unwrap().try_into().ok().unwrap();
         let [reach] = admin.reach(&view.unwrap()).await.try_into().ok().unwrap();
         assert_eq!(reach.log_ends, BTreeMap::from([(0, 10), (1, 10), (2, 10)]));
         assert_eq!((reach.earliest, reach.latest), (Some(0), Some(10)));
         admin.close();
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
@@ -407,13 +407,13 @@ fn cluster_can_run_brokers_in_separate_processes() {
 #[test]
 fn all_brokers_know_a_topic_when_create_topics_responds() {
     run(async {
-        let shore = Shore::new().await;
-        let admin = shore.admin();
+        let fixture = ClusterFixture::new().await;
+        let admin = fixture.admin();
         for number in 0..60 {
             let name = format!("tide-{number}");
             let made = admin.create_topics(&[NewTopic::new(&name, 1)], false).await.unwrap();
             assert!(made.iter().all(|(_, made)| made.is_ok()), "{made:?}");
-            for broker in shore.cluster.running() {
+            for broker in fixture.cluster.running() {
                 let known = broker.controller().read(|image| image.topic(&name).is_some());
                 assert!(known, "broker {} does not know {name}", broker.node().id);
             }
@@ -425,17 +425,17 @@ fn all_brokers_know_a_topic_when_create_topics_responds() {
 #[test]
 fn new_topic_can_have_replicas_on_an_offline_broker() {
     run(async {
-        let shore = Shore::new().await;
-        let gone = (0..3).find(|id| *id != shore.controller()).unwrap();
-        shore.cluster.kill_broker(gone).await.unwrap();
-        let admin = shore.admin();
+        let fixture = ClusterFixture::new().await;
+        let gone = (0..3).find(|id| *id != fixture.controller()).unwrap();
+        fixture.cluster.kill_broker(gone).await.unwrap();
+        let admin = fixture.admin();
         let topic = NewTopic { replication_factor: Some(3), ..NewTopic::new("tide", 3) };
         let made = admin.create_topics(&[topic], false).await.unwrap();
         assert!(made.iter().all(|(_, made)| made.is_ok()), "{made:?}");
         admin.close();
-        shore.cluster.start_broker(gone).await.unwrap();
-        shore.cluster.wait_healthy(PATIENCE).await.unwrap();
-        let broker = shore.cluster.running().remove(0);
+        fixture.cluster.start_broker(gone).await.unwrap();
+        fixture.cluster.wait_healthy(PATIENCE).await.unwrap();
+        let broker = fixture.cluster.running().remove(0);
         let in_sync = broker.controller().read(|image| image.partition("tide", 0).unwrap().isr.len());
         assert_eq!(in_sync, 3);
     });

@@ -18,7 +18,7 @@ use strandline_protocol::primitives::{RandomSource, SeededRng};
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchBuilder, BatchOptions, Codec, Compression};
 
-use crate::process_isolation::{Held, alone};
+use crate::process_isolation::{ResourceUsage, alone};
 use crate::wire::{Wire, batch};
 
 /// The captured log output of this process.
@@ -198,7 +198,7 @@ fn large_announced_frames_allocate_little_memory() {
         let broker = runtime.block_on(RunningBroker::start(settings)).unwrap();
         let mut friend = Wire::connect(broker.address());
         friend.call(&ApiVersionsRequest::default(), 3).unwrap();
-        let before = Held::now();
+        let before = ResourceUsage::now();
         let promises: Vec<Wire> = (0..200)
             .map(|_| {
                 let mut wire = Wire::connect(broker.address());
@@ -211,7 +211,7 @@ fn large_announced_frames_allocate_little_memory() {
         for _ in 0..200 {
             friend.call(&ApiVersionsRequest::default(), 3).unwrap();
         }
-        let during = Held::now();
+        let during = ResourceUsage::now();
         println!("{before:?}, {during:?}");
         // The clients announced 200 frames of 100 MiB each.
         assert!(during.resident_kib < before.resident_kib + 16 * 1024, "{before:?}, {during:?}");
@@ -255,7 +255,7 @@ fn parallel_decompression_bombs_stay_within_the_memory_limit() {
         }
         // Reset the process's peak memory counter.
         std::fs::write("/proc/self/clear_refs", "5").unwrap();
-        let before = Held::now();
+        let before = ResourceUsage::now();
         std::thread::scope(|scope| {
             for (n, wire) in wires.iter_mut().enumerate() {
                 let bomb = bomb.clone();

@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 use strandline_cluster::{BrokerSettings, RunningBroker};
 use strandline_log::fs::memory::MemoryFs;
 
-use crate::process_isolation::{Held, alone};
+use crate::process_isolation::{ResourceUsage, alone};
 use crate::wire::{Wire, batch};
 
 /// The total number of brokers. The first `WARM_UP` run before the baseline measurement, to fill pools and allocator
@@ -46,13 +46,13 @@ fn assert_no_leaks(mut settings: impl FnMut() -> (BrokerSettings, Option<tempfil
     let mut before = None;
     for count in 0..BROKERS {
         if count == WARM_UP {
-            before = Some(Held::now());
+            before = Some(ResourceUsage::now());
         }
         let (settings, dir) = settings();
         start_use_and_stop(&runtime, settings);
         drop(dir);
     }
-    let (before, after) = (before.unwrap(), Held::now());
+    let (before, after) = (before.unwrap(), ResourceUsage::now());
     println!("after {WARM_UP}: {before:?}\nafter {BROKERS}: {after:?}");
     // The number of blocking threads varies a little. 900 brokers that leak a thread each would exceed this limit.
     assert!(after.threads <= before.threads + 8, "threads: {before:?}, {after:?}");

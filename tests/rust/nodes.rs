@@ -284,13 +284,13 @@ fn new_nodes_join_as_observers_through_a_bootstrap_server() {
 struct DedicatedControllerCluster {
     controllers: Vec<Node>,
     brokers: Vec<Node>,
-    _folder: TempDir,
+    _temp_dir: TempDir,
 }
 
 impl DedicatedControllerCluster {
     fn start(brokers: i32) -> DedicatedControllerCluster {
-        let folder = tempfile::tempdir().unwrap();
-        let mut controllers: Vec<Node> = (101..=103).map(|id| Node::new(&folder, id, "controller", &[])).collect();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mut controllers: Vec<Node> = (101..=103).map(|id| Node::new(&temp_dir, id, "controller", &[])).collect();
         let servers: Vec<String> = controllers.iter().map(Node::controller).collect();
         let servers = servers.join(",");
         let directory = |id| strandline_common::ids::Uuid([id as u8; 16]);
@@ -303,13 +303,13 @@ impl DedicatedControllerCluster {
         }
         controllers.iter_mut().for_each(Node::until_ready);
         let own = [("controller.quorum.bootstrap.servers", servers.as_str())];
-        let mut brokers: Vec<Node> = (1..=brokers).map(|id| Node::new(&folder, id, "broker", &own)).collect();
+        let mut brokers: Vec<Node> = (1..=brokers).map(|id| Node::new(&temp_dir, id, "broker", &own)).collect();
         for node in &mut brokers {
             node.formatted(&[]);
             node.spawn();
         }
         brokers.iter_mut().for_each(Node::until_ready);
-        DedicatedControllerCluster { controllers, brokers, _folder: folder }
+        DedicatedControllerCluster { controllers, brokers, _temp_dir: temp_dir }
     }
 
     /// Returns the index of the active controller.

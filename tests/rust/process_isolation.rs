@@ -23,20 +23,20 @@ pub(crate) fn alone(name: &str, work: impl FnOnce()) {
 
 /// A snapshot of this process's resource usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ResourceUsage {
     pub(crate) threads: usize,
     pub(crate) files: usize,
     pub(crate) maps: usize,
     pub(crate) resident_kib: usize,
 }
 
-impl Held {
+impl ResourceUsage {
     /// Measures the current resource usage.
-    pub(crate) fn now() -> Held {
+    pub(crate) fn now() -> ResourceUsage {
         let count = |dir: &str| fs::read_dir(dir).unwrap().count();
         let status = fs::read_to_string("/proc/self/status").unwrap();
         let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        Held {
+        ResourceUsage {
             threads: count("/proc/self/task"),
             files: count("/proc/self/fd"),
             maps: fs::read_to_string("/proc/self/maps").unwrap().lines().count(),

@@ -13,7 +13,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchRe
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{Records, Str};
 
-use crate::cluster::{Shore, run};
+use crate::cluster::{ClusterFixture, run};
 use crate::internal_topics::on_one_broker;
 use crate::wire::{Wire, batch};
 
@@ -99,9 +99,9 @@ fn create_topics_is_throttled_by_the_controller_mutation_quota() {
 #[test]
 fn forwarding_broker_mutes_a_client_throttled_by_the_controller() {
     run(async {
-        let shore = Shore::new().await;
-        let controller = shore.controller();
-        let (ids, servers) = (shore.cluster.ids(), shore.cluster.bootstrap_servers());
+        let fixture = ClusterFixture::new().await;
+        let controller = fixture.controller();
+        let (ids, servers) = (fixture.cluster.ids(), fixture.cluster.bootstrap_servers());
         let (_, other) = ids.into_iter().zip(servers.split(',')).find(|(id, _)| *id != controller).unwrap();
         let address = other.parse().unwrap();
         tokio::task::block_in_place(|| {
@@ -120,14 +120,14 @@ fn forwarding_broker_mutes_a_client_throttled_by_the_controller() {
 #[test]
 fn admin_client_retries_throttled_topic_creation() {
     run(async {
-        let shore = Shore::new().await;
-        let address = shore.cluster.bootstrap_servers().split(',').next().unwrap().parse().unwrap();
+        let fixture = ClusterFixture::new().await;
+        let address = fixture.cluster.bootstrap_servers().split(',').next().unwrap().parse().unwrap();
         tokio::task::block_in_place(|| {
             assert_eq!(alter(&mut Wire::connect(address), "controller_mutation_rate", 5.0), ErrorCode::NONE);
         });
         // The first topic exhausts the quota, so the broker initially rejects the second.
         let topics = [NewTopic::new("large", 65), NewTopic::new("next", 1)];
-        let created = shore.admin().create_topics(&topics, false).await.unwrap();
+        let created = fixture.admin().create_topics(&topics, false).await.unwrap();
         assert!(created.iter().all(|(_, result)| result.is_ok()), "{created:?}");
     });
 }

@@ -10,15 +10,15 @@ use strandline_log::fs::FileSystem;
 use strandline_metadata::image::PartitionImage;
 use strandline_protocol::ErrorCode;
 
-use crate::cluster::{PATIENCE, Shore, numbers, run};
+use crate::cluster::{ClusterFixture, PATIENCE, numbers, run};
 
-impl Shore {
+impl ClusterFixture {
     /// Starts three brokers, and creates the partition `t-0` on `replicas`.
-    async fn placed(replicas: &[NodeId], overrides: &[(&str, &str)]) -> Shore {
-        let shore = Shore::with(overrides).await;
+    async fn placed(replicas: &[NodeId], overrides: &[(&str, &str)]) -> ClusterFixture {
+        let fixture = ClusterFixture::with(overrides).await;
         let assignments = [(0, replicas.to_vec())].into();
-        shore.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
-        shore
+        fixture.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
+        fixture
     }
 
     /// Reassigns the partition to `target`, or cancels the reassignment if `target` is `None`.
@@ -55,7 +55,7 @@ impl Shore {
     }
 
     /// Returns whether the partition's directory exists on a broker.
-    fn lies_at(&self, id: NodeId) -> bool {
+    fn has_partition_dir(&self, id: NodeId) -> bool {
         let entries = self.disk.list(Path::new(&format!("/data/broker-{id}"))).unwrap();
         entries.iter().any(|entry| entry.name == "t-0")
     }
@@ -63,7 +63,7 @@ impl Shore {
     /// Waits until a broker has deleted the partition's directory, which happens shortly after the metadata change.
     async fn until_gone_from(&self, id: NodeId) {
         let waiting = async {
-            while self.lies_at(id) {
+            while self.has_partition_dir(id) {
                 tokio::task::yield_now().await;
             }
         };
@@ -74,107 +74,107 @@ impl Shore {
 #[test]
 fn reassignment_during_writes_loses_no_records() {
     run(async {
-        let shore = Shore::placed(&[0, 1], &[]).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..50).await;
-        shore.reassign(Some(&[2, 1])).await.unwrap();
-        shore.send(&producer, "t", 50..100).await;
-        shore.until_at(&[2, 1]).await;
-        assert!(shore.moving().await.is_empty());
-        shore.send(&producer, "t", 100..120).await;
+        let fixture = ClusterFixture::placed(&[0, 1], &[]).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..50).await;
+        fixture.reassign(Some(&[2, 1])).await.unwrap();
+        fixture.send(&producer, "t", 50..100).await;
+        fixture.until_at(&[2, 1]).await;
+        assert!(fixture.moving().await.is_empty());
+        fixture.send(&producer, "t", 100..120).await;
         producer.close(PATIENCE).await;
-        let leader = shore.leader("t");
+        let leader = fixture.leader("t");
         assert_ne!(leader, 0);
-        assert_eq!(shore.values_at(leader, "t").await, numbers(0..120));
-        shore.until_gone_from(0).await;
-        shore.cluster.stop_all().await.unwrap();
+        assert_eq!(fixture.values_at(leader, "t").await, numbers(0..120));
+        fixture.until_gone_from(0).await;
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn reassignment_can_raise_and_lower_the_replication_factor() {
     run(async {
-        let shore = Shore::placed(&[0], &[]).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..20).await;
-        shore.reassign(Some(&[0, 1, 2])).await.unwrap();
-        shore.until_at(&[0, 1, 2]).await;
-        shore.send(&producer, "t", 20..40).await;
-        shore.cluster.kill_broker(0).await.unwrap();
-        shore.send(&producer, "t", 40..60).await;
-        shore.cluster.start_broker(0).await.unwrap();
-        shore.cluster.wait_healthy(PATIENCE).await.unwrap();
-        shore.reassign(Some(&[0])).await.unwrap();
-        shore.until_at(&[0]).await;
-        shore.send(&producer, "t", 60..70).await;
+        let fixture = ClusterFixture::placed(&[0], &[]).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..20).await;
+        fixture.reassign(Some(&[0, 1, 2])).await.unwrap();
+        fixture.until_at(&[0, 1, 2]).await;
+        fixture.send(&producer, "t", 20..40).await;
+        fixture.cluster.kill_broker(0).await.unwrap();
+        fixture.send(&producer, "t", 40..60).await;
+        fixture.cluster.start_broker(0).await.unwrap();
+        fixture.cluster.wait_healthy(PATIENCE).await.unwrap();
+        fixture.reassign(Some(&[0])).await.unwrap();
+        fixture.until_at(&[0]).await;
+        fixture.send(&producer, "t", 60..70).await;
         producer.close(PATIENCE).await;
-        assert_eq!(shore.values_at(0, "t").await, numbers(0..70));
-        shore.until_gone_from(1).await;
-        shore.until_gone_from(2).await;
-        shore.cluster.stop_all().await.unwrap();
+        assert_eq!(fixture.values_at(0, "t").await, numbers(0..70));
+        fixture.until_gone_from(1).await;
+        fixture.until_gone_from(2).await;
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn reassignment_to_a_stopped_broker_waits_and_can_be_cancelled() {
     run(async {
-        let shore = Shore::placed(&[0, 1], &[]).await;
-        shore.cluster.kill_broker(2).await.unwrap();
-        shore.reassign(Some(&[0, 2])).await.unwrap();
-        let [moving] = shore.moving().await.try_into().unwrap();
+        let fixture = ClusterFixture::placed(&[0, 1], &[]).await;
+        fixture.cluster.kill_broker(2).await.unwrap();
+        fixture.reassign(Some(&[0, 2])).await.unwrap();
+        let [moving] = fixture.moving().await.try_into().unwrap();
         assert_eq!((moving.target(), moving.adding, moving.removing), (vec![0, 2], vec![2], vec![1]));
-        shore.reassign(None).await.unwrap();
-        assert!(shore.moving().await.is_empty());
-        assert_eq!(shore.reassign(None).await, Err(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS));
-        shore.until(|now| now.replicas == [0, 1]).await;
-        shore.cluster.stop_all().await.unwrap();
+        fixture.reassign(None).await.unwrap();
+        assert!(fixture.moving().await.is_empty());
+        assert_eq!(fixture.reassign(None).await, Err(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS));
+        fixture.until(|now| now.replicas == [0, 1]).await;
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn replica_reassigned_while_broker_is_down_is_deleted_on_restart() {
     run(async {
-        let shore = Shore::placed(&[0, 1], &[]).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..10).await;
+        let fixture = ClusterFixture::placed(&[0, 1], &[]).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..10).await;
         producer.close(PATIENCE).await;
-        shore.cluster.kill_broker(1).await.unwrap();
-        shore.reassign(Some(&[0, 2])).await.unwrap();
-        shore.until(|now| now.replicas == [0, 2]).await;
-        assert!(shore.lies_at(1));
-        shore.cluster.start_broker(1).await.unwrap();
-        shore.until_gone_from(1).await;
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.kill_broker(1).await.unwrap();
+        fixture.reassign(Some(&[0, 2])).await.unwrap();
+        fixture.until(|now| now.replicas == [0, 2]).await;
+        assert!(fixture.has_partition_dir(1));
+        fixture.cluster.start_broker(1).await.unwrap();
+        fixture.until_gone_from(1).await;
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn reassigned_replica_survives_metadata_replay_on_restart() {
     run(async {
-        let shore = Shore::placed(&[0], &[]).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..30).await;
+        let fixture = ClusterFixture::placed(&[0], &[]).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..30).await;
         producer.close(PATIENCE).await;
-        shore.reassign(Some(&[2])).await.unwrap();
-        shore.until_at(&[2]).await;
-        shore.until_gone_from(0).await;
+        fixture.reassign(Some(&[2])).await.unwrap();
+        fixture.until_at(&[2]).await;
+        fixture.until_gone_from(0).await;
         // The restarted broker replays its metadata log, whose early records place the partition on another broker.
-        shore.cluster.kill_broker(2).await.unwrap();
-        shore.cluster.start_broker(2).await.unwrap();
-        shore.until(|now| now.leader == 2).await;
-        assert_eq!(shore.values_at(2, "t").await, numbers(0..30));
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.kill_broker(2).await.unwrap();
+        fixture.cluster.start_broker(2).await.unwrap();
+        fixture.until(|now| now.leader == 2).await;
+        assert_eq!(fixture.values_at(2, "t").await, numbers(0..30));
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn preferred_leader_regains_leadership_after_a_restart() {
     run(async {
-        let shore = Shore::placed(&[0, 1, 2], &[("leader.imbalance.check.interval.seconds", "1")]).await;
-        shore.cluster.kill_broker(0).await.unwrap();
-        shore.until(|now| now.leader > 0).await;
-        shore.cluster.start_broker(0).await.unwrap();
-        shore.until(|now| now.leader == 0).await;
-        shore.cluster.stop_all().await.unwrap();
+        let fixture = ClusterFixture::placed(&[0, 1, 2], &[("leader.imbalance.check.interval.seconds", "1")]).await;
+        fixture.cluster.kill_broker(0).await.unwrap();
+        fixture.until(|now| now.leader > 0).await;
+        fixture.cluster.start_broker(0).await.unwrap();
+        fixture.until(|now| now.leader == 0).await;
+        fixture.cluster.stop_all().await.unwrap();
     });
 }

@@ -14,7 +14,7 @@ use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, De
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::{ErrorCode, Request, encode_request};
 
-use crate::process_isolation::{Held, alone};
+use crate::process_isolation::{ResourceUsage, alone};
 use crate::wire::Wire;
 
 fn start(runtime: &Runtime, clock: Option<Arc<ManualClock>>) -> RunningBroker {
@@ -67,7 +67,7 @@ fn unread_responses_cost_little_memory() {
         let mut friend = Wire::connect(broker.address());
         assert_eq!(friend.create("tide"), ErrorCode::NONE);
         friend.call(&ApiVersionsRequest::default(), 3).unwrap();
-        let before = Held::now();
+        let before = ResourceUsage::now();
         let silent: Vec<Wire> = (0..20)
             .map(|n| {
                 let mut wire = Wire::connect(broker.address());
@@ -79,7 +79,7 @@ fn unread_responses_cost_little_memory() {
             })
             .collect();
         friend.call(&ApiVersionsRequest::default(), 3).unwrap();
-        let during = Held::now();
+        let during = ResourceUsage::now();
         println!("{before:?}, {during:?}");
         // Ten connections may buffer a megabyte of responses each, and the other ten a single response.
         assert!(during.resident_kib < before.resident_kib + 24 * 1024, "{before:?}, {during:?}");

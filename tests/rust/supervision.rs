@@ -13,7 +13,7 @@ use strandline_common::supervisor::{SpawnSite, Supervisor, TASK_PANICKED};
 use strandline_config::ConfigScope;
 use strandline_log::fs::memory::MemoryFs;
 
-use crate::cluster::{PATIENCE, Shore, numbers, run};
+use crate::cluster::{ClusterFixture, PATIENCE, numbers, run};
 
 const REQUESTS: &str = "server/connection.rs";
 
@@ -71,27 +71,27 @@ fn task_panic_fails_a_single_broker_cluster_with_its_cause() {
 fn peers_take_over_from_a_broker_whose_task_panics() {
     for file in ["replica/fetcher.rs", "partitions/replication.rs", "openraft"] {
         run(async {
-            let shore = Shore::new().await;
-            shore.create("t", 3).await;
-            let producer = shore.producer();
-            shore.send(&producer, "t", 0..5).await;
+            let fixture = ClusterFixture::new().await;
+            fixture.create("t", 3).await;
+            let producer = fixture.producer();
+            fixture.send(&producer, "t", 0..5).await;
 
-            let leader = shore.leader("t");
+            let leader = fixture.leader("t");
             let victim = match file {
-                "replica/fetcher.rs" => shore.cluster.ids().into_iter().find(|id| *id != leader).unwrap(),
-                "openraft" => shore.controller(),
+                "replica/fetcher.rs" => fixture.cluster.ids().into_iter().find(|id| *id != leader).unwrap(),
+                "openraft" => fixture.controller(),
                 _ => leader,
             };
-            inject(&supervisor_of(&shore.cluster, victim), file).await;
-            shore.cluster.wait_down(victim, PATIENCE).await.unwrap();
-            assert!(shore.cluster.panic().unwrap().contains(file));
-            assert_eq!(shore.cluster.failure(), None);
+            inject(&supervisor_of(&fixture.cluster, victim), file).await;
+            fixture.cluster.wait_down(victim, PATIENCE).await.unwrap();
+            assert!(fixture.cluster.panic().unwrap().contains(file));
+            assert_eq!(fixture.cluster.failure(), None);
 
-            shore.send(&producer, "t", 5..10).await;
-            shore.cluster.start_broker(victim).await.unwrap();
-            shore.cluster.wait_healthy(PATIENCE).await.unwrap();
-            assert_eq!(shore.values_at(shore.leader("t"), "t").await, numbers(0..10));
-            shore.cluster.stop_all().await.unwrap();
+            fixture.send(&producer, "t", 5..10).await;
+            fixture.cluster.start_broker(victim).await.unwrap();
+            fixture.cluster.wait_healthy(PATIENCE).await.unwrap();
+            assert_eq!(fixture.values_at(fixture.leader("t"), "t").await, numbers(0..10));
+            fixture.cluster.stop_all().await.unwrap();
         });
     }
 }
@@ -99,37 +99,37 @@ fn peers_take_over_from_a_broker_whose_task_panics() {
 #[test]
 fn a_panic_in_a_request_is_counted_and_the_broker_keeps_serving() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 1).await;
-        let producer = shore.producer();
-        shore.send(&producer, "t", 0..5).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 1).await;
+        let producer = fixture.producer();
+        fixture.send(&producer, "t", 0..5).await;
 
-        let leader = shore.leader("t");
-        let supervisor = supervisor_of(&shore.cluster, leader);
+        let leader = fixture.leader("t");
+        let supervisor = supervisor_of(&fixture.cluster, leader);
         inject(&supervisor, REQUESTS).await;
-        shore.send(&producer, "t", 5..10).await;
+        fixture.send(&producer, "t", 5..10).await;
 
         assert_eq!(supervisor.failure(), None);
-        assert_eq!(shore.values_at(leader, "t").await, numbers(0..10));
-        shore.cluster.stop_all().await.unwrap();
+        assert_eq!(fixture.values_at(leader, "t").await, numbers(0..10));
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn a_panic_in_a_client_task_fails_the_pending_call() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 1).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 1).await;
         let mut errors = Vec::new();
 
-        let producer = shore.producer_with(&[("linger.ms", "80000")]);
+        let producer = fixture.producer_with(&[("linger.ms", "80000")]);
         let delivery = producer.send_async(&ProducerRecord { topic: "t", ..ProducerRecord::default() }).await.unwrap();
         inject(producer.network().supervisor(), "producer/mod.rs").await;
         errors.push(delivery.await.unwrap_err());
         producer.flush().await;
 
         for file in ["consumer/fetcher.rs", "consumer/group.rs"] {
-            let mut consumer = shore.consumer_with(&[("group.id", file)]);
+            let mut consumer = fixture.consumer_with(&[("group.id", file)]);
             consumer.subscribe(["t"]).unwrap();
             let supervisor = consumer.network().supervisor().clone();
             let polling = async {
@@ -153,7 +153,8 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
                 max_wait: Duration::from_millis(100),
             };
             let queue =
-                ShareConsumer::new(shore.connector.clone(), &shore.values(ConfigScope::Consumer, &[]), config).unwrap();
+                ShareConsumer::new(fixture.connector.clone(), &fixture.values(ConfigScope::Consumer, &[]), config)
+                    .unwrap();
             errors.push(join(queue.wait(None), inject(queue.network().supervisor(), file)).await.0.unwrap_err());
             queue.close().await;
         }
@@ -161,6 +162,6 @@ fn a_panic_in_a_client_task_fails_the_pending_call() {
         for error in errors {
             assert!(error.to_string().contains(TASK_PANICKED), "{error}");
         }
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }

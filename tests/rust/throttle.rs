@@ -9,7 +9,7 @@ use strandline_client::producer::{Producer, ProducerRecord};
 use strandline_common::clock::{Clock, ManualClock};
 use strandline_common::ids::{NodeId, Offset, TopicPartition};
 
-use crate::cluster::{PATIENCE, Shore, run};
+use crate::cluster::{ClusterFixture, PATIENCE, run};
 
 /// The replica fetch size, which fits two records.
 const FETCH: &str = "100000";
@@ -20,7 +20,7 @@ const RECORD: usize = 45_000;
 const QUOTA_EXPIRY: Duration = Duration::from_secs(12);
 
 struct Throttled {
-    shore: Shore,
+    fixture: ClusterFixture,
     clock: Arc<ManualClock>,
     producer: Producer,
 }
@@ -36,11 +36,11 @@ impl Throttled {
             ("replica.fetch.wait.max.ms", "120000"),
             ("replica.lag.time.max.ms", "120000"),
         ];
-        let shore = Shore::on_clock(clock.clone(), &overrides).await;
+        let fixture = ClusterFixture::on_clock(clock.clone(), &overrides).await;
         let assignments = [(0, vec![0, 1])].into();
-        shore.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
-        let producer = shore.producer();
-        let throttled = Throttled { shore, clock, producer };
+        fixture.make(NewTopic { assignments, ..NewTopic::new("t", 1) }).await;
+        let producer = fixture.producer();
+        let throttled = Throttled { fixture, clock, producer };
         throttled.send(records).await;
         throttled
     }
@@ -57,7 +57,7 @@ impl Throttled {
     }
 
     async fn configure(&self, changes: &[(ConfigResource, Vec<ConfigChange>)]) {
-        let admin = self.shore.admin();
+        let admin = self.fixture.admin();
         for (_, changed) in admin.alter_configs(changes, false).await.unwrap() {
             changed.unwrap();
         }
@@ -66,7 +66,7 @@ impl Throttled {
 
     /// Starts reassigning the partition, without waiting for completion.
     async fn begin_move(&self, target: &[NodeId]) {
-        let admin = self.shore.admin();
+        let admin = self.fixture.admin();
         let moves = [(TopicPartition::new("t", 0), Some(target.to_vec()))];
         for (_, begun) in admin.alter_reassignments(&moves).await.unwrap() {
             begun.unwrap();
@@ -75,7 +75,7 @@ impl Throttled {
     }
 
     fn is_at(&self, replicas: &[NodeId]) -> bool {
-        let broker = self.shore.cluster.running().remove(0);
+        let broker = self.fixture.cluster.running().remove(0);
         broker.controller().read(|image| {
             let partition = image.partition("t", 0).unwrap();
             partition.replicas == replicas && !partition.is_reassigning()
@@ -84,7 +84,7 @@ impl Throttled {
 
     /// Returns the log end offset of broker 2.
     async fn reach(&self) -> Offset {
-        let broker = self.shore.cluster.broker(2).unwrap();
+        let broker = self.fixture.cluster.broker(2).unwrap();
         match broker.open_partition("t", 0).await {
             Ok(partition) => partition.log_end_offset(),
             // The broker has not learned of its new replica yet.
@@ -112,7 +112,7 @@ impl Throttled {
 
     async fn end(self) {
         self.producer.close(PATIENCE).await;
-        self.shore.cluster.stop_all().await.unwrap();
+        self.fixture.cluster.stop_all().await.unwrap();
     }
 }
 
@@ -187,7 +187,7 @@ fn reassignment_resumes_when_the_leader_rate_is_deleted() {
 fn reassignment_resumes_after_lift_throttles() {
     run(async {
         let throttled = Throttled::with(20).await;
-        let admin = throttled.shore.admin();
+        let admin = throttled.fixture.admin();
         let moves = [(TopicPartition::new("t", 0), vec![2, 1])];
         for (_, set) in admin.throttle_moves(&moves, 1).await.unwrap() {
             set.unwrap();

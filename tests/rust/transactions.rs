@@ -29,7 +29,7 @@ use strandline_record::builder::BatchProducerFields;
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 use crate::cli::answer;
-use crate::cluster::{PATIENCE, Shore, numbers, run};
+use crate::cluster::{ClusterFixture, PATIENCE, numbers, run};
 use crate::internal_topics::{on_one_broker, on_one_broker_with};
 use crate::nodes::until;
 use crate::wire::Wire;
@@ -300,9 +300,9 @@ async fn transaction(producer: &Producer, topic: &str, numbers: std::ops::Range<
 }
 
 /// Reads at least `count` committed values from the start of a topic.
-async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
+async fn read(fixture: &ClusterFixture, topic: &str, count: usize) -> Vec<String> {
     let own = [("isolation.level", "read_committed"), ("auto.offset.reset", "earliest")];
-    let mut consumer = shore.consumer_with(&own);
+    let mut consumer = fixture.consumer_with(&own);
     consumer.assign([TopicPartition::new(topic, 0)]).unwrap();
     let mut values = Vec::new();
     while values.len() < count {
@@ -316,11 +316,11 @@ async fn read(shore: &Shore, topic: &str, count: usize) -> Vec<String> {
     values
 }
 
-async fn coordinator(shore: &Shore) -> NodeId {
-    let admin = shore.admin();
+async fn coordinator(fixture: &ClusterFixture) -> NodeId {
+    let admin = fixture.admin();
     admin.network().refresh(MetadataRequestScope::All, false).await.unwrap();
     let request = FindCoordinatorRequest { key_type: 1, coordinator_keys: vec![ID.into()], ..Default::default() };
-    let found = admin.network().call(shore.cluster.ids()[0], &request).await.unwrap();
+    let found = admin.network().call(fixture.cluster.ids()[0], &request).await.unwrap();
     admin.close();
     found.coordinators[0].node_id
 }
@@ -328,9 +328,9 @@ async fn coordinator(shore: &Shore) -> NodeId {
 #[test]
 fn transaction_commits_after_its_coordinator_is_killed() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
-        let producer = shore.producer_with(&[("transactional.id", ID), ("linger.ms", "0")]);
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
+        let producer = fixture.producer_with(&[("transactional.id", ID), ("linger.ms", "0")]);
         transaction(&producer, "t", 0..10).await;
         producer.commit_transaction().await.unwrap();
         transaction(&producer, "t", 10..20).await;
@@ -340,29 +340,29 @@ fn transaction_commits_after_its_coordinator_is_killed() {
         let group = HashMap::from([(TopicPartition::new("t", 0), CommittedOffset::new(4))]);
         producer.send_offsets(&ConsumerGroupMetadata::anyone("g"), &group).await.unwrap();
         producer.flush().await;
-        let coordinator = coordinator(&shore).await;
-        shore.cluster.kill_broker(coordinator).await.unwrap();
+        let coordinator = coordinator(&fixture).await;
+        fixture.cluster.kill_broker(coordinator).await.unwrap();
         producer.commit_transaction().await.unwrap();
 
         transaction(&producer, "t", 30..40).await;
         producer.commit_transaction().await.unwrap();
         producer.close(PATIENCE).await;
         let expected = [numbers(0..10), numbers(20..40)].concat();
-        assert_eq!(read(&shore, "t", expected.len()).await, expected);
-        let consumer = shore.consumer_with(&[("group.id", "g")]);
+        assert_eq!(read(&fixture, "t", expected.len()).await, expected);
+        let consumer = fixture.consumer_with(&[("group.id", "g")]);
         let stored = consumer.committed(&[TopicPartition::new("t", 0)]).await.unwrap();
         assert_eq!(stored[&TopicPartition::new("t", 0)].offset, 4);
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }
 
 #[test]
 fn transactional_producer_errors_explain_the_fix() {
     run(async {
-        let shore = Shore::new().await;
-        shore.create("t", 3).await;
+        let fixture = ClusterFixture::new().await;
+        fixture.create("t", 3).await;
         let own = [("transactional.id", ID), ("linger.ms", "0")];
-        let (first, second) = (shore.producer_with(&own), shore.producer_with(&own));
+        let (first, second) = (fixture.producer_with(&own), fixture.producer_with(&own));
         let record = ProducerRecord { topic: "t", partition: Some(0), value: Some(b"v"), ..ProducerRecord::default() };
         let refused = first.send_async(&record).await.err().unwrap();
         assert!(refused.to_string().contains("no transaction is open"), "{refused}");
@@ -374,9 +374,9 @@ fn transactional_producer_errors_explain_the_fix() {
         assert_eq!(fenced.code(), Some(ErrorCode::PRODUCER_FENCED));
         assert!(fenced.to_string().contains("close this producer"), "{fenced}");
         second.commit_transaction().await.unwrap();
-        assert_eq!(read(&shore, "t", 1).await, numbers(1..2));
+        assert_eq!(read(&fixture, "t", 1).await, numbers(1..2));
         first.close(PATIENCE).await;
         second.close(PATIENCE).await;
-        shore.cluster.stop_all().await.unwrap();
+        fixture.cluster.stop_all().await.unwrap();
     });
 }

@@ -7,14 +7,14 @@ use strandline_metadata::records::PartitionChangeRecord;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use tokio::sync::oneshot;
 
-use crate::cluster::{PATIENCE, Shore, run};
+use crate::cluster::{ClusterFixture, PATIENCE, run};
 
 #[test]
 fn wait_methods_block_until_the_partition_applies_a_change() {
     run(async {
-        let shore = Shore::with(&[("replica.lag.time.max.ms", "600000")]).await;
-        shore.create("t", 1).await;
-        let (cluster, leader) = (&shore.cluster, shore.leader("t"));
+        let fixture = ClusterFixture::with(&[("replica.lag.time.max.ms", "600000")]).await;
+        fixture.create("t", 1).await;
+        let (cluster, leader) = (&fixture.cluster, fixture.leader("t"));
         let broker = cluster.broker(leader).unwrap();
         let partition = broker.open_partition("t", 0).await.unwrap();
         let (topic_id, epoch) = (partition.topic_id(), partition.leader_epoch());
@@ -26,7 +26,7 @@ fn wait_methods_block_until_the_partition_applies_a_change() {
         is_locked.await.unwrap();
         let mut news = broker.controller().subscribe();
         let change = PartitionChangeRecord { topic_id, partition_id: 0, leader, ..Default::default() };
-        let active = cluster.broker(shore.controller()).unwrap();
+        let active = cluster.broker(fixture.controller()).unwrap();
         active.controller().propose(|_| Ok(((), vec![MetadataRecord::PartitionChange(change)]))).await.unwrap();
         while broker.controller().read(|image: &MetadataImage| image.partition("t", 0).unwrap().leader_epoch) == epoch {
             news.recv().await.unwrap();
