@@ -131,7 +131,7 @@ def replicate(connection: wire.Connection) -> None:
             assert reply[0][1] == 0, reply
 
 
-def counted(directory: Path, bootstrap: str) -> dict[str, int]:
+def count_instructions(directory: Path, bootstrap: str) -> dict[str, int]:
     """Return the instruction count per operation, keyed by operation name."""
     options = ["--tool=callgrind", "-q", "--dump-before=getpgrp", f"--callgrind-out-file={directory}/count"]
     command = ["valgrind", *options, sys.executable, __file__, "--child", bootstrap]
@@ -162,7 +162,7 @@ def counted(directory: Path, bootstrap: str) -> dict[str, int]:
 def main() -> int:
     """Print the counts next to the stored baselines, and return 1 if any count is too high."""
     with tempfile.TemporaryDirectory() as directory, sl.Cluster() as cluster:
-        counts = counted(Path(directory), cluster.bootstrap_servers)
+        counts = count_instructions(Path(directory), cluster.bootstrap_servers)
     if REPLICATED in counts:
         print(f"{REPLICATED:30}{counts.pop(REPLICATED):9,} instructions")
     if "--write" in sys.argv:

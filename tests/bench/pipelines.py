@@ -20,7 +20,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from report import RUNS, Figures, cell, collected, of_figures, publish, table, times
+from report import RUNS, Figures, cell, collected, figures_table, publish, table, times
 
 JOBS = {
     "filter": "SELECT id, ts, user, amount * 2 AS doubled FROM events WHERE kind = 'view'",
@@ -170,7 +170,7 @@ def shares() -> dict[str, float]:
 def pace(runs: int, more: Sequence[Figures] = ()) -> str:
     """Return the latency and CPU table for a continuously running pipeline, including the figures in `more`."""
     own = [latencies() for _ in range(runs)]
-    return of_figures("Pipeline without a window", collected([*own, shares(), *more]))
+    return figures_table("Pipeline without a window", collected([*own, shares(), *more]))
 
 
 def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[str], runs: int) -> None:

@@ -52,7 +52,7 @@ def table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join([head, "|---" * len(heads) + "|", *lines]) if lines else ""
 
 
-def of_figures(title: str, found: Runs) -> str:
+def figures_table(title: str, found: Runs) -> str:
     """Return a table with one row per figure, labeled with the figure's name."""
     return table([title, "Strandline"], ([label, cell(runs)] for label, runs in found.items()))
 

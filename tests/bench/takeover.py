@@ -11,7 +11,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from report import RUNS, collected, of_figures, publish
+from report import RUNS, collected, figures_table, publish
 
 import strandline as sl
 from support.sharing import Sharer
@@ -45,7 +45,7 @@ def main() -> None:
     options = parser.parse_args()
 
     figures = collected({name: measure(end) for name, end in ENDINGS.items()} for _ in range(RUNS))
-    publish("takeover", of_figures("Time to the next acknowledgement (ms)", figures), write=options.write)
+    publish("takeover", figures_table("Time to the next acknowledgement (ms)", figures), write=options.write)
     if any(statistics.median(runs) >= TARGET_MS for runs in figures.values()):
         sys.exit(f"a takeover took longer than the target of {TARGET_MS} ms")
 

@@ -22,7 +22,7 @@ use strandline_security::ClientSecurity;
 use tokio::runtime::Runtime;
 
 use crate::nodes::free_port;
-use crate::transactions::ByHand;
+use crate::transactions::RawTxnProducer;
 use crate::wire::{Wire, batch};
 
 /// A running broker with a connection to it.
@@ -159,7 +159,7 @@ fn doctor_reports_a_committed_offset_beyond_the_log_end() {
 fn doctor_reports_an_open_transaction_with_its_id() {
     let mut patient = DoctorFixture::new(&[]);
     assert_eq!(patient.wire.create("t"), ErrorCode::NONE);
-    assert_eq!(ByHand::new(&mut patient.wire).write("t", "a", 12), ErrorCode::NONE);
+    assert_eq!(RawTxnProducer::new(&mut patient.wire).write("t", "a", 12), ErrorCode::NONE);
     let report = patient.examined(Some("t"), None);
     assert_eq!(codes(&report), [DiagnosticCode::OpenTransaction], "{report}");
     assert!(report.findings[0].text.contains("strandline transactions abort billing"), "{report}");

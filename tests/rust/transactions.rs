@@ -37,7 +37,7 @@ use crate::wire::Wire;
 const ID: &str = "billing";
 
 /// A minimal transactional producer that sends one raw request per step.
-pub(crate) struct ByHand<'a> {
+pub(crate) struct RawTxnProducer<'a> {
     wire: &'a mut Wire,
     id: i64,
     epoch: i16,
@@ -62,11 +62,11 @@ fn init(wire: &mut Wire) -> InitProducerIdResponse {
     response
 }
 
-impl ByHand<'_> {
-    pub(crate) fn new(wire: &mut Wire) -> ByHand<'_> {
+impl RawTxnProducer<'_> {
+    pub(crate) fn new(wire: &mut Wire) -> RawTxnProducer<'_> {
         let begun = init(wire);
         assert_eq!(begun.error_code, ErrorCode::NONE);
-        ByHand { wire, id: begun.producer_id, epoch: begun.producer_epoch, sequences: BTreeMap::new() }
+        RawTxnProducer { wire, id: begun.producer_id, epoch: begun.producer_epoch, sequences: BTreeMap::new() }
     }
 
     /// Writes one record with the given `Produce` version.
@@ -162,7 +162,7 @@ fn group_offset(wire: &mut Wire, topic: &str, require_stable: bool) -> (ErrorCod
 fn read_committed_sees_records_after_their_transaction_ends() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         let first_epoch = producer.epoch;
         assert_eq!(producer.write("t", "a", 12), ErrorCode::NONE);
         assert_eq!(producer.write("t", "b", 12), ErrorCode::NONE);
@@ -187,7 +187,7 @@ fn read_committed_sees_records_after_their_transaction_ends() {
 fn old_produce_versions_require_adding_the_partition_first() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         assert_eq!(producer.write("t", "a", 9), ErrorCode::INVALID_TXN_STATE);
         assert_eq!(producer.write("t", "a", 11), ErrorCode::TRANSACTION_ABORTABLE);
         assert_eq!(producer.write("t", "a", 12), ErrorCode::NONE, "a new client adds it with its first record");
@@ -199,7 +199,7 @@ fn old_produce_versions_require_adding_the_partition_first() {
 fn offsets_take_effect_when_their_transaction_commits() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         until("the group's coordinator is ready", || {
             let find = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
             producer.wire.call(&find, 2).unwrap().error_code.is_none()
@@ -218,7 +218,7 @@ fn offsets_take_effect_when_their_transaction_commits() {
 fn a_new_producer_fences_the_earlier_one() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         assert_eq!(producer.write("t", "a", 12), ErrorCode::NONE);
         let mut successor = init(producer.wire);
         while successor.error_code == ErrorCode::CONCURRENT_TRANSACTIONS {
@@ -237,7 +237,7 @@ fn a_new_producer_fences_the_earlier_one() {
 fn transactions_are_listed_and_described() {
     on_one_broker(|wire| {
         assert_eq!(wire.create("t"), ErrorCode::NONE);
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         assert_eq!(producer.write("t", "a", 12), ErrorCode::NONE);
         let (id, epoch) = (producer.id, producer.epoch);
         let mut list = |state: &str| {
@@ -264,7 +264,7 @@ fn the_command_line_finds_and_aborts_a_hanging_transaction() {
         for topic in ["known", "hanging"] {
             assert_eq!(wire.create(topic), ErrorCode::NONE);
         }
-        let mut producer = ByHand::new(wire);
+        let mut producer = RawTxnProducer::new(wire);
         assert_eq!(producer.write("known", "a", 12), ErrorCode::NONE);
         assert_eq!(producer.write("hanging", "b", 11), ErrorCode::NONE);
         let find = |own: &[&str]| {

@@ -84,7 +84,7 @@ def stopped(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
 def frozen(nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
     """Suspend the broker with SIGSTOP, wait for the failover, and resume the broker when the block exits."""
     node.pause()
-    until_without(nodes, node, traffic)
+    until_failed_over(nodes, node, traffic)
     yield
     node.resume()
 
@@ -139,7 +139,7 @@ def is_without(seer: Node, node: Node) -> bool:
     return all_see([seer], lambda part: part.leader >= 0 and node.number not in (part.leader, *part.isrs))
 
 
-def until_without(nodes: Nodes, node: Node, traffic: Traffic) -> None:
+def until_failed_over(nodes: Nodes, node: Node, traffic: Traffic) -> None:
     """Wait until all other brokers report that `node` has lost its leaderships and left every ISR."""
     others = [other for other in nodes.all if other is not node]
     traffic.until(f"the others go on without {node.number}", lambda: all(is_without(other, node) for other in others))

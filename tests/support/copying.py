@@ -21,7 +21,7 @@ COPY = "copy"
 # The percentage of transactions that are aborted, and the percentage whose producer is replaced.
 ABORTED, REPLACED = 10, 2
 # Seconds after which a producer stuck committing offsets is replaced. Suspending a broker causes shorter delays.
-HANGS = 10.0
+HANG_TIMEOUT = 10.0
 
 # The topic, partition and offset of an input record.
 Source = tuple[str, int, int]
@@ -133,7 +133,7 @@ class Copier:
 
         threading.Thread(target=send, daemon=True).start()
         try:
-            error = results.get(timeout=HANGS)
+            error = results.get(timeout=HANG_TIMEOUT)
         except queue.Empty:
             return False
         if error is not None:

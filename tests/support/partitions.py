@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 from .apart import Network
-from .chaos import Fault, all_see, until_without
+from .chaos import Fault, all_see, until_failed_over
 from .nodes import Node, Nodes
 from .traffic import Traffic
 
@@ -32,7 +32,7 @@ def faults(network: Network, dice: random.Random) -> dict[str, Fault]:
     @contextmanager
     def lost(cut: AbstractContextManager[None], nodes: Nodes, node: Node, traffic: Traffic) -> Iterator[None]:
         with cut:
-            until_without(nodes, node, traffic)
+            until_failed_over(nodes, node, traffic)
             yield
 
     def others(nodes: Nodes, node: Node) -> list[int]:

@@ -28,7 +28,7 @@ COUNTS = {
 }
 
 
-def counted(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
+def run_word_counts(bootstrap: str, tools: Tools) -> dict[str, dict[str, list[int]]]:
     """Run the word counts, killing the process midway through every round except the last.
 
     Returns the sequence of counts emitted for each word, by application.
@@ -82,7 +82,7 @@ def test_killed_word_counts_count_each_word_as_guaranteed(bootstrap: str, tools:
     session_timeout = f"streams.session.timeout.ms={6000 if side == 'kafka' else 1500}"
     group = ("--entity-type", "groups", "--entity-name", GROUP, "--add-config", session_timeout)
     tools.java("configs", "--bootstrap-server", bootstrap, "--alter", *group).ok()
-    counts = counted(bootstrap, tools)
+    counts = run_word_counts(bootstrap, tools)
 
     def groups(*args: str) -> tuple[int, list[str]]:
         return result(tools.java("streams-groups", "--bootstrap-server", bootstrap, *args))

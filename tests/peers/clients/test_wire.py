@@ -8,7 +8,7 @@ from support.topics import create, fill, wake_groups
 from support.wire import Connection, Reader, array, ask, batch, i8, i16, i32, i64, record, request, string
 
 
-def answered(reply: bytes | str, *kinds: str) -> object:
+def leading_fields(reply: bytes | str, *kinds: str) -> object:
     """Return a response's correlation id and leading fields (`i16`, `i32`, ...), or `closed` or `silence`."""
     if isinstance(reply, str):
         return reply
@@ -60,7 +60,7 @@ def test_api_versions_of_an_unknown_version(bootstrap: str) -> Transcript:
 @side_by_side
 def test_api_versions_refuses_an_invalid_software_name(bootstrap: str) -> Transcript:
     body = wire.compact("-?-") + wire.compact("1.0") + b"\0"
-    return answered(ask(bootstrap, request(wire.API_VERSIONS, 3, body, flexible=True)), "i16")
+    return leading_fields(ask(bootstrap, request(wire.API_VERSIONS, 3, body, flexible=True)), "i16")
 
 
 @side_by_side
@@ -119,23 +119,23 @@ def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
         "Metadata cut short": ask(bootstrap, request(wire.METADATA, 4, i32(2) + string("a"))),
         "a count past the end": ask(bootstrap, request(wire.METADATA, 4, i32(1_000_000_000))),
         "a string past the end": ask(bootstrap, request(wire.METADATA, 4, i32(1) + i16(30_000) + b"abc")),
-        "bytes too many": answered(ask(bootstrap, request(wire.METADATA, 4, array([]) + i8(0) + b"more"))),
-        "an unknown tag": answered(
+        "bytes too many": leading_fields(ask(bootstrap, request(wire.METADATA, 4, array([]) + i8(0) + b"more"))),
+        "an unknown tag": leading_fields(
             ask(bootstrap, request(wire.METADATA, 9, b"\x01\0\0\0" + b"\x01\x63\x03abc", flexible=True))
         ),
-        "the same tag twice": answered(
+        "the same tag twice": leading_fields(
             ask(bootstrap, request(wire.METADATA, 9, b"\x01\0\0\0" + b"\x02\x63\x01a\x63\x01b", flexible=True))
         ),
-        "null where it may stand": answered(ask(bootstrap, request(wire.METADATA, 4, i32(-1) + i8(0)))),
-        "a count below null's": answered(ask(bootstrap, request(wire.METADATA, 4, i32(-2) + i8(0)))),
+        "null where it may stand": leading_fields(ask(bootstrap, request(wire.METADATA, 4, i32(-1) + i8(0)))),
+        "a count below null's": leading_fields(ask(bootstrap, request(wire.METADATA, 4, i32(-2) + i8(0)))),
         "null where it may not": ask(bootstrap, request(wire.METADATA, 0, i32(-1))),
         "below it where it may not": ask(bootstrap, request(wire.METADATA, 0, i32(-2))),
         "a name that is null": ask(bootstrap, request(wire.METADATA, 4, i32(1) + i16(-1) + i8(0))),
         "a name below null": ask(bootstrap, request(wire.METADATA, 4, i32(1) + i16(-2) + i8(0))),
-        "a client id below null": answered(
+        "a client id below null": leading_fields(
             ask(bootstrap, i16(wire.METADATA) + i16(4) + i32(7) + i16(-2) + array([]) + i8(0))
         ),
-        "a client id that is no text": answered(
+        "a client id that is no text": leading_fields(
             ask(bootstrap, i16(wire.METADATA) + i16(4) + i32(7) + bad + array([]) + i8(0))
         ),
         "records below null": wire.produced(
@@ -144,9 +144,9 @@ def test_bodies_that_do_not_parse(bootstrap: str) -> Transcript:
                 request(wire.PRODUCE, 7, i16(-1) * 2 + i32(99) + array([string("x") + array([i32(0) + i32(-2)])])),
             )
         ),
-        "a group that is no text": answered(ask(bootstrap, request(12, 0, bad + i32(1) + string("m"))), "i16"),
+        "a group that is no text": leading_fields(ask(bootstrap, request(12, 0, bad + i32(1) + string("m"))), "i16"),
         "groups that are no text": [
-            answered(ask(bootstrap, request(42, 0, array([text]))), "i32", "i32", "string", "i16")
+            leading_fields(ask(bootstrap, request(42, 0, array([text]))), "i32", "i32", "string", "i16")
             for text in (bad, cut)
         ],
     }
@@ -266,7 +266,7 @@ def test_pipelined_requests_are_answered_in_their_order(bootstrap: str) -> Trans
     data = request(wire.PRODUCE, 7, wire.produce(topic, batch([record(0, None, b"v")])), correlation=31)
     with Connection(bootstrap) as connection:
         connection.send(slow, *quick, metadata, data)
-        return [answered(connection.read()) for _ in range(31)]
+        return [leading_fields(connection.read()) for _ in range(31)]
 
 
 @side_by_side
@@ -281,7 +281,7 @@ def test_produce_without_acks_is_not_answered(bootstrap: str) -> Transcript:
         "unknown topic": wire.produce("wire-silent-nowhere", good, acks=0),
         "unknown partition": wire.produce(topic, good, acks=0, partition=8),
     }.items():
-        found[name] = answered(ask(bootstrap, request(wire.PRODUCE, 7, body), after), "i16")
+        found[name] = leading_fields(ask(bootstrap, request(wire.PRODUCE, 7, body), after), "i16")
     return found
 
 

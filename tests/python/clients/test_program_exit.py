@@ -23,14 +23,14 @@ COMMAND = [sys.executable, "-m", "strandline"]
 EARLY = {"auto_offset_reset": "earliest"}
 
 ORDERLY = ["close", "block", "client block", "exit"]
-IN_WORK = ["exception", "block exception", "client exception", "finally", "Ctrl-C", "block Ctrl-C"]
+WHILE_PROCESSING = ["exception", "block exception", "client exception", "finally", "Ctrl-C", "block Ctrl-C"]
 SIGNALS = ["handler closes", "handler exits", "thread closes"]
 IDLE = ["idle handler closes", "idle handler closes client", "idle thread closes", "idle Ctrl-C"]
 # Cases of (client, exit mode, expected committed offset). Interruptions happen while offset 3 is being processed, and
 # each poll returns two messages.
 READERS = [
     *[("consumer", end, 10) for end in [*ORDERLY, "unsubscribe", *IDLE]],
-    *[("consumer", end, 3) for end in IN_WORK + SIGNALS],
+    *[("consumer", end, 3) for end in WHILE_PROCESSING + SIGNALS],
     ("consumer", "atexit", 10),
     ("consumer", "atexit exception", 3),
     ("consumer", "excepthook", 3),

@@ -100,7 +100,7 @@ class Site:
         assert self.delivered() == list(range(end))
 
 
-def row_of(kind: type[jobs.Kind], *, always: bool = False) -> object:
+def kind_param(kind: type[jobs.Kind], *, always: bool = False) -> object:
     marks = [pytest.mark.peer] if kind.needs_postgres else []
     if kind in jobs.LONG and not always:
         marks.append(pytest.mark.long)
@@ -110,15 +110,15 @@ def row_of(kind: type[jobs.Kind], *, always: bool = False) -> object:
 def except_for(*kinds: type[jobs.Kind]) -> pytest.MarkDecorator:
     """Parametrize a test over every job kind except `kinds`."""
     return pytest.mark.parametrize(
-        "site", [row_of(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
+        "site", [kind_param(kind) for kind in jobs.KINDS if not issubclass(kind, kinds)], indirect=True
     )
 
 
 #: Runs a test for every kind of job, including those that otherwise run only in `make soak`.
-every_kind = pytest.mark.parametrize("site", [row_of(kind, always=True) for kind in jobs.KINDS], indirect=True)
+every_kind = pytest.mark.parametrize("site", [kind_param(kind, always=True) for kind in jobs.KINDS], indirect=True)
 
 
-@pytest.fixture(params=map(row_of, jobs.KINDS))
+@pytest.fixture(params=map(kind_param, jobs.KINDS))
 def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Site]:
     """A job that has delivered the numbers 0 to 9."""
     with ExitStack() as stack:
