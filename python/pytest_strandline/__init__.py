@@ -120,7 +120,9 @@ _RUNS: dict[pytest.Config, _Run] = {}
 _LISTENING: WeakKeyDictionary[pytest.Config, Listening] = WeakKeyDictionary()
 # The test that is running.
 _TESTS: dict[pytest.Config, pytest.Item] = {}
-_OF_CLUSTER = {f"{it}_{name}" for it in ("kafka", "strandline") for name in ("cluster", "bootstrap", "schema_registry")}
+_CLUSTER_FIXTURES = {
+    f"{prefix}_{name}" for prefix in ("kafka", "strandline") for name in ("cluster", "bootstrap", "schema_registry")
+}
 _TOPICS = "Kafka topics of this test"
 
 
@@ -197,7 +199,9 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
     if run is None or fixturedef.scope == "function":
         yield
         return
-    if fixturedef.argname not in _OF_CLUSTER and (_OF_CLUSTER | run.lasting).intersection(fixturedef.argnames):
+    if fixturedef.argname not in _CLUSTER_FIXTURES and (_CLUSTER_FIXTURES | run.lasting).intersection(
+        fixturedef.argnames
+    ):
         run.lasting.add(fixturedef.argname)
         request.addfinalizer(lambda: run.lasting.discard(fixturedef.argname))
     if not run.clusters.are_up():
@@ -215,11 +219,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the records in the topics of a failed test to its report."""
     outcome = yield
     run = _RUNS.get(item.config)
-    if run and not outcome.excinfo and (made := outcome.get_result()).failed and made.when != "teardown":
+    if run and not outcome.excinfo and (test_report := outcome.get_result()).failed and test_report.when != "teardown":
         run.has_failed = True
-        shown = _topics_of(item, run)
-        if shown:
-            made.sections.append((_TOPICS, shown))
+        topic_report = _topic_report(item, run)
+        if topic_report:
+            test_report.sections.append((_TOPICS, topic_report))
 
 
 @pytest.fixture(scope="session")
@@ -265,8 +269,8 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
 def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
     """An embedded `strandline.Cluster`. Parametrize it indirectly with a dict to set broker configs."""
     # pytest has no public way to end a fixture early. It keeps the error of a failed setup until then.
-    own: Any = request
-    _kafka_run.kept = None, (finish := lambda: own._fixturedef.finish(own))
+    untyped_request: Any = request
+    _kafka_run.kept = None, (finish := lambda: untyped_request._fixturedef.finish(untyped_request))
     test = _TESTS[request.config]
     spec = _options.spec(test)
     if _options.is_own(test):
@@ -358,7 +362,7 @@ def _uses_kafka(item: pytest.Item) -> bool:
     return "strandline_cluster" in getattr(item, "fixturenames", ())
 
 
-def _topics_of(item: pytest.Item, run: _Run) -> str:
+def _topic_report(item: pytest.Item, run: _Run) -> str:
     """Report the records in the topics that a test, or the code it called, created."""
     from strandline import Cluster
     from strandline.errors import KafkaError

@@ -42,7 +42,7 @@ class KafkaError(StrandlineError):
 
 
 # Python's exceptions for the same errors.
-_ALSO: dict[str, type[Exception]] = {
+_BUILTIN_BASES: dict[str, type[Exception]] = {
     "REQUEST_TIMED_OUT": TimeoutError,
     "NETWORK_EXCEPTION": ConnectionError,
     "INVALID_CONFIG": ValueError,
@@ -60,7 +60,7 @@ def _class_name(name: str) -> str:
 
 
 for _code, _name, _retriable, _meaning in _error_table():
-    _also = (_ALSO[_name],) if _name in _ALSO else ()
+    _also = (_BUILTIN_BASES[_name],) if _name in _BUILTIN_BASES else ()
     _class = type(
         _class_name(_name),
         (KafkaError, *_also),

@@ -122,13 +122,13 @@ class Group:
         if not committed:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
                 return self._lag_of(self.jobs())
-        there = [name for name in committed if name.topic in known]
-        self._admin._preconnect(there)
-        ends = self._admin.latest_offsets(there) if there else {}
-        ranges = {name: (committed[name].offset, ends[name]) for name in there}
+        existing = [name for name in committed if name.topic in known]
+        self._admin._preconnect(existing)
+        ends = self._admin.latest_offsets(existing) if existing else {}
+        ranges = {name: (committed[name].offset, ends[name]) for name in existing}
         count = self._admin._estimate_records if for_display else self._admin.count_records
         records = count(ranges) if ranges else {}
-        return {name: Lag(*ranges[name], records[name]) for name in there}
+        return {name: Lag(*ranges[name], records[name]) for name in existing}
 
     def jobs(self) -> dict[TopicPartition, JobCounts]:
         """Count a queue's waiting, locked and failed jobs.
@@ -179,7 +179,9 @@ class Group:
         ends = self._admin.latest_offsets(list(jobs)) if jobs else {}
         return {name: Lag(counts.start, ends[name], counts.lag) for name, counts in jobs.items()}
 
-    def _look(self) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, JobCounts] | None]:
+    def _fetch_summary(
+        self,
+    ) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, JobCounts] | None]:
         """Return its description, its lag, and its jobs if it is a share group."""
         described = self.describe()
         if described.protocol_type != "share":
@@ -192,7 +194,7 @@ class Group:
         from strandline._base import html
 
         try:
-            return self._sentence(*html.in_time(self._look))
+            return self._sentence(*html.in_time(self._fetch_summary))
         except KafkaError as error:
             return f"Group '{self._group_id}': {error}"
 
@@ -200,7 +202,7 @@ class Group:
         self, described: GroupDescription, lag: dict[TopicPartition, Lag], jobs: dict[TopicPartition, JobCounts] | None
     ) -> str:
         members, partitions = len(described.members), len(lag)
-        behind = sum(place.records for place in lag.values())
+        behind = sum(partition_lag.records for partition_lag in lag.values())
         sentence = (
             f"Group '{self._group_id}': {described.state}, {members:,} member{'' if members == 1 else 's'}, "
             f"{partitions:,} partition{'' if partitions == 1 else 's'}, "
@@ -218,13 +220,14 @@ class Group:
         from strandline._base.html import in_time, page
 
         try:
-            described, lag, jobs = in_time(self._look)
+            described, lag, jobs = in_time(self._fetch_summary)
         except KafkaError as error:
             return page(f"Group '{self.group_id}': {error}", (), ())
         sentence = self._sentence(described, lag, jobs)
         if jobs is not None:
             counts = [
-                (*name, *_place(lag[name]), *("" if n is None else n for n in jobs[name][2:])) for name in sorted(jobs)
+                (*name, *_lag_cells(lag[name]), *("" if n is None else n for n in jobs[name][2:]))
+                for name in sorted(jobs)
             ]
             return page(
                 sentence, ("topic", "partition", "start", "end", "lag", "waiting", "locked", "given up"), counts
@@ -232,11 +235,11 @@ class Group:
         members = described.members
         readers = {name: member.client_id for member in members for name in member.assignment}
         rows = [
-            (name.topic, name.partition, *_place(lag.get(name)), readers.get(name, ""))
+            (name.topic, name.partition, *_lag_cells(lag.get(name)), readers.get(name, ""))
             for name in sorted({*lag, *readers})
         ]
         return page(sentence, ("topic", "partition", "committed", "end", "lag", "client"), rows)
 
 
-def _place(lag: Lag | None) -> tuple[object, object, object]:
+def _lag_cells(lag: Lag | None) -> tuple[object, object, object]:
     return ("", "", "") if lag is None else (lag.committed, lag.end, lag.records)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 _LIST_TOPICS = "use client.topics()"
-_OF_FRAMES = [
+_DATAFRAME_METHODS = [
     *("agg", "describe", "drop_duplicates", "dtypes", "filter", "group_by", "groupby", "iloc", "info", "iter_rows"),
     *("iterrows", "join", "loc", "merge", "plot", "query", "sample", "shape", "sort", "sort_values", "to_dict"),
     *("to_dicts", "unique", "value_counts", "with_columns"),
 ]
 _CSV = 'scan(key_format="text", value_format="json", headers=False)'
-_OF_TABLES = {
-    **dict.fromkeys(_OF_FRAMES, "this is not a DataFrame; call to_pandas() or to_polars() first"),
+_TABLE_ADVICE = {
+    **dict.fromkeys(_DATAFRAME_METHODS, "this is not a DataFrame; call to_pandas() or to_polars() first"),
     **dict.fromkeys(("df", "toPandas", "to_df"), "use to_pandas()"),
     **dict.fromkeys(("collect", "pl"), "use to_polars()"),
     **dict.fromkeys(("arrow", "to_arrow"), "use to_pyarrow()"),
@@ -19,7 +19,7 @@ _OF_TABLES = {
     "write_csv": f"use topic.{_CSV}.to_polars().write_csv(path)",
 }
 _READERS = ("read_kafka", "read_topic", "scan_kafka", "read")
-_OF_CLIENTS = {
+_CLIENT_ADVICE = {
     "list_topics": "use topics()",
     **dict.fromkeys(_READERS, 'use topic(name).to_pandas(value_format="auto"), or topic(name).scan()'),
     **dict.fromkeys(("send", "produce"), "use producer().send(topic, value)"),
@@ -30,8 +30,8 @@ _ADVICE = {
         "list_topics": "use connect(address).topics()",
         **dict.fromkeys(_READERS, 'use connect(address).topic(name).to_pandas(value_format="auto")'),
     },
-    "Client": _OF_CLIENTS,
-    "Cluster": _OF_CLIENTS,
+    "Client": _CLIENT_ADVICE,
+    "Cluster": _CLIENT_ADVICE,
     "Producer": {
         "produce": "use send(topic, value, key=...); it returns a Delivery, whose result() replaces the callback",
         "poll": "remove the call: records are sent in the background, and flush() waits for delivery",
@@ -48,9 +48,9 @@ _ADVICE = {
         "commit_async": "use commit(), or rely on enable_auto_commit",
         "store_offsets": "use commit(message), with enable_auto_commit=False",
     },
-    "Scan": {**_OF_TABLES, "lazy": "use scan_polars()", "to_parquet": "use write_parquet(path)"},
+    "Scan": {**_TABLE_ADVICE, "lazy": "use scan_polars()", "to_parquet": "use write_parquet(path)"},
     "Topic": {
-        **_OF_TABLES,
+        **_TABLE_ADVICE,
         **{name: f"use scan().{name}" for name in ("columns", "schema")},
         **{name: f"use scan().{name}(...)" for name in ("count", "select", "to_numpy")},
         **dict.fromkeys(

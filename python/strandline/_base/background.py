@@ -10,15 +10,15 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 
-def in_background(ask: Callable[[], _T]) -> Future[_T]:
-    """Call `ask` in a daemon thread, so that its requests overlap with the caller's."""
-    answer: Future[_T] = Future()
+def in_background(function: Callable[[], _T]) -> Future[_T]:
+    """Call `function` in a daemon thread, so that its requests overlap with the caller's."""
+    future: Future[_T] = Future()
 
     def work() -> None:
         try:
-            answer.set_result(ask())
+            future.set_result(function())
         except BaseException as error:
-            answer.set_exception(error)
+            future.set_exception(error)
 
     Thread(target=work, name="strandline-look", daemon=True).start()
-    return answer
+    return future

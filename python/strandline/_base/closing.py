@@ -66,7 +66,9 @@ class _ChildExit:
     def run_last(self) -> None:
         """Close the clients in a thread that outlasts those of the program."""
         while others := [
-            it for it in threading.enumerate() if it.is_alive() and not it.daemon and it.name != _LAST_THREAD
+            thread
+            for thread in threading.enumerate()
+            if thread.is_alive() and not thread.daemon and thread.name != _LAST_THREAD
         ]:
             others[0].join()
         _at_exit()
@@ -105,9 +107,9 @@ def _is_signal_handler(frame: FrameType) -> bool:
 
     if frame.f_back is None or (frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS):
         return False
-    names, more, _, values = inspect.getargvalues(frame)
-    rest = values.get(more, (frame.f_back,)) if more else None
-    arguments = [*(values.get(name, frame.f_back) for name in names), *(rest if isinstance(rest, tuple) else ())]
+    names, varargs_name, _, values = inspect.getargvalues(frame)
+    varargs = values.get(varargs_name, (frame.f_back,)) if varargs_name else None
+    arguments = [*(values.get(name, frame.f_back) for name in names), *(varargs if isinstance(varargs, tuple) else ())]
     return any(argument is frame.f_back for argument in arguments)
 
 

@@ -33,19 +33,19 @@ MAX_ROWS = 20
 
 
 # About how many bytes of a key or a value are shown.
-_BYTES = 200
+_PREVIEW_BYTES = 200
 
 
-def in_time(ask: Callable[[], _T]) -> _T:
-    """Call `ask` with a time limit that suits a notebook; raise what `ask` raises.
+def in_time(function: Callable[[], _T]) -> _T:
+    """Call `function` with a time limit that suits a notebook; raise what `function` raises.
 
     The clients' calls wait for a minute if no broker answers. The thread that waits for such a call continues until it
     ends.
     """
-    answer = in_background(ask)
-    if not wait([answer], PATIENCE).done:
+    future = in_background(function)
+    if not wait([future], PATIENCE).done:
         raise RequestTimedOutError(f"no answer within {PATIENCE:g} s")
-    return answer.result()
+    return future.result()
 
 
 def page(sentence: str, heads: Sequence[str], rows: Iterable[Sequence[object]], note: str = "") -> str:
@@ -93,7 +93,7 @@ def status(status: TopicStatus) -> str:
 
 def status_text(status: TopicStatus) -> str:
     """Return the same table as lines of text."""
-    rows = [_STATUS, *(tuple(map(_text, _status_row(known))) for known in status.partitions[:MAX_ROWS])]
+    rows = [_STATUS, *(tuple(map(_text, _status_row(partition))) for partition in status.partitions[:MAX_ROWS])]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
     more = [f"and {len(status.partitions) - MAX_ROWS:,} more"] if len(status.partitions) > MAX_ROWS else []
@@ -102,30 +102,30 @@ def status_text(status: TopicStatus) -> str:
 
 def _status_sentence(status: TopicStatus) -> str:
     count = len(status.partitions)
-    replicas = max((len(known.replicas) for known in status.partitions), default=0)
-    late = sum(not known.in_sync for known in status.partitions)
-    alone = sum(known.leader is None for known in status.partitions)
-    content = f"{late} of them not in sync" if late else "in sync"
-    lost = f", {alone} without a leader" if alone else ""
+    replicas = max((len(partition.replicas) for partition in status.partitions), default=0)
+    out_of_sync = sum(not partition.in_sync for partition in status.partitions)
+    leaderless = sum(partition.leader is None for partition in status.partitions)
+    content = f"{out_of_sync} of them not in sync" if out_of_sync else "in sync"
+    lost = f", {leaderless} without a leader" if leaderless else ""
     return (
         f"Topic '{status.name}': {count} partition{'' if count == 1 else 's'}, replication {replicas}, {content}{lost}"
     )
 
 
-def _status_row(known: PartitionStatus) -> tuple[object, ...]:
+def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
     behind = (
         f"{broker}: {'unknown' if lag is None else _text(lag)}"
-        for broker, lag in known.lag.items()
-        if lag != 0 and broker != known.leader
+        for broker, lag in partition.lag.items()
+        if lag != 0 and broker != partition.leader
     )
     return (
-        known.partition,
-        _or_none(known.leader),
-        _or_none(known.leader_epoch),
-        ", ".join(map(str, known.replicas)),
-        ", ".join(map(str, known.isr)),
-        _or_none(known.earliest_offset),
-        _or_none(known.latest_offset),
+        partition.partition,
+        _or_none(partition.leader),
+        _or_none(partition.leader_epoch),
+        ", ".join(map(str, partition.replicas)),
+        ", ".join(map(str, partition.isr)),
+        _or_none(partition.earliest_offset),
+        _or_none(partition.latest_offset),
         ", ".join(behind),
     )
 
@@ -161,7 +161,7 @@ def console(console: Console) -> str:
 
 def message(message: Message) -> str:
     """Show the fields of a message; bytes as text if they are valid text."""
-    rows = [("timestamp", _moment(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
+    rows = [("timestamp", _timestamp_text(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
     rows += _decoded(message)
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
     sentence = f"Message of {message.topic}, partition {message.partition}, offset {message.offset:,}"
@@ -178,11 +178,11 @@ def _decoded(message: Message) -> list[tuple[str, str]]:
             # Other bytes begin with 0 too; they are shown in any case.
             with suppress(KafkaError, ValueError, OverflowError):
                 text = repr(in_time(partial(message.decode, part)))
-                rows.append((f"decoded {part}", text if len(text) <= _BYTES else text[:_BYTES] + "..."))
+                rows.append((f"decoded {part}", text if len(text) <= _PREVIEW_BYTES else text[:_PREVIEW_BYTES] + "..."))
     return rows
 
 
-def _moment(message: Message) -> str:
+def _timestamp_text(message: Message) -> str:
     try:
         moment = message.datetime
     except (OverflowError, ValueError):
@@ -194,13 +194,13 @@ def _moment(message: Message) -> str:
 def _bytes(value: bytes | None) -> str:
     if value is None:
         return "null"
-    more = "" if len(value) <= _BYTES else f"... ({size_text(len(value))})"
-    shown = value[:_BYTES]
+    more = "" if len(value) <= _PREVIEW_BYTES else f"... ({size_text(len(value))})"
+    shown = value[:_PREVIEW_BYTES]
     try:
         text = shown.decode()
     except UnicodeDecodeError as error:
         # The value may be cut within a character.
-        if not more or error.start < _BYTES - 3:
+        if not more or error.start < _PREVIEW_BYTES - 3:
             return f"{shown!r}{more}"
         text = shown[: error.start].decode()
     readable = all(character.isprintable() or character in "\n\t" for character in text)

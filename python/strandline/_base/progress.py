@@ -30,7 +30,7 @@ def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator
         yield from batches
         return
     with offsets_reporter(progress, topic, "read") as report:
-        yield from _called(batches, report)
+        yield from _with_progress(batches, report)
 
 
 @contextmanager
@@ -67,7 +67,7 @@ def _bar(name: str) -> Iterator[Callable[[int, int], object]]:
             nonlocal bar
             if bar is None:
                 bar = cleanup.enter_context(bars.tqdm(total=total, desc=name, unit=" offsets", unit_scale=True))
-            _moved(bar, done)
+            _advance_bar(bar, done)
 
         yield move
 
@@ -111,7 +111,7 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
     elif progress:
         bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
         with bars.tqdm(desc=what, unit=f" {unit}") as bar:
-            yield lambda done, failed: _worked(bar, done, failed)
+            yield lambda done, failed: _update_counts(bar, done, failed)
     else:
         yield None
 
@@ -122,29 +122,29 @@ def of_moves() -> Callable[[MoveProgress], None]:
 
     def show(progress: MoveProgress) -> None:
         bar.total = progress.partitions
-        _moved(bar, progress.partitions_done)
+        _advance_bar(bar, progress.partitions_done)
         bar.refresh()
 
     return show
 
 
-def _worked(bar: Any, done: int, failed: int) -> None:
+def _update_counts(bar: Any, done: int, failed: int) -> None:
     if failed:
         bar.set_postfix(failed=failed, refresh=False)
     bar.update(done + failed - bar.n)
 
 
-def _called(batches: NativeBatches, progress: Callable[[int, int], object]) -> Iterator[NativeBatch]:
-    before = -1
+def _with_progress(batches: NativeBatches, progress: Callable[[int, int], object]) -> Iterator[NativeBatch]:
+    last_reported = -1
     for batch in batches:
-        before, total = batches.progress
-        progress(before, total)
+        last_reported, total = batches.progress
+        progress(last_reported, total)
         yield batch
     read, total = batches.progress
     # The last offsets may have no records, because compaction removed them.
-    if read != before:
+    if read != last_reported:
         progress(read, total)
 
 
-def _moved(bar: Any, read: int) -> None:
+def _advance_bar(bar: Any, read: int) -> None:
     bar.update(read - bar.n)

@@ -33,7 +33,7 @@ LOG = logging.getLogger("strandline")
 LOOK = 0.1
 MAX_LOOK = 10.0
 # The longest interval at which a wait checks whether the job was stopped, in seconds.
-_MAX_SLICE = 0.5
+_MAX_STOP_CHECK_INTERVAL = 0.5
 # The consumer has no group, whatever the client's configs say, and a fetch returns with the first record batch.
 _CONFIGS = {
     "group.id": "",
@@ -93,7 +93,7 @@ class Arrivals:
         seconds = self.look if seconds is None else seconds
         # The main thread must wake up to handle Ctrl-C.
         must_poll = not self._stop_signals or threading.current_thread() is threading.main_thread()
-        stop_check_interval = min(self.look / 4, _MAX_SLICE) if must_poll else None
+        stop_check_interval = min(self.look / 4, _MAX_STOP_CHECK_INTERVAL) if must_poll else None
         self.look = min(2 * self.look, MAX_LOOK)
         self._pause(0)
         if self._on_idle is not None:
@@ -129,7 +129,7 @@ class Arrivals:
                 self._consumer.seek(TopicPartition(*key), ends[key])
             self._assigned = set(ends)
         while (left := deadline - monotonic()) > 0:
-            if await _has_news(self._consumer, ends, left):
+            if await _poll_for_new_records(self._consumer, ends, left):
                 return True
         return False
 
@@ -147,7 +147,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
         loop.close()
 
 
-async def _has_news(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
     """Poll once, and return whether a record is new. A consumer that is behind the job skips to the job's offset."""
     messages = await consumer.poll(timeout=seconds)
     positions = {(message.topic, message.partition): message.offset + 1 for message in messages}

@@ -32,7 +32,7 @@ def printable(table: pa.Table) -> list[dict[str, Any]]:
         except (OverflowError, ValueError):
             return f"<{value.type} out of range>"
 
-    return [{name: cell(table[name][at]) for name in table.column_names} for at in range(table.num_rows)]
+    return [{name: cell(table[name][index]) for name in table.column_names} for index in range(table.num_rows)]
 
 
 def html_table(table: pa.Table) -> str:

@@ -51,8 +51,8 @@ class Lineage:
         earlier_ids = _items(configs.get("mirror.origin") or source_id, ",")
         failovers = {}
         for entry in _items(configs.get("mirror.failovers") or "", ","):
-            left_id, _, ends = entry.partition(":")
-            failovers[left_id] = tuple(map(int, _items(ends, "/")))
+            abandoned_id, _, ends = entry.partition(":")
+            failovers[abandoned_id] = tuple(map(int, _items(ends, "/")))
         return cls((*earlier_ids, own_id), failovers)
 
     @property
@@ -98,8 +98,8 @@ class Lineage:
 
     def id_after(self, failovers: int) -> str:
         """Return the id of the last topic in this lineage that has had only this number of failovers."""
-        left_ids = list(self.failovers)
-        return left_ids[failovers] if failovers < len(left_ids) else self.own_id
+        abandoned_ids = list(self.failovers)
+        return abandoned_ids[failovers] if failovers < len(abandoned_ids) else self.own_id
 
     def _failovers_since(self, saved_id: str | None) -> list[tuple[int, ...]]:
         if saved_id is None:
@@ -107,7 +107,7 @@ class Lineage:
         last_id = saved_id.rpartition("/")[2]
         # Another copy of the origin shares at most the records from before the first failover.
         first = self.ids.index(last_id) if last_id in self.ids else 0
-        return [self.failovers[it] for it in self.ids[first:] if it in self.failovers]
+        return [self.failovers[ancestor_id] for ancestor_id in self.ids[first:] if ancestor_id in self.failovers]
 
     def has_failed_over(self, saved_id: str | None) -> bool:
         """Return whether there was a failover after this id was saved."""

@@ -11,9 +11,9 @@ import math
 
 # How many times its duration a step costs in rest, and the most that one step costs.
 _FACTOR = 20
-_MOST = 0.1
+_MAX_COST = 0.1
 # The most rest that a job can save.
-_SAVINGS = 2.0
+_MAX_CREDIT = 2.0
 
 
 class MicroBatchPace:
@@ -26,8 +26,8 @@ class MicroBatchPace:
 
     def note_micro_batch(self, began: float, ended: float) -> None:
         """Note a step. One that has begun early, because of a backlog, leaves no debt but its own."""
-        saved = min(max(began - self._paid_at, 0.0), _SAVINGS)
-        self._paid_at = ended - saved + min(_FACTOR * (ended - began), _MOST)
+        credit = min(max(began - self._paid_at, 0.0), _MAX_CREDIT)
+        self._paid_at = ended - credit + min(_FACTOR * (ended - began), _MAX_COST)
 
     def rest(self, now: float) -> float:
         """Return the pause before the next step."""

@@ -27,7 +27,7 @@ from strandline.errors import JobError, KafkaError
 # How long a stop by a signal may take for all jobs together, in seconds. Supervisors kill a process after 30.
 DEADLINE = 25.0
 # With --keep-going, how long one job's startup may delay the next job's, in seconds.
-_STARTUP_PATIENCE = 10.0
+_MAX_STARTUP_WAIT = 10.0
 
 
 def _stall_timeout(text: str) -> float:
@@ -76,19 +76,19 @@ def _load(file: Path, parser: argparse.ArgumentParser) -> dict[str, BaseJob[Any]
 def main(arguments: list[str]) -> int:
     """Run the command, and return its exit code."""
     parser = _parser()
-    given = parser.parse_args(arguments)
-    if not given.file.is_file():
-        parser.error(f"file {given.file} not found")
-    if given.metrics and (given.until or not given.metrics.rpartition(":")[2].isdigit()):
+    options = parser.parse_args(arguments)
+    if not options.file.is_file():
+        parser.error(f"file {options.file} not found")
+    if options.metrics and (options.until or not options.metrics.rpartition(":")[2].isdigit()):
         parser.error("--metrics must be PORT or HOST:PORT, and cannot be combined with --until")
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
-    jobs = _load(given.file, parser)
+    jobs = _load(options.file, parser)
     try:
         jobs = _in_order(jobs)
-        _create_links(list(jobs.values()), keep_going=given.keep_going)
-        if given.until:
-            return _run_once(jobs, given.until, keep_going=given.keep_going)
-        _follow(jobs, given.metrics, keep_going=given.keep_going, stall_timeout=given.stall_timeout)
+        _create_links(list(jobs.values()), keep_going=options.keep_going)
+        if options.until:
+            return _run_once(jobs, options.until, keep_going=options.keep_going)
+        _follow(jobs, options.metrics, keep_going=options.keep_going, stall_timeout=options.stall_timeout)
     except Exception as error:
         _print_error(error)
         return 1
@@ -179,11 +179,11 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
         return {name: supervisor.run for name, supervisor in list(supervisors.items())}
 
     def start(job: BaseJob[Any], *, has_upstream: bool) -> None:
-        patience_ends = monotonic() + (_STARTUP_PATIENCE if keep_going else math.inf)
+        startup_deadline = monotonic() + (_MAX_STARTUP_WAIT if keep_going else math.inf)
         supervisor = Supervisor(job, started_at, has_upstream=has_upstream, stall_timeout=stall_timeout)
         # The health check must include a job that hangs during startup.
         supervisors[job.name] = supervisor
-        while not supervisor.run._runner.begun.wait(0.1) and not signals and monotonic() < patience_ends:
+        while not supervisor.run._runner.begun.wait(0.1) and not signals and monotonic() < startup_deadline:
             pass
 
     def should_continue() -> bool:
@@ -207,8 +207,8 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
         halt(runs().values())
         deadline.cancel()
         if not signals:
-            for harm in filter(None, (run._runner.left_behind() for run in runs().values())):
-                print(f"strandline: all jobs in the file have stopped, and {harm}", file=sys.stderr)
+            for consequence in filter(None, (run._runner.left_behind() for run in runs().values())):
+                print(f"strandline: all jobs in the file have stopped, and {consequence}", file=sys.stderr)
     if not (keep_going and signals):
         for run in runs().values():
             run.status()

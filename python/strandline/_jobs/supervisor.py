@@ -124,7 +124,7 @@ class Supervisor:
                 runner.log_once("unreadable", f"cannot restart until its status is readable: {error}")
             return not requires_status
         if listing.jobs:
-            return self._may_succeed(listing.jobs[0])
+            return self._may_replace(listing.jobs[0])
         if self._was_listed:
             self._stand_by("stopped", "will not be restarted, because it was deleted")
             self.is_done = True
@@ -132,7 +132,7 @@ class Supervisor:
             self._stand_by("failed", "cannot be taken back, because it has no status: restart the service")
         return not requires_status
 
-    def _may_succeed(self, listed: ListedJob) -> bool:
+    def _may_replace(self, listed: ListedJob) -> bool:
         """Return whether a new run may follow the one that the cluster lists."""
         runner = self.run._runner
         if (listed["run"], listed["state"]) != self._observed:

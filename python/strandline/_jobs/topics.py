@@ -24,9 +24,9 @@ Ranges: TypeAlias = dict[int, tuple[int, int]]
 # The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
 OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
 # How often to look whether the markers of a transaction are written, in seconds.
-MARKERS = 0.002
+MARKER_POLL_INTERVAL = 0.002
 # The longest wait until a broker knows a new topic, in seconds.
-SPREADING = 10.0
+METADATA_TIMEOUT = 10.0
 # The longest wait for the markers of a committed transaction, in seconds.
 SETTLING = 10.0
 # The largest backlog in a partition whose records are counted. Beyond it, every offset counts as a record.
@@ -55,14 +55,14 @@ def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:
     return factor if factor > 1 else None
 
 
-def once_known(ask: Callable[[], _T], pause: Callable[[float], object]) -> _T:
+def once_known(request: Callable[[], _T], pause: Callable[[float], object]) -> _T:
     """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
-    deadline = monotonic() + SPREADING
+    deadline = monotonic() + METADATA_TIMEOUT
     while monotonic() < deadline:
         with suppress(errors.UnknownTopicOrPartitionError):
-            return ask()
+            return request()
         pause(0.05)
-    return ask()
+    return request()
 
 
 def ends(topic: Topic) -> dict[int, int]:
@@ -78,7 +78,7 @@ def await_markers(
 
     A commit returns before its markers are written.
     """
-    seconds = MARKERS
+    seconds = MARKER_POLL_INTERVAL
     while monotonic() < deadline:
         found = topic.scan(columns=["offset"]).ranges
         if all(found[partition][1] >= end for partition, end in written.items()):

@@ -34,7 +34,7 @@ def is_by_topic(schema: object) -> bool:
     """Return whether a pipeline's `output_schema` is a dict of topic to schema, and not one schema."""
     if not isinstance(schema, dict) or is_parsed_text(schema):
         return False
-    return not all(isinstance(it, needs("pyarrow", "a pipeline").DataType) for it in schema.values())
+    return not all(isinstance(value, needs("pyarrow", "a pipeline").DataType) for value in schema.values())
 
 
 def has_columns(schema: object) -> bool:
@@ -76,7 +76,7 @@ def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Decl
     if isinstance(schema, str) or is_parsed_text(schema):
         return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None, None
     if isinstance(schema, type) and hasattr(message := getattr(schema, "DESCRIPTOR", None), "full_name"):
-        return _of_message(message, form)
+        return _protobuf_declaration(message, form)
     if isinstance(schema, type):
         kind = texts.as_written(kinds.of_annotation(schema, ""), form)
     elif has_columns(schema):
@@ -100,14 +100,16 @@ def _list_hint(schema: object) -> str:
     return ". A polars DataFrame's dtypes lack the column names: pass frame.schema" if isinstance(schema, list) else ""
 
 
-def _of_message(message: Any, form: str | None) -> Declaration:
+def _protobuf_declaration(message: Any, form: str | None) -> Declaration:
     """Return the declaration of a generated class, with its files as Confluent's serializer registers them."""
     files: dict[str, str] = {}
 
     def add(file: Any) -> None:
-        for it in file.dependencies:
-            if it.name not in files and not it.name.startswith(("google/protobuf/", "google/type/", "confluent/")):
-                add(it)
+        for dependency in file.dependencies:
+            if dependency.name not in files and not dependency.name.startswith(
+                ("google/protobuf/", "google/type/", "confluent/")
+            ):
+                add(dependency)
         files[file.name] = base64.b64encode(file.serialized_pb).decode()
 
     add(message.file)

@@ -16,22 +16,26 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
     """Return the type of the column that reads a type. Any field may be null, because a record may lack it."""
     import pyarrow as pa
 
-    def part(own: Kind, name: str) -> pyarrow.Field:
-        return pa.field(name, to_arrow(own, has_notes=has_notes), metadata=_notes(own) if has_notes else None)
+    def part(field_kind: Kind, name: str) -> pyarrow.Field:
+        return pa.field(
+            name, to_arrow(field_kind, has_notes=has_notes), metadata=_field_metadata(field_kind) if has_notes else None
+        )
 
     if kind.word in ("uuid", "union"):
         return pa.string()
     if kind.word == "struct":
-        return pa.struct([part(it, it.name) for it in kind.parts if not (it.of_model and it.of_model.is_computed)])
+        return pa.struct(
+            [part(child, child.name) for child in kind.parts if not (child.of_model and child.of_model.is_computed)]
+        )
     if kind.word == "list_":
         return pa.list_(part(kind.parts[0], "item"))
-    return getattr(pa, kind.word)(*kind.arguments, *(to_arrow(it, has_notes=has_notes) for it in kind.parts))
+    return getattr(pa, kind.word)(*kind.arguments, *(to_arrow(child, has_notes=has_notes) for child in kind.parts))
 
 
-def _notes(kind: Kind) -> dict[str, str] | None:
+def _field_metadata(kind: Kind) -> dict[str, str] | None:
     notes = {}
     if kind.choices and kind.word in ("string", "int64"):
-        notes["strandline.choices"] = json.dumps([str(it) for it in kind.choices])
+        notes["strandline.choices"] = json.dumps([str(choice) for choice in kind.choices])
     if (field := kind.of_model) is None:
         return notes or None
     for path in field.sources:

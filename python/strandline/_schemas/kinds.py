@@ -56,7 +56,7 @@ _PLAIN = {
     dt.timedelta: Kind("duration", ("us",)),
 }
 # pydantic's annotations that are no subclasses of their types.
-_OF_PYDANTIC = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
+_PYDANTIC_TYPES = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
 
 
 def is_model(schema: object) -> bool:
@@ -75,13 +75,15 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         more = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
         return of_annotation(arguments[0], path, (*notes, *more), around)
     if origin in (Union, types.UnionType):
-        return _union([inner(it) for it in arguments if it is not type(None)], type(None) in arguments)
+        return _union(
+            [inner(argument) for argument in arguments if argument is not type(None)], type(None) in arguments
+        )
     if origin is Literal or (isinstance(hint, enum.EnumMeta)):
-        values = [getattr(it, "value", it) for it in (arguments if origin is Literal else hint)]
+        values = [getattr(member, "value", member) for member in (arguments if origin is Literal else hint)]
         # Flags can be combined to further values.
         is_listed = not (isinstance(hint, type) and issubclass(hint, enum.Flag))
-        is_listed &= all(it is None or _is_of_json(it) for it in values)
-        branches = [replace(inner(type(it)), choices=(it,) * is_listed) for it in values if it is not None]
+        is_listed &= all(value is None or _is_json_scalar(value) for value in values)
+        branches = [replace(inner(type(value)), choices=(value,) * is_listed) for value in values if value is not None]
         return _union(branches, None in values)
     if arguments and (origin in _LISTS or (origin is tuple and arguments[1:] == (...,))):
         return Kind("list_", parts=(inner(arguments[0]),))
@@ -91,15 +93,17 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         return inner(hint.__supertype__)
     if hint is Decimal:
         names = ("max_digits", "decimal_places")
-        found = {name: number for it in notes for name in names if (number := getattr(it, name, None)) is not None}
+        found = {name: number for note in notes for name in names if (number := getattr(note, name, None)) is not None}
         digits, places = found.get("max_digits") or _DIGITS, found.get("decimal_places")
         return Kind("decimal128", (_DIGITS, _PLACES) if places is None else (digits, places))
     if is_model(hint) and hint not in around:
-        fields = [kind for it in fields_of(hint) if (kind := _field(it, path, (*around, hint))) is not None]
-        title = "".join(it if it.isascii() and it.isalnum() else "_" for it in hint.__name__)
+        fields = [kind for field in fields_of(hint) if (kind := _field(field, path, (*around, hint))) is not None]
+        title = "".join(
+            character if character.isascii() and character.isalnum() else "_" for character in hint.__name__
+        )
         return Kind("struct", parts=tuple(fields), title=title)
     if getattr(hint, "__module__", "").startswith("pydantic"):
-        hint = _OF_PYDANTIC.get(getattr(hint, "__name__", ""), hint)
+        hint = _PYDANTIC_TYPES.get(getattr(hint, "__name__", ""), hint)
     for base, kind in _PLAIN.items():
         if origin is None and isinstance(hint, type) and issubclass(hint, base):
             return kind
@@ -108,22 +112,22 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
 
 
-def _is_of_json(value: Any) -> bool:
+def _is_json_scalar(value: Any) -> bool:
     """Return whether a value is a text, a boolean or a number that JSON has."""
     return type(value) in (str, bool, int) or (type(value) is float and math.isfinite(value))
 
 
 def _union(branches: list[Kind], is_nullable: bool) -> Kind:
-    flat = [part for it in branches for part in (it.parts if it.word == "union" else [it])]
-    is_nullable = is_nullable or any(it.is_nullable for it in branches)
-    if {it.word for it in flat} == {"int64", "float64"}:
-        flat = [replace(it, word="float64") for it in flat]
-    plain = [replace(it, is_nullable=False, choices=()) for it in flat]
-    own = []
-    for kind in (it for at, it in enumerate(plain) if plain.index(it) == at):
-        choices = [it.choices for it, other in zip(flat, plain, strict=True) if other == kind]
-        own.append(replace(kind, choices=(*dict.fromkeys(chain(*choices)),) if all(choices) else ()))
-    return replace(own[0] if len(own) == 1 else Kind("union", parts=tuple(own)), is_nullable=is_nullable)
+    flat = [part for branch in branches for part in (branch.parts if branch.word == "union" else [branch])]
+    is_nullable = is_nullable or any(branch.is_nullable for branch in branches)
+    if {branch.word for branch in flat} == {"int64", "float64"}:
+        flat = [replace(branch, word="float64") for branch in flat]
+    plain = [replace(branch, is_nullable=False, choices=()) for branch in flat]
+    merged = []
+    for kind in (branch for index, branch in enumerate(plain) if plain.index(branch) == index):
+        choices = [branch.choices for branch, other in zip(flat, plain, strict=True) if other == kind]
+        merged.append(replace(kind, choices=(*dict.fromkeys(chain(*choices)),) if all(choices) else ()))
+    return replace(merged[0] if len(merged) == 1 else Kind("union", parts=tuple(merged)), is_nullable=is_nullable)
 
 
 def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
@@ -161,7 +165,7 @@ def of_arrow(kind: Any, title: str) -> Kind:
     if pa.types.is_dictionary(kind):
         return of_arrow(kind.value_type, title)
     if pa.types.is_struct(kind):
-        return Kind("struct", parts=tuple(part(it, it.name) for it in kind), title=title)
+        return Kind("struct", parts=tuple(part(child, child.name) for child in kind), title=title)
     if pa.types.is_map(kind):
         return Kind("map_", parts=(part(kind.key_field), part(kind.item_field)))
     if hasattr(kind, "value_field"):
@@ -187,7 +191,7 @@ def spelled(kind: Kind) -> str:
         return f"pa.struct({spelled(part)})" if part.word == "struct" else spelled(part)
 
     if kind.word == "struct":
-        return "{" + ", ".join(f"{it.name!r}: {inner(it)}" for it in kind.parts) + "}"
+        return "{" + ", ".join(f"{field.name!r}: {inner(field)}" for field in kind.parts) + "}"
     return f"pa.{kind.word}({', '.join([*map(repr, kind.arguments), *map(inner, kind.parts)])})"
 
 
@@ -195,7 +199,7 @@ def of_value(value: object, depth: int = 0) -> Kind:
     """Return a type for a value, to suggest it in an error. What has none is text."""
     if isinstance(value, abc.Mapping) and depth < 10:
         return Kind(
-            "struct", parts=tuple(replace(of_value(it, depth + 1), name=str(name)) for name, it in value.items())
+            "struct", parts=tuple(replace(of_value(item, depth + 1), name=str(name)) for name, item in value.items())
         )
     if isinstance(value, list | tuple) and depth < 10:
         return Kind("list_", parts=(of_value(next(iter(value), ""), depth + 1),))

@@ -43,12 +43,12 @@ class ModelField:
 def fields_of(model: Any) -> list[ModelField]:
     """Return the fields of a class, and then those that it computes."""
     if not hasattr(model, "model_fields"):
-        return _of_dataclass(model)
+        return _dataclass_fields(model)
     fields = []
     for name, info in model.model_fields.items():
         default = info.default
         if info.default_factory is not None or info.is_required():
-            default = _made(info.default_factory)
+            default = _constant_default(info.default_factory)
         sources = _paths(info.validation_alias) if model.model_config.get("validate_by_alias", True) else ()
         field = ModelField(
             name,
@@ -72,27 +72,27 @@ def written_alias(model: Any, name: str, alias: str | None) -> str | None:
     return alias if model.model_config.get("serialize_by_alias") and alias != name else None
 
 
-def _of_dataclass(model: Any) -> list[ModelField]:
+def _dataclass_fields(model: Any) -> list[ModelField]:
     try:
         hints = get_type_hints(model, include_extras=True)
     except NameError as error:
         raise TypeError(f"cannot resolve a type annotation of {model.__name__}: {error}") from error
     fields = []
-    for it in dataclasses.fields(model):
-        default = it.default if it.default_factory is MISSING else _made(it.default_factory)
-        is_required = it.default is MISSING and it.default_factory is MISSING
-        fields.append(ModelField(it.name, hints[it.name], default=default, is_required=is_required))
+    for field in dataclasses.fields(model):
+        default = field.default if field.default_factory is MISSING else _constant_default(field.default_factory)
+        is_required = field.default is MISSING and field.default_factory is MISSING
+        fields.append(ModelField(field.name, hints[field.name], default=default, is_required=is_required))
     return fields
 
 
-def _made(factory: Any) -> object:
+def _constant_default(factory: Any) -> object:
     return factory() if factory in _EMPTY else MISSING
 
 
 def _paths(alias: Any) -> tuple[tuple[str | int, ...], ...]:
     """Return the paths of an alias for validation: a name, an `AliasPath`, or `AliasChoices` of those."""
     choices = [] if alias is None else getattr(alias, "choices", [alias])
-    return tuple((it,) if isinstance(it, str) else tuple(it.path) for it in choices)
+    return tuple((choice,) if isinstance(choice, str) else tuple(choice.path) for choice in choices)
 
 
 def _return_type(computed: Any) -> Any:

@@ -22,7 +22,7 @@ _AVRO |= {
         ("time64", "long", "time-micros"),
     ]
 }
-_PROTOBUF = dict.fromkeys(_SHORT, "int32") | {it: it for it in ("int64", "uint32", "uint64", "string")}
+_PROTOBUF = dict.fromkeys(_SHORT, "int32") | {name: name for name in ("int64", "uint32", "uint64", "string")}
 _PROTOBUF |= {"bool_": "bool", "float32": "float", "float64": "double", "binary": "bytes", "uuid": "string"}
 _PROTOBUF |= {"decimal128": "string"}
 _PROTOBUF |= {"timestamp": "google.protobuf.Timestamp", "duration": "google.protobuf.Duration"}
@@ -36,7 +36,7 @@ _COMPUTED = 1000
 def as_written(kind: Kind, form: str | None) -> Kind:
     """Return a type whose fields have the names under which they are written, as far as the format allows them."""
     parts = []
-    for part in (as_written(it, form) for it in kind.parts):
+    for part in (as_written(child, form) for child in kind.parts):
         field = part.of_model
         if field is not None and field.is_computed and (problem := _problem(part, form)):
             warnings.warn(f"the computed field {field.name} is not written: {problem}", stacklevel=1)
@@ -60,7 +60,7 @@ def _problem(field: Kind, form: str | None) -> str | None:
 
 
 def _written(record: Kind) -> list[Kind]:
-    return [it for it in record.parts if not (it.of_model and it.of_model.is_excluded)]
+    return [field for field in record.parts if not (field.of_model and field.of_model.is_excluded)]
 
 
 def _own_name(field: Kind) -> str | None:
@@ -68,7 +68,7 @@ def _own_name(field: Kind) -> str | None:
     return field.of_model.name if field.of_model and field.of_model.name != field.name else None
 
 
-def _lacks(language: str, field: str, what: str) -> ValueError:
+def _unsupported_error(language: str, field: str, what: str) -> ValueError:
     return ValueError(
         f"field {field or 'value'} has {what}, which {language} does not support: declare a different type"
     )
@@ -91,25 +91,30 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
     """Return a type in Avro. `defined` has the name and the fields of each record so far."""
     field = kind.name or field
     parts = kind.parts
-    own: Any
+    avro_type: Any
     if kind.word == "union":
-        own = [avro(it, defined, field) for it in parts]
+        avro_type = [avro(branch, defined, field) for branch in parts]
     elif kind.word == "struct":
-        own = _record(kind, defined)
+        avro_type = _record(kind, defined)
     elif kind.word == "list_":
-        own = {"type": "array", "items": avro(parts[0], defined, field)}
+        avro_type = {"type": "array", "items": avro(parts[0], defined, field)}
     elif kind.word == "map_":
-        own = {"type": "map", "values": avro(parts[1], defined, field)}
+        avro_type = {"type": "map", "values": avro(parts[1], defined, field)}
     elif kind.word == "timestamp":
-        own = {"type": "long", "logicalType": _time(kind)}
+        avro_type = {"type": "long", "logicalType": _time(kind)}
     elif kind.word == "decimal128":
-        own = {"type": "bytes", "logicalType": "decimal", "precision": kind.arguments[0], "scale": kind.arguments[1]}
-    elif (own := _AVRO.get(kind.word)) is None:
-        raise _lacks("Avro", field, "durations")
+        avro_type = {
+            "type": "bytes",
+            "logicalType": "decimal",
+            "precision": kind.arguments[0],
+            "scale": kind.arguments[1],
+        }
+    elif (avro_type := _AVRO.get(kind.word)) is None:
+        raise _unsupported_error("Avro", field, "durations")
     if not kind.is_nullable:
-        return own
+        return avro_type
     # The default of a union must be of its first branch.
-    branches = own if kind.word == "union" else [own]
+    branches = avro_type if kind.word == "union" else [avro_type]
     return ["null", *branches] if kind.default is None or kind.default is REQUIRED else [*branches, "null"]
 
 
@@ -118,13 +123,13 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
     if not is_new:
         return name
     fields = []
-    for it in _written(kind):
-        field = {"name": _checked(it.name, "Avro"), "type": avro(it, defined)}
-        if it.default is not REQUIRED:
-            field["default"] = it.default
-        if own := _own_name(it):
+    for part in _written(kind):
+        field = {"name": _checked(part.name, "Avro"), "type": avro(part, defined)}
+        if part.default is not REQUIRED:
+            field["default"] = part.default
+        if python_name := _own_name(part):
             # With it, this version can read the records that have the field under its own name.
-            field["aliases"] = [own]
+            field["aliases"] = [python_name]
         fields.append(field)
     return {"type": "record", "name": name, "fields": fields}
 
@@ -152,13 +157,18 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
             name, is_new = _name(kind, defined, "Protobuf")
             if is_new:
                 messages[name] = ""
-                lines = [f"  {typed(it)} {_checked(it.name, 'Protobuf')} = {at};\n" for at, it in _numbered(kind)]
+                lines = [
+                    f"  {typed(part)} {_checked(part.name, 'Protobuf')} = {number};\n"
+                    for number, part in _numbered(kind)
+                ]
                 messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
-                defaults.update({f"{name}.{it.name}": it.default for it in kind.parts if it.default is not REQUIRED})
+                defaults.update(
+                    {f"{name}.{part.name}": part.default for part in kind.parts if part.default is not REQUIRED}
+                )
             return name
         if kind.word not in _PROTOBUF:
             names = {"list_": "a list in a list or map", "map_": "a map in a list or map", "union": "several types"}
-            raise _lacks("Protobuf", field, names.get(kind.word, f"the type {kind.word}"))
+            raise _unsupported_error("Protobuf", field, names.get(kind.word, f"the type {kind.word}"))
         return _PROTOBUF[kind.word]
 
     def typed(field: Kind) -> str:
@@ -170,17 +180,17 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
 
     single(root, "")
     body = "".join(messages.values())
-    imports = [it for it in ("Duration", "Timestamp") if f"google.protobuf.{it}" in body]
-    lines = ['syntax = "proto3";', *(f'import "google/protobuf/{it.lower()}.proto";' for it in imports)]
+    imports = [type_name for type_name in ("Duration", "Timestamp") if f"google.protobuf.{type_name}" in body]
+    lines = ['syntax = "proto3";', *(f'import "google/protobuf/{type_name.lower()}.proto";' for type_name in imports)]
     return "\n".join([*lines, body]), defaults
 
 
 def _numbered(message: Kind) -> list[tuple[int, Kind]]:
     """Return the fields that are written, each with its number. An excluded field leaves its number free."""
-    computed = [it for it in message.parts if it.of_model and it.of_model.is_computed]
+    computed = [field for field in message.parts if field.of_model and field.of_model.is_computed]
     stored = message.parts[: len(message.parts) - len(computed)]
     numbered = [*enumerate(stored, 1), *enumerate(computed, max(_COMPUTED, len(stored) + 1))]
-    return [(number, it) for number, it in numbered if not (it.of_model and it.of_model.is_excluded)]
+    return [(number, field) for number, field in numbered if not (field.of_model and field.of_model.is_excluded)]
 
 
 def model(root: Kind) -> dict[str, Any]:
@@ -189,12 +199,12 @@ def model(root: Kind) -> dict[str, Any]:
 
 
 def _property(field: Kind, has_notes: bool) -> dict[str, Any]:
-    own = _described(field, has_notes)
+    schema = _described(field, has_notes)
     if field.default is not REQUIRED:
-        own["default"] = field.default
+        schema["default"] = field.default
     if has_notes and field.of_model is not None:
-        own |= {"strandline.name": _own_name(field), "strandline.default": field.of_model.default_json()}
-    return own
+        schema |= {"strandline.name": _own_name(field), "strandline.default": field.of_model.default_json()}
+    return schema
 
 
 def json_schema(root: Kind) -> dict[str, Any]:
@@ -204,36 +214,38 @@ def json_schema(root: Kind) -> dict[str, Any]:
 
 def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
     word, parts = kind.word, kind.parts
-    own: dict[str, Any] = {"type": {"bool_": "boolean", "float32": "number", "float64": "number"}.get(word, "string")}
+    schema: dict[str, Any] = {
+        "type": {"bool_": "boolean", "float32": "number", "float64": "number"}.get(word, "string")
+    }
     if word == "union":
-        return {"anyOf": [*(_described(it, has_notes) for it in parts), *[{"type": "null"}] * kind.is_nullable]}
+        return {"anyOf": [*(_described(part, has_notes) for part in parts), *[{"type": "null"}] * kind.is_nullable]}
     if word == "struct":
         written = _written(kind)
-        properties = {it.name: _property(it, has_notes) for it in written}
-        own = {"title": kind.title, "type": "object", "properties": properties, "additionalProperties": False}
-        own |= {"required": names} if (names := [it.name for it in written if it.default is REQUIRED]) else {}
+        properties = {part.name: _property(part, has_notes) for part in written}
+        schema = {"title": kind.title, "type": "object", "properties": properties, "additionalProperties": False}
+        schema |= {"required": names} if (names := [part.name for part in written if part.default is REQUIRED]) else {}
         if has_notes:
-            excluded = [it for it in parts if it.of_model and it.of_model.is_excluded]
-            own["strandline.excluded"] = [name for it in excluded for name in (it.name, _own_name(it))]
+            excluded = [part for part in parts if part.of_model and part.of_model.is_excluded]
+            schema["strandline.excluded"] = [name for part in excluded for name in (part.name, _own_name(part))]
     elif word == "list_":
-        own = {"type": "array", "items": _described(parts[0], has_notes)}
+        schema = {"type": "array", "items": _described(parts[0], has_notes)}
     elif word == "map_":
-        own = {"type": "object", "additionalProperties": _described(parts[1], has_notes), _EXACT: "map"}
-        own |= {"propertyNames": _described(parts[0])} if parts[0].word == "string" and parts[0].choices else {}
+        schema = {"type": "object", "additionalProperties": _described(parts[1], has_notes), _EXACT: "map"}
+        schema |= {"propertyNames": _described(parts[0])} if parts[0].word == "string" and parts[0].choices else {}
     elif word == "uint64":
-        own = {"type": "integer", _EXACT: word}
+        schema = {"type": "integer", _EXACT: word}
     elif found := re.fullmatch(r"(u?)int(\d+)", word):
         count = 2 ** int(found[2])
-        least = 0 if found[1] else -count // 2
-        own = {"type": "integer", "minimum": least, "maximum": least + count - 1}
+        minimum = 0 if found[1] else -count // 2
+        schema = {"type": "integer", "minimum": minimum, "maximum": minimum + count - 1}
     elif word == "decimal128":
-        own = {"type": "number", _EXACT: "decimal({},{})".format(*kind.arguments)}
+        schema = {"type": "number", _EXACT: "decimal({},{})".format(*kind.arguments)}
     elif kind.arguments:
         # A scan has no durations in milliseconds.
-        own[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
-        own |= {"format": "date-time"} if own[_EXACT].startswith("timestamp") else {}
+        schema[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
+        schema |= {"format": "date-time"} if schema[_EXACT].startswith("timestamp") else {}
     else:
-        own |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
-        own |= {"format": "uuid"} if word == "uuid" else {}
-    own |= {"enum": [*kind.choices, *[None] * kind.is_nullable]} if kind.choices else {}
-    return own | {"type": [own["type"], "null"]} if kind.is_nullable else own
+        schema |= {"binary": {_EXACT: "bytes"}, "date32": {"format": "date", _EXACT: "date"}}.get(word, {})
+        schema |= {"format": "uuid"} if word == "uuid" else {}
+    schema |= {"enum": [*kind.choices, *[None] * kind.is_nullable]} if kind.choices else {}
+    return schema | {"type": [schema["type"], "null"]} if kind.is_nullable else schema

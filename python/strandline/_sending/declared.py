@@ -102,22 +102,22 @@ def split(
 
 def _with(row: Mapping[Any, Any], names: list[str]) -> Mapping[Any, Any]:
     if type(row) is ModelFields:
-        return row.only(lambda own: not own.isdisjoint(names))
+        return row.only(lambda field_names: not field_names.isdisjoint(names))
     return {name: row[name] for name in names if name in row}
 
 
 def _without(row: Mapping[Any, Any], names: set[str]) -> Mapping[Any, Any]:
     if type(row) is ModelFields:
         return row.only(names.isdisjoint)
-    return {name: it for name, it in row.items() if name not in names}
+    return {name: value for name, value in row.items() if name not in names}
 
 
 def _cells(row: Any) -> Mapping[Any, Any]:
     if hasattr(row, "SerializeToString"):
         return {
-            it.name: getattr(row, it.name)
-            for it in row.DESCRIPTOR.fields
-            if not it.has_presence or row.HasField(it.name)
+            field.name: getattr(row, field.name)
+            for field in row.DESCRIPTOR.fields
+            if not field.has_presence or row.HasField(field.name)
         }
     if (fields := row if isinstance(row, Mapping) else fields_of(row)) is None:
         raise TypeError(f"a row is {type(row).__name__}: it must be a dict, a model or a dataclass")

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 _CELLS = "strandline.cells"
 OF_OBJECTS = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
-_OF_DICTS = {"strandline.dicts": ""}
+_DICT_METADATA = {"strandline.dicts": ""}
 
 
 @dataclass
@@ -77,9 +77,11 @@ class _Columns:
         """Return the table of these columns. With `of_dicts`, its rows were given as dicts."""
         import pyarrow as pa
 
-        origin = _OF_DICTS if of_dicts else {}
+        origin = _DICT_METADATA if of_dicts else {}
         notes = [{_CELLS: self.notes[name]} | origin if name in self.notes else None for name in names]
-        fields = [pa.field(name, it.type, metadata=note) for name, it, note in zip(names, columns, notes, strict=True)]
+        fields = [
+            pa.field(name, column.type, metadata=note) for name, column, note in zip(names, columns, notes, strict=True)
+        ]
         return pa.Table.from_arrays(columns, schema=pa.schema(fields))
 
     def of_objects(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
@@ -106,10 +108,10 @@ class _Columns:
         if is_typed and self.is_field(name) and self.value_format is not None:
             # In a struct, dicts with different names would be written with each other's names.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
-            is_typed = is_typed and (self.is_json or not _has_own_sizes(cells))
+            is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
         if is_typed:
             # pyarrow ignores a mask.
-            cells = [it.tolist() if type(it).__name__ == "MaskedArray" else it for it in cells]
+            cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
                     column = single(cells, True)
@@ -124,7 +126,7 @@ class _Columns:
                 self.notes[name] = "objects"
                 return vectors
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
-                cells = [it.as_py() if isinstance(it, pa.Scalar) else it for it in cells]
+                cells = [cell.as_py() if isinstance(cell, pa.Scalar) else cell for cell in cells]
             try:
                 # Only the objects of polars have a note already.
                 is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
@@ -145,8 +147,8 @@ class _Columns:
 
         The bytes of a key depend on the answer, and so does its partition: for keys it must never change.
         """
-        nested = (it for it in cells if isinstance(it, Mapping | list | tuple | set))
-        if self.is_json and any(not of_pandas or has_inner_nanos(it) for it in nested):
+        nested = (cell for cell in cells if isinstance(cell, Mapping | list | tuple | set))
+        if self.is_json and any(not of_pandas or has_inner_nanos(cell) for cell in nested):
             return False
         if not is_key:
             return has_one_type(cells, not self.is_json)
@@ -156,7 +158,7 @@ class _Columns:
                 return group[:2]
             return float if group in NUMBERS - {int} else group
 
-        merges = not self.is_json or any(isinstance(it, float) and not math.isfinite(it) for it in cells)
+        merges = not self.is_json or any(isinstance(cell, float) and not math.isfinite(cell) for cell in cells)
         return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
 
     def texts(self, cells: list[Any], name: str) -> list[str | None]:
@@ -218,7 +220,7 @@ def exported(
         for name in keys:
             check_key_cells([row.get(name) for row in data], name)
     else:
-        table = _of_frame(data, columns)
+        table = _convert_frame(data, columns)
     if timestamp is not None and value_format is not None and not is_for_query:
         check_iso_strings(table, timestamp)
     if not values:
@@ -244,28 +246,31 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
     if not rows:
         named = [*columns.whole, *filter(None, [columns.timestamp]), *columns.keys, *values, "value"]
         return pa.table({name: pa.nulls(0) for name in named})
-    made = {}
-    for own in dict.fromkeys(chain.from_iterable(rows)):
-        name = own if isinstance(own, str) else written(own).strip('"')
-        if name in made:
+    arrays = {}
+    for key in dict.fromkeys(chain.from_iterable(rows)):
+        name = key if isinstance(key, str) else written(key).strip('"')
+        if name in arrays:
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
         try:
-            made[name] = columns.of_objects([row.get(own, absent) for row in rows], name, False)
+            arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, False)
         except ValueError as error:
             if columns.value_format not in (None, "json") and columns.is_field(name) and type(error) is ValueError:
                 cells = {
-                    it: cell for row in rows for it, cell in row.items() if cell is not None and columns.is_field(it)
+                    field_name: cell
+                    for row in rows
+                    for field_name, cell in row.items()
+                    if cell is not None and columns.is_field(field_name)
                 }
                 error.args = (f"{error}. Or declare the types explicitly: {suggestion(cells)}",)
             raise
-    if not made:
+    if not arrays:
         # A table without columns keeps its number of rows.
         return pa.table({"row": pa.nulls(len(rows))}).select([])
-    return columns.table([*made.values()], [*made], of_dicts=True)
+    return columns.table([*arrays.values()], [*arrays], of_dicts=True)
 
 
-def _has_own_sizes(cells: list[Any]) -> bool:
+def _has_mixed_precision(cells: list[Any]) -> bool:
     """Return whether cells of one kind have floats or times whose sizes one array would not keep."""
     if has_one_type(cells, True):
         return bool(groups_of(cells) & {dict, list}) and any(map(has_inner_nanos, cells))
@@ -310,7 +315,7 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
             return None
         if isinstance(cell, Mapping):
             return [*cell.items()]
-        return [(it["key"], it["value"]) if isinstance(it, Mapping) else (*it,) for it in cell]
+        return [(header["key"], header["value"]) if isinstance(header, Mapping) else (*header,) for header in cell]
 
     try:
         return pa.array(map(pairs, cells), pa.map_(pa.string(), pa.binary()))
@@ -318,18 +323,18 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
         raise ValueError(f"headers: column {name!r} must contain dicts or (str, bytes) pairs: {error}") from error
 
 
-def _of_frame(data: object, columns: _Columns) -> object:
+def _convert_frame(data: object, columns: _Columns) -> object:
     pandas, polars, keys = imported("pandas"), imported("polars"), columns.keys
     if pandas is not None and isinstance(data, pandas.DataFrame):
-        for at, name in enumerate(data.columns):
+        for position, name in enumerate(data.columns):
             if str(name) in keys:
-                check_key(data.iloc[:, at], str(name))
-        for at, name in enumerate(data.index.names):
+                check_key(data.iloc[:, position], str(name))
+        for position, name in enumerate(data.index.names):
             if str(name) in keys:
-                check_key(data.index.get_level_values(at).to_series(), str(name))
+                check_key(data.index.get_level_values(position).to_series(), str(name))
         # A subclass may have an export of its own.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
-            return _of_pandas(data, columns)
+            return _convert_pandas(data, columns)
     elif (pyarrow := imported("pyarrow")) is not None and isinstance(data, pyarrow.Table):
         for name, column in zip(data.column_names, data.columns, strict=True):
             if name in keys and column.null_count and pyarrow.types.is_floating(column.type):
@@ -340,9 +345,9 @@ def _of_frame(data: object, columns: _Columns) -> object:
                 warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
         return _of_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
-        return _of_lazy_frame(data)
+        return _stream_lazy_frame(data)
     elif (datasets := imported("pyarrow.dataset")) is not None and isinstance(data, datasets.Dataset):
-        return _of_dataset(data)
+        return _stream_dataset(data)
     elif (duckdb := imported("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
         for sentence in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
             warnings.warn(sentence, stacklevel=3)
@@ -351,32 +356,37 @@ def _of_frame(data: object, columns: _Columns) -> object:
     return data
 
 
-def _of_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table:
+def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table:
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
     levels = _levels(frame, names)
     names += levels
     if len(set(names)) < len(names):
-        twice = next(name for at, name in enumerate(names) if name in names[:at])
-        raise ValueError(f"two columns are named {twice!r}: rename one of them")
+        duplicate = next(name for position, name in enumerate(names) if name in names[:position])
+        raise ValueError(f"two columns are named {duplicate!r}: rename one of them")
     dtypes = enumerate(frame.dtypes)
-    special = {at: frame.iloc[:, at] for at, dtype in dtypes if _is_special(dtype)}
-    others = [at for at in range(frame.shape[1]) if at not in special]
+    special = {position: frame.iloc[:, position] for position, dtype in dtypes if _is_special(dtype)}
+    others = [position for position in range(frame.shape[1]) if position not in special]
     try:
         table = pa.Table.from_pandas(frame.iloc[:, others] if special else frame, preserve_index=False)
     except (pa.ArrowException, TypeError, ValueError) as error:
         reason = ". ".join(map(str, error.args))
         raise ValueError(f"{reason}: convert this column to text or numbers") from error
-    made = dict(zip(others, table.columns, strict=True))
-    for at, dtype in enumerate(frame.dtypes):
+    arrays = dict(zip(others, table.columns, strict=True))
+    for position, dtype in enumerate(frame.dtypes):
         # Only these types have no other way to say that a value is missing.
-        if dtype in ("float32", "float64") and at in made and made[at].null_count and columns.is_field(names[at]):
-            columns.notes[names[at]] = "nan"
-            made[at] = made[at].fill_null(math.nan) if columns.allow_nan else made[at]
-    special |= {frame.shape[1] + at: values for at, values in enumerate(levels.values())}
-    made |= {at: _column(series, names[at], columns) for at, series in special.items()}
-    return columns.table([made[at] for at in range(len(names))], names)
+        if (
+            dtype in ("float32", "float64")
+            and position in arrays
+            and arrays[position].null_count
+            and columns.is_field(names[position])
+        ):
+            columns.notes[names[position]] = "nan"
+            arrays[position] = arrays[position].fill_null(math.nan) if columns.allow_nan else arrays[position]
+    special |= {frame.shape[1] + position: values for position, values in enumerate(levels.values())}
+    arrays |= {position: _column(series, names[position], columns) for position, series in special.items()}
+    return columns.table([arrays[position] for position in range(len(names))], names)
 
 
 def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
@@ -387,9 +397,9 @@ def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Serie
     if index.nlevels == 1 and index.name is None and (pd.api.types.is_integer_dtype(index.dtype) or not len(index)):
         return {}
     levels = {}
-    for at, known in enumerate(index.names):
-        name = str(known) if known is not None else "index" if index.nlevels == 1 else f"level_{at}"
-        values = index.get_level_values(at)
+    for level, level_name in enumerate(index.names):
+        name = str(level_name) if level_name is not None else "index" if index.nlevels == 1 else f"level_{level}"
+        values = index.get_level_values(level)
         if name in names:
             # It may be the same column, after `set_index(..., drop=False)`.
             if not pd.Index(frame.iloc[:, names.index(name)]).equals(values):
@@ -442,7 +452,7 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
             raise ValueError(f"column {name!r} is {dtype}, and has a number that float64 would round: convert it first")
         return _plain(double)
     return columns.of_objects(
-        [None if lacks else it for it, lacks in zip(series.tolist(), missing, strict=True)], name, True
+        [None if is_missing else cell for cell, is_missing in zip(series.tolist(), missing, strict=True)], name, True
     )
 
 
@@ -453,7 +463,7 @@ def _plain(series: pandas.Series) -> pyarrow.Array:
     return array.combine_chunks() if isinstance(array, pa.ChunkedArray) else array
 
 
-def _of_dataset(dataset: pyarrow.dataset.Dataset) -> pyarrow.RecordBatchReader:
+def _stream_dataset(dataset: pyarrow.dataset.Dataset) -> pyarrow.RecordBatchReader:
     """Stream a dataset. With threads, readahead or pre-buffering, pyarrow loads whole files ahead of a slow reader."""
     import pyarrow as pa
     import pyarrow.dataset as ds
@@ -470,7 +480,7 @@ def _of_dataset(dataset: pyarrow.dataset.Dataset) -> pyarrow.RecordBatchReader:
     return pa.RecordBatchReader.from_batches(dataset.schema, batches())
 
 
-def _of_lazy_frame(query: polars.LazyFrame) -> pyarrow.RecordBatchReader:
+def _stream_lazy_frame(query: polars.LazyFrame) -> pyarrow.RecordBatchReader:
     """Stream the result of a query, which starts when the first batch is requested."""
     import polars as pl
 
@@ -516,11 +526,15 @@ def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
         columns.notes |= dict.fromkeys(filter(columns.is_field, special), _MAY_BE_TEXT)
         # polars has no unions.
         made = [
-            columns.of_objects(it.to_list(), it.name, False) if it.name in special else it.to_arrow() for it in frame
+            columns.of_objects(series.to_list(), series.name, False) if series.name in special else series.to_arrow()
+            for series in frame
         ]
         return columns.table(made, frame.columns)
     return (
-        frame.with_columns(pl.Series(it, columns.texts(frame[it].to_list(), it), pl.String) for it in special)
+        frame.with_columns(
+            pl.Series(column_name, columns.texts(frame[column_name].to_list(), column_name), pl.String)
+            for column_name in special
+        )
         if special
         else frame
     )

@@ -20,8 +20,8 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
 
     if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
         return
-    own, together = (_json_texts(them, "value", False) for them in (cells, column.to_pylist()))
-    for cell, given, sent in zip(cells, own, together, strict=True):
+    separate, together = (_json_texts(values, "value", False) for values in (cells, column.to_pylist()))
+    for cell, given, sent in zip(cells, separate, together, strict=True):
         if given != sent and has_inner_nanos(cell):
             found = f"key: {given} in field {name!r} is sent without its nanoseconds"
             warnings.warn(f"{found}: round the time, or convert it to text", stacklevel=5)

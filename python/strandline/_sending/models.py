@@ -28,12 +28,14 @@ class ModelFields(Mapping[str, Any]):
 
     def __getitem__(self, name: str) -> Any:
         """Return the value of a field."""
-        by_name = {it.written_name: it.value for it in self.fields} | {it.name: it.value for it in self.fields}
+        by_name = {field.written_name: field.value for field in self.fields} | {
+            field.name: field.value for field in self.fields
+        }
         return by_name[name]
 
     def __iter__(self) -> Iterator[str]:
         """Yield the names in Python."""
-        return (it.name for it in self.fields)
+        return (field.name for field in self.fields)
 
     def __len__(self) -> int:
         """Count the fields."""
@@ -41,7 +43,7 @@ class ModelFields(Mapping[str, Any]):
 
     def only(self, is_kept: Callable[[set[str]], bool]) -> ModelFields:
         """Return the fields whose names pass a test."""
-        return ModelFields([it for it in self.fields if is_kept({it.name, it.written_name})])
+        return ModelFields([field for field in self.fields if is_kept({field.name, field.written_name})])
 
 
 def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
@@ -54,16 +56,18 @@ def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
     infos = kind.model_fields
     extra = value.model_extra or {}
     is_plain = not kind.model_computed_fields and not kind.model_config.get("serialize_by_alias")
-    if is_plain and not any(it.exclude or getattr(it, "exclude_if", None) for it in infos.values()):
+    if is_plain and not any(
+        field_info.exclude or getattr(field_info, "exclude_if", None) for field_info in infos.values()
+    ):
         return {name: getattr(value, name) for name in infos} | extra
     fields = []
     for name, info in infos.items():
-        own = getattr(value, name)
+        field_value = getattr(value, name)
         exclude_if = getattr(info, "exclude_if", None)
-        is_excluded = info.exclude is True or bool(exclude_if and exclude_if(own))
+        is_excluded = info.exclude is True or bool(exclude_if and exclude_if(field_value))
         written_name = written_alias(kind, name, info.serialization_alias) or name
-        fields.append(ModelField(name, written_name, is_excluded, False, own))
-    fields += [ModelField(name, name, False, False, own) for name, own in extra.items()]
+        fields.append(ModelField(name, written_name, is_excluded, False, field_value))
+    fields += [ModelField(name, name, False, False, field_value) for name, field_value in extra.items()]
     for name, info in kind.model_computed_fields.items():
         fields.append(
             ModelField(name, written_alias(kind, name, info.alias) or name, False, True, getattr(value, name))

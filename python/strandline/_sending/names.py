@@ -24,9 +24,9 @@ def with_text_names(cells: list[Any]) -> list[Any]:
     parts, kinds = cells, (dict, list, tuple)
     for _ in range(_LEVELS):
         # By identity, because an object may contain itself.
-        nested = {id(it): it for it in parts if isinstance(it, kinds)}.values()
-        names.update(chain.from_iterable(it for it in nested if isinstance(it, dict)))
-        parts = [*chain.from_iterable(it.values() if isinstance(it, dict) else it for it in nested)]
+        nested = {id(part): part for part in parts if isinstance(part, kinds)}.values()
+        names.update(chain.from_iterable(part for part in nested if isinstance(part, dict)))
+        parts = [*chain.from_iterable(part.values() if isinstance(part, dict) else part for part in nested)]
         if not parts:
             break
     texts = {name: name.decode(errors="surrogateescape") for name in names if isinstance(name, bytes)}
@@ -39,9 +39,9 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
     pyarrow, polars = imported("pyarrow"), imported("polars")
     names: list[str] = []
     if pyarrow is not None and isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
-        names = [name for field in table.schema if sent is None or field.name in sent for name in _of_pyarrow(field)]
+        names = [name for field in table.schema if sent is None or field.name in sent for name in _pyarrow_names(field)]
     elif polars is not None and isinstance(table, polars.DataFrame):
-        names = [*_of_polars(polars.Struct(table.schema))]
+        names = [*_polars_names(polars.Struct(table.schema))]
     for name in names:
         if "\0" in name:
             raise ValueError(
@@ -60,18 +60,18 @@ def warn_of_range_index(table: object) -> None:
             warnings.warn(f"{found}: call to_pandas() and send the DataFrame", stacklevel=3)
 
 
-def _of_pyarrow(field: Any) -> Iterator[str]:
+def _pyarrow_names(field: Any) -> Iterator[str]:
     yield field.name
     kind = getattr(field.type, "storage_type", field.type)
     if sys.modules["pyarrow"].types.is_dictionary(kind):
         kind = kind.value_type
-    for at in range(kind.num_fields):
-        yield from _of_pyarrow(kind.field(at))
+    for index in range(kind.num_fields):
+        yield from _pyarrow_names(kind.field(index))
 
 
-def _of_polars(dtype: Any) -> Iterator[str]:
+def _polars_names(dtype: Any) -> Iterator[str]:
     for field in getattr(dtype, "fields", ()):
         yield field.name
-        yield from _of_polars(field.dtype)
+        yield from _polars_names(field.dtype)
     if (inner := getattr(dtype, "inner", None)) is not None:
-        yield from _of_polars(inner)
+        yield from _polars_names(inner)

@@ -147,7 +147,7 @@ def has_one_type(
     cells: Sequence[Any],
     merges_numbers: bool,
     merges_names: bool = True,
-    wider: Callable[[object], object] = lambda it: it,
+    wider: Callable[[object], object] = lambda group: group,
 ) -> bool:
     """Return whether one type of Arrow holds all cells, with inner integers as floats.
 
@@ -165,8 +165,8 @@ def has_one_type(
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
         # The items of an array of numbers have one type, so the first one stands for all.
-        items = (it[:1] if getattr(it, "dtype", "O") != "O" else it for it in lists)
-        is_flat = all(getattr(it, "ndim", 1) == 1 for it in lists)
+        items = (sequence[:1] if getattr(sequence, "dtype", "O") != "O" else sequence for sequence in lists)
+        is_flat = all(getattr(sequence, "ndim", 1) == 1 for sequence in lists)
         return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
     return (len(groups) <= 1 and object not in groups) or (merges_numbers and groups == {int, float})
 
@@ -195,10 +195,12 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
             raise
         # pyarrow does not join the signed and the unsigned integers of numpy.
         array = pa.array([int(cell) if _group(cell) is int else None for cell in cells])
-    is_moment = pa.types.is_timestamp(array.type)
+    is_timestamp = pa.types.is_timestamp(array.type)
     # pyarrow drops the nanoseconds of pandas.
-    if (is_moment or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
-        return pa.array(cells, pa.timestamp("ns", array.type.tz) if is_moment else pa.duration("ns"), from_pandas=True)
+    if (is_timestamp or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
+        return pa.array(
+            cells, pa.timestamp("ns", array.type.tz) if is_timestamp else pa.duration("ns"), from_pandas=True
+        )
     return array
 
 
@@ -230,7 +232,7 @@ class Typed:
         groups = groups_of(cells)
         if Decimal in groups and any(map(_is_special_decimal, cells)):
             nan = None if groups == {Decimal} and not self.is_inner else math.nan
-            known = [(nan if it.is_nan() else float(it)) if _is_special_decimal(it) else it for it in cells]
+            known = [(nan if cell.is_nan() else float(cell)) if _is_special_decimal(cell) else cell for cell in cells]
             return self.column(known, may_be_text)
         has_floats = bool(groups & NUMBERS - {int})
         sets_nan_apart = has_floats and self.is_inner and not self.is_json
@@ -243,7 +245,7 @@ class Typed:
         rows: dict[object, list[int]] = {}
         for row, cell in enumerate(cells):
             kind = _group(cell)
-            if kind is dict and all(isinstance(it, str) or (not self.is_json and _is_name(it)) for it in cell):
+            if kind is dict and all(isinstance(key, str) or (not self.is_json and _is_name(key)) for key in cell):
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
@@ -264,17 +266,23 @@ class Typed:
         _merge_dicts(rows)
         if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
             nulls = set(special.get("null", ()))
-            return self._of_kind(next(iter(rows)), [None if row in nulls else it for row, it in enumerate(cells)])
+            return self._of_kind(next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)])
         if not rows and special.keys() <= {"null"}:
             return pa.nulls(len(cells))
-        children = [(it, own, pa.repeat(math.nan if it == "nan" else None, len(own))) for it, own in special.items()]
+        children = [
+            (label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
+            for label, child_rows in special.items()
+        ]
         if len(rows) > _CHILDREN:
             places, step = list(rows.values()), -(-len(rows) // _CHILDREN)
             for at in range(0, len(places), step):
-                own = [row for part in places[at : at + step] for row in part]
-                children.append(("several", own, self.column([cells[row] for row in own])))
+                child_rows = [row for part in places[at : at + step] for row in part]
+                children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
         else:
-            children += [("one", own, self._of_kind(kind, [cells[row] for row in own])) for kind, own in rows.items()]
+            children += [
+                ("one", child_rows, self._of_kind(kind, [cells[row] for row in child_rows]))
+                for kind, child_rows in rows.items()
+            ]
         if may_be_text:
             # The join of text and any other type is text.
             children.append(("text", [], pa.array([], pa.string())))
@@ -304,16 +312,17 @@ class Typed:
         for cell in cells:
             ends.append(ends[-1] + (0 if cell is None else len(cell)))
         if kind is dict:
-            own = [key for cell in present for key in cell]
-            if any(_group(key) is _NONE or key != key for key in own):
+            dict_keys = [key for cell in present for key in cell]
+            if any(_group(key) is _NONE or key != key for key in dict_keys):
                 # A map has no null key, so all keys get the names that JSON has for them.
-                texts = _json_texts([{key: 0} for key in own], "value", False)
-                own = [name for text in texts for name in json.loads(str(text))]
-            keys = self.column(own)
+                texts = _json_texts([{key: 0} for key in dict_keys], "value", False)
+                dict_keys = [name for text in texts for name in json.loads(str(text))]
+            keys = self.column(dict_keys)
             values = inner.column([value for cell in present for value in cell.values()])
             return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
         are_arrays = all(
-            type(it).__name__ == "ndarray" and it.ndim == 1 and it.dtype == present[0].dtype != "O" for it in present
+            type(array).__name__ == "ndarray" and array.ndim == 1 and array.dtype == present[0].dtype != "O"
+            for array in present
         )
         if are_arrays:
             items = pa.concat_arrays([self._single(cell, True) for cell in present])
@@ -378,8 +387,10 @@ def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
     import pyarrow as pa
     import pyarrow.compute as pc
 
-    own, gaps = (pc.indices_nonzero(mask).to_pylist() for mask in (floats.is_valid(), floats.is_null()))
-    return _union([("nan", gaps, pa.repeat(math.nan, len(gaps))), ("one", own, floats.drop_null())], len(floats))
+    valid_rows, nan_rows = (pc.indices_nonzero(mask).to_pylist() for mask in (floats.is_valid(), floats.is_null()))
+    return _union(
+        [("nan", nan_rows, pa.repeat(math.nan, len(nan_rows))), ("one", valid_rows, floats.drop_null())], len(floats)
+    )
 
 
 def _simpler(cell: object) -> object:

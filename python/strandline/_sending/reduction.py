@@ -33,7 +33,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             return "value", None
         # Whole columns have these types, so they come before the slower tests.
         case _ if kind.__name__ in ("ndarray", "int64") and kind.__module__ == "numpy" and value.dtype.kind != "c":
-            return _of_numpy(value, is_key)
+            return _reduce_numpy(value, is_key)
         case UUID():
             return "value", str(value)
         case dt.datetime():
@@ -68,7 +68,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
         case _ if dataclasses.is_dataclass(kind):
             return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
         case _ if kind.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
-            return _of_numpy(value, is_key)
+            return _reduce_numpy(value, is_key)
         case _ if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
             return "value", value.as_py()
         case _ if kind.__name__ == "Period":
@@ -85,7 +85,7 @@ def is_list(value: object) -> bool:
     return isinstance(value, (list, tuple, set, frozenset, ValuesView, *of_pandas))
 
 
-def _of_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
+def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
     kind, is_short = value.dtype.kind, value.dtype.kind == "f" and value.itemsize < 8 and not is_key
     if value.shape:
         if is_short and value.ndim == 1 and not hasattr(value, "mask"):

@@ -88,7 +88,7 @@ def topic_of(capture: str, title: str) -> str:
 
 def columns_of(shape: Shape, *uses: str) -> list[Column]:
     """Return the columns that have one of these uses."""
-    columns = [Column(*it) for it in shape["columns"]]
+    columns = [Column(*fields) for fields in shape["columns"]]
     return [column for column in columns if column.use in uses]
 
 

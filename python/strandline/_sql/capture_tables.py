@@ -83,11 +83,11 @@ def topic_behind(job: str, state: CaptureState, rest: Name) -> str | None:
 
 def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
     """Return the table that a name means. The exact spelling comes first, and then the schema `public`."""
-    for spelled in (str, str.lower):
+    for normalize in (str, str.lower):
         for prefix in ("", "public."):
-            if found := [it for it in titles if spelled(it) == spelled(prefix + name)]:
+            if found := [title for title in titles if normalize(title) == normalize(prefix + name)]:
                 return _only(job, name, found)
-        if found := [it for it in titles if spelled(it.partition(".")[2]) == spelled(name)]:
+        if found := [title for title in titles if normalize(title.partition(".")[2]) == normalize(name)]:
             return _only(job, name, found)
     return None
 
@@ -130,7 +130,7 @@ class CapturedColumns(NamedTuple):
     def texts(self, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]) -> Iterator[pa.RecordBatch]:
         """Yield the named columns of each record as text."""
         schema = pa.schema([(name, pa.string()) for name in names])
-        columns = {str(at): f"value.{name}" for at, name in enumerate(names)}
+        columns = {str(index): f"value.{name}" for index, name in enumerate(names)}
         scan = latest.shaped(topic, records, value_format="debezium", schema=schema, columns=columns)
         reader = scan._native.batches(False)
         # The records also contain the columns that are not selected.
@@ -156,10 +156,11 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
             return pc.starts_with(texts, "t")
         if kind == types.BYTEA:
             return pa.array(
-                [it if it is None else bytes.fromhex(it.removeprefix("\\x")) for it in texts.to_pylist()], wanted
+                [text if text is None else bytes.fromhex(text.removeprefix("\\x")) for text in texts.to_pylist()],
+                wanted,
             )
         if kind == types.INTERVAL:
-            return pa.array([it and _interval(it) for it in texts.to_pylist()], wanted)
+            return pa.array([text and _interval(text) for text in texts.to_pylist()], wanted)
         if kind == types.NUMERIC:
             return _decimals(texts, wanted)
         if kind in (types.DATE, *types.TIMESTAMPS) and pc.any(pc.ends_with(texts, " BC")).as_py():

@@ -49,9 +49,9 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     terms = _terms(duckdb, query, has_text_params)
     compared: list[tuple[Name, _Scope]] = []
     aliases: list[tuple[str, Name | None, _Scope]] = []
-    for at, (term, scope) in enumerate(terms):
-        before = [it for it, _ in terms[max(0, at - 2) : at]][::-1]
-        after = [it for it, _ in terms[at + 1 : at + 5] if it != ("not",)]
+    for index, (term, scope) in enumerate(terms):
+        before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
+        after = [neighbor for neighbor, _ in terms[index + 1 : index + 5] if neighbor != ("not",)]
         match term, before, after:
             case ("as",), [source, *outer], [(alias,), *_]:
                 is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
@@ -71,13 +71,13 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
 
 def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _Scope]]) -> Iterator[Name]:
     """Yield the columns that a name may mean. An alias in another subquery replaces the column of its name."""
-    own = [it for it in aliases if it[0] == name[-1]]
-    if all(scope[: len(its_scope)] == its_scope for _, _, its_scope in own):
+    matching = [alias for alias in aliases if alias[0] == name[-1]]
+    if all(scope[: len(alias_scope)] == alias_scope for _, _, alias_scope in matching):
         yield name
-    others = [it for it in aliases if it[0] != name[-1]]
-    for _, source, its_scope in own:
+    others = [alias for alias in aliases if alias[0] != name[-1]]
+    for _, source, alias_scope in matching:
         if source is not None:
-            yield from _sources(source, its_scope, others)
+            yield from _sources(source, alias_scope, others)
 
 
 def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | str, _Scope]]:
@@ -86,15 +86,15 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
     tokens = [*syntax.tokens(duckdb, query)]
     # The position of each open parenthesis, or `None` if it has no subquery.
     opened: list[int | None] = []
-    for at, token in enumerate(tokens):
-        scope = tuple(it for it in opened if it is not None)
+    for index, token in enumerate(tokens):
+        scope = tuple(position for position in opened if position is not None)
         word = token.text.lower()
-        match [it for it, _ in terms[-3:]]:
+        match [term for term, _ in terms[-3:]]:
             case [*_, tuple() as name, "."] if token.is_word:
                 terms[-2:] = [((*name, word), scope)]
             case [("min" | "max",), "(", tuple() as name] if word == ")":
                 terms[-3:] = [(name, scope)]
-            case _ if at > 0 and tokens[at - 1].text == "$" and not tokens[at - 1].is_word:
+            case _ if index > 0 and tokens[index - 1].text == "$" and not tokens[index - 1].is_word:
                 # This is the name or the number of a parameter.
                 pass
             case _ if token.is_word:
@@ -102,8 +102,8 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
             case _:
                 terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
         if word == "(" and not token.is_word:
-            is_subquery = at + 1 < len(tokens) and tokens[at + 1].text.lower() in _SELECTING
-            opened.append(at if is_subquery else None)
+            is_subquery = index + 1 < len(tokens) and tokens[index + 1].text.lower() in _SELECTING
+            opened.append(index if is_subquery else None)
         elif word == ")" and not token.is_word and opened:
             opened.pop()
     return terms
@@ -112,11 +112,11 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
 def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
     """Return the columns of a scan that have one of these names, and times in ISO 8601 as text."""
     known = {column.lower() for column, content in scan.columns if content in ("field", "path")}
-    own = [name for name in names if not known.isdisjoint(name)]
+    candidates = [name for name in names if not known.isdisjoint(name)]
     found = []
-    for path in scan.unparsed_dates() if own else ():
+    for path in scan.unparsed_dates() if candidates else ():
         lowered = tuple(part.lower() for part in path)
-        if any(name[-len(path) :] == lowered for name in own):
+        if any(name[-len(path) :] == lowered for name in candidates):
             found.append(".".join(path))
     return found
 

@@ -47,9 +47,11 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
         meanings.insert(0, (name[1], ()))
     for job, rest in meanings:
         topic = state_topic_of(job)
-        alike = [topic] if topic in known else [it for it in known if it.lower() == topic.lower()]
-        if len(alike) == 1:
-            yield alike[0][: len(job)], rest
+        matches = (
+            [topic] if topic in known else [candidate for candidate in known if candidate.lower() == topic.lower()]
+        )
+        if len(matches) == 1:
+            yield matches[0][: len(job)], rest
 
 
 def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:
@@ -139,10 +141,10 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
         scan = topic.scan(columns=["offset"])
         ends = _ends_in(client, scan, name, table)
         if all(scan._ranges.get(partition, (0, 0))[1] >= end for partition, end in ends.items()):
-            records: NativeScan = scan._native.within([(at, 0, ends.get(at, 0)) for at in scan._ranges])
+            records: NativeScan = scan._native.within([(index, 0, ends.get(index, 0)) for index in scan._ranges])
             # If a failover has rewound the ends, rows before the saved starts are current again.
             starts = table.starts if ends == table.ends else {}
-            live_records = records.within([(at, starts.get(at, 0), ends.get(at, 0)) for at in scan._ranges])
+            live_records = records.within([(index, starts.get(index, 0), ends.get(index, 0)) for index in scan._ranges])
             return Found(table, records, live_records)
         if monotonic() >= deadline:
             raise NotReady(f"table {'.'.join(name)} is incomplete: topic {table.topic} lacks the last commit")

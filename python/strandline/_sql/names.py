@@ -95,15 +95,17 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
             raise UnknownTopicOrPartitionError(message) from None
         wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
-        own = [topic for topic in known if not topic.startswith("__")]
-        by_case = {topic.lower(): topic for topic in own}
-        close = [by_case[it] for it in difflib.get_close_matches(wanted.lower(), by_case)]
-        similar = [*dict.fromkeys(close + [topic for topic in own if wanted.lower() in topic.lower()])]
-        listed = [it if it.isidentifier() else f'"{it}"' for it in (similar or own)[:10]]
+        user_topics = [topic for topic in known if not topic.startswith("__")]
+        by_case = {topic.lower(): topic for topic in user_topics}
+        close = [by_case[candidate] for candidate in difflib.get_close_matches(wanted.lower(), by_case)]
+        similar = [*dict.fromkeys(close + [topic for topic in user_topics if wanted.lower() in topic.lower()])]
+        listed = [
+            candidate if candidate.isidentifier() else f'"{candidate}"' for candidate in (similar or user_topics)[:10]
+        ]
         if similar:
             advice = f"did you mean {' or '.join(listed)}?"
-        elif own:
-            more = f" and {len(own) - 10:,} more" if len(own) > 10 else ""
+        elif user_topics:
+            more = f" and {len(user_topics) - 10:,} more" if len(user_topics) > 10 else ""
             advice = f"the topics are {', '.join(listed)}{more}"
         else:
             advice = "the cluster has no topics"

@@ -34,7 +34,7 @@ _UNITS = ("milliseconds", "seconds", "minutes", "hours", "days", "weeks", "month
 _CONSTANT_FUNCTIONS = {"+", "-", "*", "trunc", "epoch_ms", "to_timestamp", *(f"to_{unit}" for unit in _UNITS)}
 _CLOCKS = ("now", "today", "current_timestamp", "current_date")
 # The classes of expressions that give one value for each row, if their functions do.
-_OF_ONE_ROW = {
+_ROW_WISE_CLASSES = {
     *("STAR", "COLUMN_REF", "CONSTANT", "PARAMETER", "CAST", "TYPE", "FUNCTION"),
     *("OPERATOR", "COMPARISON", "CONJUNCTION", "BETWEEN", "CASE"),
 }
@@ -94,10 +94,10 @@ class Pushdown:
                 continue
             # The query runs later, when the clock has moved on. That only raises a lower bound.
             takes_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
-            if not all(_is_constant(it) or (takes_clock and _follows_clock(it)) for it in operands):
+            if not all(_is_constant(operand) or (takes_clock and _follows_clock(operand)) for operand in operands):
                 continue
             is_time = content == "timestamp"
-            values = [self._integer(it, is_time) for it in operands]
+            values = [self._integer(operand, is_time) for operand in operands]
             known = [value for value in values if value is not None]
             if len(known) < len(values):
                 continue
@@ -136,7 +136,7 @@ class Pushdown:
     def _is_row_by_row(self, expressions: list[Node]) -> bool:
         """Return whether expressions have neither aggregates, nor windows, nor anything that changes the rows."""
         parts = [node for node in syntax.nodes(expressions) if "class" in node]
-        if any(node["class"] not in _OF_ONE_ROW for node in parts):
+        if any(node["class"] not in _ROW_WISE_CLASSES for node in parts):
             return False
         functions = {node["function_name"].lower() for node in parts if node["class"] == "FUNCTION"}
         if functions and not _SCALARS:
@@ -204,7 +204,7 @@ def _follows_clock(expression: Node) -> bool:
     match expression:
         case {"function_name": "+" | "-"}:
             # DuckDB 2 wraps each argument.
-            arguments = expression.get("children") or [it["expression"] for it in expression["arguments"]]
+            arguments = expression.get("children") or [argument["expression"] for argument in expression["arguments"]]
             return len(arguments) == 2 and _follows_clock(arguments[0]) and _is_constant(arguments[1])
         case {"class": "FUNCTION", "function_name": name} | {"class": "COLUMN_REF", "column_names": [name]}:
             is_call = expression["class"] == "FUNCTION"

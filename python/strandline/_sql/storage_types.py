@@ -11,7 +11,7 @@ from strandline._sql.tables import quoted
 
 _INTEGERS = ("tinyint", "smallint", "integer", "bigint", "utinyint", "usmallint", "uinteger", "ubigint")
 _TIMES = ("date", "time", "timestamp", "timestamp with time zone", "timestamp_s", "timestamp_ms", "timestamp_ns")
-_AS_THEY_ARE = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_TIMES}
+_SELF_CARRIERS = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_TIMES}
 # The text of such a value does not say which type it has.
 _REFUSED = ("union", "variant")
 
@@ -31,7 +31,7 @@ def carrier_cast(column: str, kind: Any) -> str:
 
 def carrier_of(column: str, kind: Any, as_text: tuple[str, ...] = ()) -> str:
     """Return the carrier of a type, as SQL. Intervals, UUIDs, other rare types and those in `as_text` become text."""
-    if kind.id in _AS_THEY_ARE and kind.id not in as_text:
+    if kind.id in _SELF_CARRIERS and kind.id not in as_text:
         return str(kind)
     if kind.id == "hugeint":
         return "DECIMAL(38,0)"

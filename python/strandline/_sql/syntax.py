@@ -77,7 +77,7 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
         # This raises the error of a wrong syntax.
         connection.extract_statements(query)
         return Reads([*dict.fromkeys(_names(duckdb, query))], None, False)
-    statements = [it["node"] for it in tree["statements"]]
+    statements = [statement["node"] for statement in tree["statements"]]
     names = dict.fromkeys(tables(statements, frozenset()))
     has_pivot = any(node.get("type") == "PIVOT" for node in nodes(statements))
     read_columns = None if has_pivot or len(statements) > 1 else columns(statements[0])
@@ -186,8 +186,8 @@ def columns(tree: dict[str, Any]) -> frozenset[str] | None:
             or (is_table and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY"))
         ):
             return None
-        names.update(it.lower() for it in (*node.get("column_names", ()), *node.get("using_columns", ())))
-        ends.update(it.lower() for it in node.get("column_names", ())[-1:])
+        names.update(part.lower() for part in (*node.get("column_names", ()), *node.get("using_columns", ())))
+        ends.update(part.lower() for part in node.get("column_names", ())[-1:])
         tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
     # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
     has_methods = any(

@@ -35,9 +35,9 @@ Range: TypeAlias = tuple[int, int]
 PLAIN = "done:"
 DEFLATED = "done64:"
 # How long the metadata may be. Brokers accept 4096 bytes.
-ROOM = 4000
+MAX_METADATA_LENGTH = 4000
 # The largest size to which a deflated list is expanded.
-MOST_BYTES = 1 << 20
+MAX_INFLATED_BYTES = 1 << 20
 
 
 class _Progress:
@@ -159,7 +159,7 @@ def listing(offset: int, done: list[Range]) -> str:
     ranges = [(first - offset, last - offset) for first, last in done]
     text = ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
     text = text and PLAIN + text
-    while len(text) > ROOM:
+    while len(text) > MAX_METADATA_LENGTH:
         bounds = [0, *(bound for both in ranges for bound in both)]
         distances = ",".join(str(after - before) for before, after in pairwise(bounds))
         text = DEFLATED + base64.b64encode(zlib.compress(distances.encode(), 9)).decode()
@@ -176,7 +176,9 @@ def listed(committed: CommittedOffset) -> list[Range]:
             bounds += [int(first), int(last or first)]
     elif text.startswith(DEFLATED):
         try:
-            distances = zlib.decompressobj().decompress(base64.b64decode(text.removeprefix(DEFLATED)), MOST_BYTES)
+            distances = zlib.decompressobj().decompress(
+                base64.b64decode(text.removeprefix(DEFLATED)), MAX_INFLATED_BYTES
+            )
             bounds = list(accumulate(map(int, distances.split(b","))))
         except (ValueError, zlib.error):
             return []

@@ -30,7 +30,7 @@ LOG = logging.getLogger("strandline")
 # How many failed messages may wait for another try, for each worker.
 PATIENCE = 10
 # How long tasks whose handlers never suspend may keep the event loop, in seconds.
-SLICE = 0.02
+TIME_SLICE = 0.02
 
 # The message of the handler that is running.
 IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
@@ -46,10 +46,10 @@ class Rules(NamedTuple):
 
     def check(self, *, is_async: bool) -> None:
         """Raise a `ValueError` if a number is out of range, and a `TypeError` for a handler of the wrong kind."""
-        for name, least in (("workers", 1), ("retries", 0), ("backoff", 0)):
+        for name, minimum in (("workers", 1), ("retries", 0), ("backoff", 0)):
             given = getattr(self, name)
-            if not given >= least:
-                sentence = f"{name} is {given}: it must be at least {least}"
+            if not given >= minimum:
+                sentence = f"{name} is {given}: it must be at least {minimum}"
                 raise ValueError(sentence)
         check(self.handler, is_async=is_async)
 
@@ -394,7 +394,7 @@ class Tasks(Pool[M]):
             schedule, suspended = self.schedule, monotonic()
             while not self.control.is_stopping:
                 now = monotonic()
-                if now - suspended > SLICE:
+                if now - suspended > TIME_SLICE:
                     # The loop must poll and commit, even if no handler ever suspends.
                     await asyncio.sleep(0)
                     suspended = monotonic()

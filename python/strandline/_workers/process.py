@@ -94,7 +94,7 @@ class Processor(Runner[Message]):
             return
         while not await self.pool.wait(self.pool.is_idle):
             try:
-                await self._take_part()
+                await self._keep_alive()
                 await self._commit_if_due()
             except Exception as wrong:  # the caller raises it, after the handlers have ended
                 self.fail(wrong)
@@ -111,7 +111,7 @@ class Processor(Runner[Message]):
                 warn_at += WARNING_INTERVAL
                 LOG.warning("retrying the final commit for group %s for up to %g s: %s", self.group_id, PATIENCE, error)
             await self._wait(lambda: False)
-        await self._keep_lists()
+        await self._preserve_done_ranges()
 
     def fail(self, error: BaseException) -> None:
         """Stop because of an error. It is none if `close` has not waited any longer."""
@@ -198,9 +198,9 @@ class Processor(Runner[Message]):
 
     async def _wait(self, condition: Callable[[], object]) -> None:
         await self.pool.wait(condition)
-        await self._take_part()
+        await self._keep_alive()
 
-    async def _take_part(self) -> None:
+    async def _keep_alive(self) -> None:
         """Poll without taking messages: the group must know that this member is alive, and may rebalance."""
         await self.pool.result(self.consumer._poll(None, 0.0))
 
@@ -218,16 +218,16 @@ class Processor(Runner[Message]):
             for partition, first in new.items():
                 self.ledger.begin(partition, first, known.get(partition))
         for message in self.ledger.admit():
-            self.pool.add(message, self._lane(message))
+            self.pool.add(message, self._ordering_key(message))
 
-    def _lane(self, message: Message) -> Hashable:
+    def _ordering_key(self, message: Message) -> Hashable:
         if self.order == "partition":
             return message.topic, message.partition
         if self.order == "key" and (key := message.key) is not None:
             return message.topic, key
         return None
 
-    async def _keep_lists(self) -> None:
+    async def _preserve_done_ranges(self) -> None:
         """Commit the lists of partitions without a message so far again. Otherwise `close` would erase them."""
         unread = [name for name in self.consumer.assignment() if name not in self.ledger] if self.group_id else []
         if unread and not self.control.is_abandoned:

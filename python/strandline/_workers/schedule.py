@@ -20,7 +20,7 @@ M = TypeVar("M", bound="Message")
 # The longest wait before another try, in seconds.
 LONGEST = 60.0
 # How often the wait doubles at most. A larger power of two is no float.
-DOUBLINGS = 1000
+MAX_DOUBLINGS = 1000
 
 
 class Task(Generic[M]):
@@ -102,7 +102,7 @@ class Schedule(Generic[M]):
         if task is self.alone:
             self.alone = None
         self._count += 1
-        rest = min(self._backoff * 2.0 ** min(task.failures, DOUBLINGS), LONGEST)
+        rest = min(self._backoff * 2.0 ** min(task.failures, MAX_DOUBLINGS), LONGEST)
         task.failures += 1
         heapq.heappush(self._later, (now + rest, self._count, task.lane))
 

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 __all__ = ["AsyncQueue", "Queue"]
 
 # How long `close` waits for the jobs that `process` has in work, in seconds.
-_CLOSING = 30.0
+_CLOSE_TIMEOUT = 30.0
 
 
 class Counts(NamedTuple):
@@ -238,7 +238,7 @@ class Queue(_Base):
             runner.control.stop()
             if runner.control.is_inside and not runner.ended.is_set():
                 return
-            runner.ended.wait(_CLOSING)
+            runner.ended.wait(_CLOSE_TIMEOUT)
         self._hand_back()
         self._native.close()
 
@@ -358,7 +358,7 @@ class AsyncQueue(_Base):
             runner.control.stop()
             if runner.control.is_inside and not runner.ended.is_set():
                 return
-            await runner.wait_later(_CLOSING)
+            await runner.wait_later(_CLOSE_TIMEOUT)
         self._hand_back()
         await self._native.close_later()
 

@@ -73,10 +73,10 @@ class Loop:
     def has_finished(self, job: Job) -> bool:
         """Return whether the iterator is being dropped by a `break`, a `return`, or the turn after this job."""
         for frame in _chain(sys._getframe().f_back) if self._callers else ():
-            steps, now = _at(frame.f_code, frame.f_lasti)
+            instructions, current = _at(frame.f_code, frame.f_lasti)
             # If a generator is being closed, its caller knows why.
-            if not frame.f_code.co_flags & _GENERATORS or steps[now].opname not in _YIELDS:
-                return any(_has_finished(it, frame, job) for it in self._callers if it.code is frame.f_code)
+            if not frame.f_code.co_flags & _GENERATORS or instructions[current].opname not in _YIELDS:
+                return any(_has_finished(caller, frame, job) for caller in self._callers if caller.code is frame.f_code)
         return False
 
     def is_in_call(self) -> bool:

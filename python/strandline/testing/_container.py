@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _HOST = "127.0.0.1"
 # These keys describe the inside of a container: its addresses, its folders and its place in a quorum.
-_OF_A_CONTAINER = (
+_CONTAINER_ONLY_PREFIXES = (
     "advertised.listeners",
     "broker.id",
     "controller.",
@@ -230,7 +230,7 @@ class KafkaContainer:
         if self._cluster is None:
             pairs, topics = _read_image_variables(self.env)
             config = {"auto.create.topics.wait": "false"}
-            config |= {key: value for key, value in pairs if not key.startswith(_OF_A_CONTAINER)}
+            config |= {key: value for key, value in pairs if not key.startswith(_CONTAINER_ONLY_PREFIXES)}
             # The registry and the broker itself use a listener without authentication.
             config["listeners"] = f"{self._listener}://{_HOST}:{self._host_port},STRANDLINE://{_HOST}:0"
             config["inter.broker.listener.name"] = "STRANDLINE"
@@ -244,9 +244,9 @@ class KafkaContainer:
         """Return a temporary data dir that is formatted with `cluster_id`, if that is set."""
         if self.cluster_id is None:
             return None
-        folder = Path(self._closing.enter_context(TemporaryDirectory(prefix="strandline-")))
-        (folder / "meta.properties").write_text(f"version=1\nnode.id=1\ncluster.id={self.cluster_id}\n")
-        return folder
+        directory = Path(self._closing.enter_context(TemporaryDirectory(prefix="strandline-")))
+        (directory / "meta.properties").write_text(f"version=1\nnode.id=1\ncluster.id={self.cluster_id}\n")
+        return directory
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:
         """Stop the broker and delete its data.

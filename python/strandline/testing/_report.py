@@ -13,27 +13,27 @@ if TYPE_CHECKING:
     from strandline._strandline import Cluster, Message
 
 # How long a report may read, in seconds, and how much of it is shown.
-_PATIENCE = 5.0
+_READ_TIMEOUT = 5.0
 SHOWN_RECORDS = 20
 _TOPICS = 10
 _WIDTH = 80
 
 
 def last_messages(
-    cluster: Cluster, topic: str, most: int | None = None, patience: float | None = None
+    cluster: Cluster, topic: str, limit: int | None = None, timeout: float | None = None
 ) -> list[Message]:
     """Read the last records of each partition, or all of them, as a consumer sees them."""
-    known = cluster.topic(topic)
-    ends = known.latest_offsets()
+    topic_handle = cluster.topic(topic)
+    ends = topic_handle.latest_offsets()
     ranges = {
-        (topic, index): (start if most is None else max(start, end - most), end)
-        for index, (start, end) in enumerate(zip(known.earliest_offsets(), ends, strict=True))
+        (topic, index): (start if limit is None else max(start, end - limit), end)
+        for index, (start, end) in enumerate(zip(topic_handle.earliest_offsets(), ends, strict=True))
         if start < end
     }
     found: list[Message] = []
     if not ranges:
         return found
-    until = None if patience is None else monotonic() + patience
+    until = None if timeout is None else monotonic() + timeout
     with cluster.consumer() as consumer:
         consumer.assign(list(ranges))
         for partition, (start, _) in ranges.items():
@@ -42,8 +42,8 @@ def last_messages(
             if until is not None and monotonic() > until:
                 break
             found += consumer.poll(timeout=0.1)
-    here = [message for message in found if message.offset < ends[message.partition]]
-    return sorted(here, key=lambda message: (message.partition, message.offset))
+    in_range = [message for message in found if message.offset < ends[message.partition]]
+    return sorted(in_range, key=lambda message: (message.partition, message.offset))
 
 
 def report(cluster: Cluster, topics: Iterable[str]) -> str:
@@ -81,7 +81,7 @@ def _summary(cluster: Cluster, name: str) -> list[str]:
     partitions = f"{len(counts)} partition{'' if len(counts) == 1 else 's'}"
     lines = [f"{name}: {count:,} record{'' if count == 1 else 's'} in {partitions}"]
     last: dict[int, list[Message]] = {}
-    for message in last_messages(cluster, name, SHOWN_RECORDS, _PATIENCE):
+    for message in last_messages(cluster, name, SHOWN_RECORDS, _READ_TIMEOUT):
         last.setdefault(message.partition, []).append(message)
     for partition, messages in last.items():
         shown = "" if len(messages) == counts[partition] else f", the last {len(messages)} of {counts[partition]:,}"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from strandline.typing import Duration
 
 # Kafka allows topic names of up to 249 characters; the rest is for the suffixes that make them unique.
-_NAME = 200
+_MAX_BASE_NAME_LENGTH = 200
 
 
 class KafkaTopic(str):
@@ -318,7 +318,7 @@ class TopicFactory:
         """Create topics in this cluster for the test with this name."""
         self.cluster = cluster
         self.made: list[KafkaTopic] = []
-        self._base = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_NAME] or "test"
+        self._base = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_MAX_BASE_NAME_LENGTH] or "test"
         count = convert.either(num_partitions=num_partitions, partitions=partitions)
         self._partitions = 1 if count is None else count
         self._config = dict(config or {})
@@ -367,8 +367,8 @@ class TopicFactory:
     def close(self) -> None:
         """Delete all remaining topics created by this factory."""
         admin = self.cluster.admin()
-        there = set(admin.list_topics())
-        made = [topic.name for topic in self.made if topic in there]
+        existing = set(admin.list_topics())
+        made = [topic.name for topic in self.made if topic in existing]
         self.made.clear()
         if made:
             admin.delete_topics(made)

@@ -121,8 +121,8 @@ class PartitionStatus(NamedTuple):
         end = None if self.leader is None else self.log_ends.get(self.leader)
         return {
             # The brokers answer at different times.
-            broker: None if end is None or known is None else max(0, end - known)
-            for broker, known in self.log_ends.items()
+            broker: None if end is None or log_end is None else max(0, end - log_end)
+            for broker, log_end in self.log_ends.items()
         }
 
     @property
