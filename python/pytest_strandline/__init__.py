@@ -80,10 +80,10 @@ class _Run:
         # The topics that existed before the current test.
         self.before: set[str] = set()
         self.factories: dict[str, list[TopicFactory]] = {}
-        # The spec of the cluster that pytest keeps as `kafka_cluster`, and what makes pytest forget it. The spec is
-        # `None` for the cluster of a single test.
+        # The spec of the cached `kafka_cluster` fixture value, and a callback that tears the fixture down. The spec is
+        # `None` if the cluster belongs to a single test.
         self.kept: tuple[ClusterSpec | None, Callable[[], None]] | None = None
-        # The fixtures of users that outlive a test, and may have clients of the cluster.
+        # Active user fixtures with a scope wider than one test that depend on the cluster, and so may hold clients.
         self.lasting: set[str] = set()
         self.has_failed = False
 
@@ -94,7 +94,7 @@ class _Run:
         return self.clusters.running(spec)
 
     def start(self, spec: ClusterSpec) -> Cluster:
-        """Return the cluster that tests with this spec share, and start it if necessary."""
+        """Return the cluster that tests with this spec share, starting it if necessary."""
         if not self.listening or self.listening.spec != spec:
             return self.clusters.get(spec)
         if self.listening.is_own:
@@ -102,15 +102,15 @@ class _Run:
         return self.listening.cluster()
 
     def shared(self) -> Cluster | None:
-        """Return `kafka_cluster` if it is set up, and other tests will use it too."""
+        """Return `kafka_cluster` if it is set up and shared between tests."""
         return self.running(self.kept[0]) if self.kept and self.kept[0] else None
 
     def is_listening(self, cluster: Cluster) -> bool:
-        """Return whether a cluster is that of `strandline_listen`."""
+        """Return whether this is the cluster configured by `strandline_listen`."""
         return self.listening is not None and cluster is self.listening.running()
 
     def forget(self) -> None:
-        """End `kafka_cluster` and the fixtures that depend on it."""
+        """Tear down `kafka_cluster` and the fixtures that depend on it."""
         if kept := self.kept:
             self.kept = None
             kept[1]()
@@ -118,7 +118,7 @@ class _Run:
 
 _RUNS: dict[pytest.Config, _Run] = {}
 _LISTENING: WeakKeyDictionary[pytest.Config, Listening] = WeakKeyDictionary()
-# The test that is running.
+# The currently running test.
 _TESTS: dict[pytest.Config, pytest.Item] = {}
 _CLUSTER_FIXTURES = {
     f"{prefix}_{name}" for prefix in ("kafka", "strandline") for name in ("cluster", "bootstrap", "schema_registry")
@@ -127,7 +127,7 @@ _TOPICS = "Kafka topics of this test"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Declare the options of pyproject.toml."""
+    """Register the plugin's configuration options."""
     parser.addini("strandline_config", "Broker configs for kafka_cluster, one KEY=VALUE per line", type="linelist")
     parser.addini("strandline_topic_config", "Topic configs for kafka_topic, one KEY=VALUE per line", type="linelist")
     parser.addini(
@@ -142,7 +142,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Start the broker of `strandline_listen` before a `conftest.py` can connect to it."""
+    """Start the `strandline_listen` broker before any `conftest.py` can try to connect."""
     options = early_config.known_args_namespace
     if not (getattr(options, "help", False) or getattr(options, "version", False)):
         _listen(early_config)
@@ -157,7 +157,7 @@ def _listen(config: pytest.Config) -> Listening | None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Declare the marker."""
+    """Register the `kafka` marker."""
     config.addinivalue_line(
         "markers",
         "kafka(fresh=False, brokers=1, config={}, topic_config={}, num_partitions=n, clock='system', tls=False, "
@@ -168,13 +168,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Forget the last test."""
+    """Release the reference to the last test."""
     _TESTS.pop(config, None)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Forget a cluster that is not this test's, or is closed, and note which topics existed before this test."""
+    """Tear down the cached cluster if this test cannot reuse it, and record the pre-existing topics."""
     _TESTS[item.config] = item
     if (run := _RUNS.get(item.config)) is None:
         return
@@ -185,7 +185,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     cluster = None if _options.is_own(item) else run.running(spec)
     if cluster is not run.shared() or cluster is None:
         run.forget()
-    # A fixture of a class may keep the brokers down. Then the topics of the last test's start count.
+    # A class-scoped fixture may keep the brokers down. In that case, reuse the previous test's topic list.
     if not (cluster and _uses_kafka(item)):
         run.before = set()
     elif not is_down(cluster):
@@ -194,7 +194,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> Iterator[None]:
-    """Heal the clusters after the end of a fixture that has stopped a broker for several tests."""
+    """Heal the clusters on teardown of a wider-scoped fixture whose setup stopped a broker."""
     run = _RUNS.get(request.config)
     if run is None or fixturedef.scope == "function":
         yield
@@ -208,7 +208,7 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any], request: Any) -> It
         yield
         return
     has_stopped = False
-    # Added first, so that it runs after the fixture's own end.
+    # Finalizers run in reverse order, so this one runs after the fixture's own teardown.
     request.addfinalizer(lambda: run.clusters.heal() if has_stopped else None)
     yield
     has_stopped = not run.clusters.are_up()
@@ -231,7 +231,7 @@ def _kafka_run(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFac
     """The clusters and topics of this pytest run."""
     from strandline.testing import Clusters
 
-    # The workers of pytest-xdist have folders in the same one.
+    # All pytest-xdist workers have their temporary directories under the same parent.
     is_worker = hasattr(pytestconfig, "workerinput")
     shared = tmp_path_factory.getbasetemp().parent / "kafka-seeds" if is_worker else None
     with Clusters(shared) as clusters:
@@ -242,13 +242,13 @@ def _kafka_run(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture(autouse=True)
 def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
-    """After the test's own fixtures, heal the clusters, close what needs that, and end what the test has left."""
+    """Heal the clusters after each test, then close its clients and topics and clean up its leftovers."""
     run = _RUNS.get(pytestconfig)
-    # A fixture of a class or a module may have stopped a broker for all its tests.
+    # A class- or module-scoped fixture may have stopped a broker for all of its tests.
     heals = run is None or run.clusters.are_up()
     cluster = run.shared() if run and heals and _uses_kafka(_TESTS[pytestconfig]) else None
     leftovers = None
-    # At the fixed address, clients of other workers and of the project's own fixtures outlive a test.
+    # Skip the `strandline_listen` cluster: other workers and project fixtures keep clients on it between tests.
     if run and cluster and not run.is_listening(cluster):
         from pytest_strandline._leftovers import Leftovers
 
@@ -260,7 +260,7 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
             run.forget()
         if run and heals:
             run.clusters.heal()
-    # A lasting fixture's client may join its group in the background, or keep a transaction open for later tests.
+    # A wider-scoped fixture's client may join its group in the background, or keep a transaction open across tests.
     if run and leftovers and run.shared() and (run.has_failed or not run.lasting):
         leftovers.end()
 
@@ -268,7 +268,7 @@ def _kafka_cleanup(pytestconfig: pytest.Config) -> Iterator[ExitStack]:
 @pytest.fixture(scope="session")
 def strandline_cluster(request: pytest.FixtureRequest, _kafka_run: _Run) -> Iterator[Cluster]:
     """An embedded `strandline.Cluster`. Parametrize it indirectly with a dict to set broker configs."""
-    # pytest has no public way to end a fixture early. It keeps the error of a failed setup until then.
+    # pytest has no public API for early fixture teardown, and it caches a setup error until teardown.
     untyped_request: Any = request
     _kafka_run.kept = None, (finish := lambda: untyped_request._fixturedef.finish(untyped_request))
     test = _TESTS[request.config]
@@ -371,7 +371,7 @@ def _topic_report(item: pytest.Item, run: _Run) -> str:
 
     factory = next(iter(run.factories.get(item.nodeid, [])), None)
     fixtures = getattr(item, "funcargs", {})
-    # A project's own `kafka_cluster` may be a cluster of this package, or anything else.
+    # A project may override `kafka_cluster` with a Strandline cluster or with an unrelated object.
     own = fixtures.get("kafka_cluster") if isinstance(fixtures.get("kafka_cluster"), Cluster) else None
     # The fixture does not exist if its setup failed.
     cluster = factory.cluster if factory else fixtures.get("strandline_cluster", own)

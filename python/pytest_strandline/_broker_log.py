@@ -1,4 +1,4 @@
-"""Delivers queued broker log lines while pytest is still capturing the log of a failed test."""
+"""Flushes queued broker log lines while pytest is still capturing a failed test's logs."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The fixtures that build on a cluster, each under two names.
+"""Fixtures that depend on a cluster, each available with a `kafka_` and a `strandline_` prefix.
 
-A fixture uses those with its own prefix. So a project's own `kafka_cluster` or `kafka_topic` changes what the other
-`kafka_` fixtures use, and leaves the `strandline_` fixtures alone.
+Each fixture depends only on fixtures with the same prefix. Overriding `kafka_cluster` or `kafka_topic` in a project
+therefore affects the other `kafka_` fixtures, but not the `strandline_` fixtures.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def strandline_topic_factory(
 
 
 def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> TopicFactory:
-    """Return the one factory that a test has for a cluster."""
+    """Return the test's topic factory for a cluster, creating it on first use."""
     from strandline.testing import TopicFactory
 
     factories = run.factories.setdefault(node.nodeid, [])
@@ -90,14 +90,14 @@ def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> Topi
 def _delete_topics(factory: TopicFactory) -> None:
     from strandline.errors import ClosedError
 
-    # A cluster of a single test is closed by now.
+    # A cluster that belongs to a single test is already closed at this point.
     with suppress(ClosedError):
         factory.close()
 
 
 @pytest.fixture
 def _kafka_topics() -> dict[int, KafkaTopic]:
-    """The topic of this test by the id of its factory, so that both names of the fixture have the same one."""
+    """The test's topics by factory ID, so that `kafka_topic` and `strandline_topic` return the same topic."""
     return {}
 
 
@@ -117,7 +117,7 @@ def _topic(factory: TopicFactory, topics: dict[int, KafkaTopic]) -> KafkaTopic:
     return topics.get(id(factory)) or topics.setdefault(id(factory), factory())
 
 
-# A producer depends on the factory, so that it is closed, and sends its last records, before the topics are deleted.
+# The producer fixtures depend on the topic factory so that they flush and close before the topics are deleted.
 @pytest.fixture
 def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack) -> Producer:
     """A producer that sends immediately (`linger.ms=0`) and is closed after the test."""

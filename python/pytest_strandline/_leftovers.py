@@ -1,4 +1,4 @@
-"""Ends the group members and the transactions that a test has left in a shared cluster, as their timeouts would."""
+"""Removes group members and aborts transactions that a test left in a shared cluster, as if they had timed out."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ if TYPE_CHECKING:
 
 
 class Leftovers:
-    """What is open in a cluster after a test."""
+    """Tracks the group members and transactions that a test leaves open."""
 
     def __init__(self, cluster: Cluster, keeps_older: bool) -> None:
-        """Begin a test. With `keeps_older`, what is open already belongs to a fixture, and stays."""
+        """Start tracking. With `keeps_older`, existing members and transactions belong to a fixture and are kept."""
         self._cluster = cluster
         self._members, self._transactions = self._open() if keeps_older else (set(), set())
 
@@ -29,7 +29,7 @@ class Leftovers:
         return members, {transaction.transactional_id for transaction in admin.list_transactions(["Ongoing"])}
 
     def end(self) -> None:
-        """End what the test has begun."""
+        """Remove the leftover group members and abort the leftover transactions."""
         members, transactions = self._open()
         for group_id, member_id in members - self._members:
             with suppress(GroupIdNotFoundError, UnknownMemberIdError):

@@ -1,7 +1,7 @@
-"""The broker of the option `strandline_listen`: it runs from before the first `conftest.py` to the end of the run.
+"""The `strandline_listen` broker, which starts before the first `conftest.py` loads and lasts for the whole run.
 
-The first process of a run starts it. The workers of pytest-xdist find it by a variable that they inherit. Under
-`strandline serve --` with the same port, all of them use the broker that is there.
+The first pytest process starts the broker, and pytest-xdist workers find it through inherited environment variables.
+Under `strandline serve --` on the same port, all processes use the existing broker instead.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from strandline.testing._health import is_open
 if TYPE_CHECKING:
     from strandline import Cluster
 
-# The value of the option in the process that has started the broker.
+# Set to the `strandline_listen` value by the process that starts the broker.
 _STARTED = "STRANDLINE_PYTEST_LISTEN"
-# The address of the broker of `strandline serve --`.
+# Set by `strandline serve --` to its broker's address.
 _SERVED = "STRANDLINE_SERVED"
 
 
@@ -31,7 +31,7 @@ def _port(address: str) -> str:
 
 
 class Listening:
-    """The broker at the fixed address, and the variables that name it."""
+    """The broker at the fixed address, and the environment variables that point to it."""
 
     def __init__(self, config: pytest.Config, address: str) -> None:
         """Start the broker, unless a parent process has done so."""
@@ -50,7 +50,7 @@ class Listening:
             )
             config.issue_config_time_warning(pytest.PytestConfigWarning(sentence), stacklevel=2)
         if not self.is_own:
-            # A test may change the variables.
+            # Read the environment variables once, because a test may change them.
             self._address = served if is_served else os.environ["KAFKA_BOOTSTRAP_SERVERS"]
             self._registry = os.environ.get("SCHEMA_REGISTRY_URL")
             return
@@ -66,7 +66,7 @@ class Listening:
 
     @property
     def registry(self) -> str:
-        """The URL of its schema registry."""
+        """The URL of the broker's schema registry."""
         if self._registry is None:
             option = "--override schema.registry.listener=http://127.0.0.1:8081"
             raise pytest.UsageError(
@@ -75,11 +75,11 @@ class Listening:
         return self._registry
 
     def running(self) -> Cluster | None:
-        """Return the result of `cluster`, unless a test has closed it."""
+        """Return the cluster if it is open, without starting it."""
         return cast("Cluster", self._cluster) if self._cluster is not None and is_open(self._cluster) else None
 
     def cluster(self) -> Cluster:
-        """Return the cluster. That of another process is a `Client`, which has the methods that the fixtures need."""
+        """Return the cluster, or a `Client` with the methods that fixtures need if another process owns the broker."""
         if self.running() is None:
             self._cluster = self._closing.enter_context(self._start() if self.is_own else self._connect())
         return cast("Cluster", self._cluster)
@@ -87,7 +87,7 @@ class Listening:
     def _start(self) -> Any:
         config = {"auto.create.topics.wait": False, **dict(self.spec.config)}
         if self._cluster is not None:
-            # A test has closed the first cluster.
+            # A test closed the previous cluster, so restart the registry at the same URL.
             config["schema.registry.listener"] = self.registry
         return sl.Cluster(listen=self._address, schema_registry=True, config=config)
 

@@ -1,4 +1,4 @@
-"""Reads what the marker `kafka` and the options of pyproject.toml request for a test."""
+"""Resolves a test's settings from its `kafka` markers and the options in pyproject.toml."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 if TYPE_CHECKING:
     from strandline.testing import ClusterSpec
 
-# The marker's values that the nearest marker sets alone. The dicts of all markers are merged.
+# Marker arguments for which the nearest marker wins. Dict arguments (`config`, `topic_config`) are merged instead.
 _SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed", "brokers")
 _PYTEST_VERSION = getattr(pytest, "version_tuple", (6, 0))[:2]
 # pytest 9 checks the types of native TOML values, and accepts union types from 9.2 on.
@@ -18,7 +18,7 @@ _RETENTION_KEYS = {"log.retention.ms", "log.retention.minutes", "log.retention.h
 
 
 def requested(node: pytest.Item) -> dict[str, Any]:
-    """Return the marker values of a test, of its parameters, of its class and of its module; the nearest wins."""
+    """Merge the marker arguments from a test's parameters, function, class and module. The nearest marker wins."""
     values: dict[str, Any] = {"config": {}, "topic_config": {}, **dict.fromkeys(_SINGLE)}
     for marker in markers(node):
         given = dict(marker.kwargs)
@@ -43,13 +43,13 @@ def requested(node: pytest.Item) -> dict[str, Any]:
 
 
 def markers(node: pytest.Item) -> list[pytest.Mark]:
-    """Return the test's markers, the nearest first. pytest lists those of a parameter after those of the function."""
+    """Return the test's markers, nearest first. pytest itself lists parameter markers after function markers."""
     own = [marker for marker in node.callspec.marks if marker.name == "kafka"] if hasattr(node, "callspec") else []
     return [*own, *node.iter_markers("kafka")]
 
 
 def is_own(item: pytest.Item) -> bool:
-    """Return whether no other test may use the test's cluster. One with a moved clock or a seed is never shared."""
+    """Return whether the test needs a dedicated cluster. Clusters with a manual clock or a seed are never shared."""
     fresh, wanted = requested(item)["fresh"], spec(item)
     return bool(item.config.getini("strandline_fresh") if fresh is None else fresh) or bool(
         wanted.clock == "manual" or wanted.seed
@@ -67,12 +67,12 @@ def spec(item: pytest.Item) -> ClusterSpec:
     )
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     given = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
-    # A project's own `kafka_cluster` may have other parameters.
+    # A project that overrides `kafka_cluster` may parametrize it with other types.
     return marked.but(given) if isinstance(given, dict) else given if isinstance(given, ClusterSpec) else marked
 
 
 def topic_defaults(item: pytest.Item) -> dict[str, Any]:
-    """Disable retention in fixture topics, so that fixed dates never expire, unless the test may be about retention."""
+    """Disable retention in fixture topics so that fixed dates never expire, unless retention may be under test."""
     if "strandline_cluster" not in getattr(item, "fixturenames", ()):
         # The project has configured its own `kafka_cluster`.
         return {}
@@ -82,7 +82,7 @@ def topic_defaults(item: pytest.Item) -> dict[str, Any]:
 
 
 def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:
-    """Return the first test with the seed of a spec. That names the seed alike in all workers of pytest-xdist."""
+    """Return the ID of the first test that uses the spec's seed, which identifies the seed across xdist workers."""
     for item in session.items:
         seeds = (marker.kwargs.get("seed") for marker in markers(item))
         if next(filter(None, seeds), None) == wanted.seed:
@@ -91,7 +91,7 @@ def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:
 
 
 def pairs(config: pytest.Config, option: str) -> dict[str, str]:
-    """Read an option of KEY=VALUE lines."""
+    """Parse an option that consists of KEY=VALUE lines."""
     found = {}
     for line in config.getini(option):
         key, equals, value = line.partition("=")
@@ -102,7 +102,7 @@ def pairs(config: pytest.Config, option: str) -> dict[str, str]:
 
 
 def partitions(config: pytest.Config) -> int:
-    """Read the number of partitions of the fixtures' topics."""
+    """Return the configured partition count for fixture topics."""
     option = "strandline_topic_partitions"
     try:
         text = str(config.getini(option))

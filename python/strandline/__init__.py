@@ -85,7 +85,7 @@ if TYPE_CHECKING:
     from strandline.postgres import Capture, Sink
     from strandline.view import View, ViewRun, ViewStatus
 else:
-    # The modules that are imported on first use, with their names.
+    # Lazily imported modules, and the names that each one provides.
     _LAZY = {
         "_directory.sharing": ("open_cluster",),
         "_jobs.run": ("Run",),
@@ -98,7 +98,7 @@ else:
     }
 
     def __getattr__(name: str) -> object:
-        """Import a name at its first use, so that other programs start faster."""
+        """Import a name on first use, to keep `import strandline` fast."""
         from importlib import import_module
 
         if name in ("differences", "hits", "metrics", "requests"):

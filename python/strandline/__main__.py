@@ -1,4 +1,4 @@
-"""The ``strandline`` command, also as ``python -m strandline``."""
+"""Entry point for the ``strandline`` command and ``python -m strandline``."""
 
 import signal
 import sys
@@ -18,8 +18,8 @@ def main() -> int:
         from strandline._jobs import service
 
         return service.main(arguments[1:])
-    # Python's own handler only sets a flag, which is read after Rust has returned, so Ctrl-C would do nothing. The
-    # default handler ends the process. Commands that must clean up on Ctrl-C install their own handler.
+    # Python's SIGINT handler only sets a flag that is checked after the Rust code returns, so Ctrl-C would do nothing.
+    # The default handler terminates the process. Commands that must clean up on Ctrl-C install their own handler.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     return _strandline.main(["strandline", *arguments])
 

@@ -34,7 +34,7 @@ def jobs(client: Connected) -> Jobs:
 
 
 def delete_job(client: Connected, name: str, outputs: bool, url: str | None) -> None:
-    """Delete a job, including what it keeps in a database."""
+    """Delete a job, including any state that it keeps in a database."""
     job = registry.check_deletion(client, name, outputs=outputs)
     if job is None:
         raise JobError(f"job {name!r} not found: jobs() lists the cluster's jobs")

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def of_command(
     query: str, keywords: str, data_dir: str | None, options: list[tuple[str, str]], limit: int | None
 ) -> Iterator[Any]:
-    """Yield the rows for ``strandline sql``: once, or with ``--watch`` after each change. `keywords` is JSON."""
+    """Yield the result of ``strandline sql`` once, or after each change with ``--watch``. `keywords` is JSON."""
     warnings.showwarning = lambda message, *_details, **_more: print(f"strandline: {message}", file=sys.stderr)
     client = connect(config=dict(options)) if data_dir is None else open_log(data_dir, **dict(options))
     given = json.loads(keywords)

@@ -41,7 +41,7 @@ class KafkaError(StrandlineError):
     """
 
 
-# Python's exceptions for the same errors.
+# Built-in exceptions that these Kafka errors also inherit from.
 _BUILTIN_BASES: dict[str, type[Exception]] = {
     "REQUEST_TIMED_OUT": TimeoutError,
     "NETWORK_EXCEPTION": ConnectionError,
@@ -49,12 +49,12 @@ _BUILTIN_BASES: dict[str, type[Exception]] = {
     "INVALID_REQUEST": ValueError,
 }
 
-# The exceptions by Kafka's number; the extension module looks them up here.
+# Exception classes by Kafka error code. The extension module looks them up here.
 _BY_CODE: dict[int, type[KafkaError]] = {}
 
 
 def _class_name(name: str) -> str:
-    """Return Kafka's name in Python's spelling: `TOPIC_ALREADY_EXISTS` is `TopicAlreadyExistsError`."""
+    """Convert a Kafka error name to a class name: `TOPIC_ALREADY_EXISTS` becomes `TopicAlreadyExistsError`."""
     words = name.removesuffix("_ERROR").removesuffix("_EXCEPTION").split("_")
     return "".join(word.capitalize() for word in words) + "Error"
 

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 else:
 
     def disjoint_base(kind: type) -> type:
-        """Return the class: only type checkers read this mark of a tuple with more attributes."""
+        """Return the class unchanged. Only type checkers use this marker, for tuples with extra attributes."""
         return kind
 
 
@@ -58,7 +58,7 @@ class Lag(_Offsets):
     """The number of records left to read, as counted by `Admin.count_records`."""
 
     def __new__(cls, committed: int, end: int, records: int | None = None) -> Lag:
-        """Create it; by default each offset counts as a record."""
+        """Create a lag. By default, `records` is the difference between the offsets."""
         lag = super().__new__(cls, committed, end)
         lag.records = max(end - committed, 0) if records is None else records
         return lag
@@ -74,7 +74,7 @@ class Group:
     __slots__ = ("_admin", "_group_id")
 
     def __init__(self, admin: Admin, group_id: str) -> None:
-        """Create the group with the admin client for its requests."""
+        """Create a handle that sends its requests through `admin`."""
         self._admin = admin
         self._group_id = group_id
 
@@ -117,7 +117,7 @@ class Group:
         try:
             committed = self._admin.committed_offsets(self._group_id)
         except GroupIdNotFoundError:
-            # Some brokers answer so for a share group.
+            # Some brokers return this error for a share group.
             return self._lag_of(self.jobs())
         if not committed:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
@@ -182,7 +182,7 @@ class Group:
     def _fetch_summary(
         self,
     ) -> tuple[GroupDescription, dict[TopicPartition, Lag], dict[TopicPartition, JobCounts] | None]:
-        """Return its description, its lag, and its jobs if it is a share group."""
+        """Return the group's description, its lag, and its job counts if it is a share group."""
         described = self.describe()
         if described.protocol_type != "share":
             return described, self._lag(for_display=True), None
@@ -190,7 +190,7 @@ class Group:
         return described, self._lag_of(jobs), jobs
 
     def __repr__(self) -> str:
-        """Show its state and its total lag."""
+        """Show the group's state and total lag."""
         from strandline._base import html
 
         try:

@@ -20,7 +20,7 @@ __all__ = ["Hits"]
 def _find(
     client: Readable, text: Any, topics: Any, start: Any, end: Any, limit: Any, progress: Progress | None
 ) -> Hits:
-    """Search the topics of a cluster or a data dir."""
+    """Search the topics of a cluster or a data directory."""
     if not isinstance(text, str):
         if isinstance(text, bool) or not hasattr(text, "__index__"):
             raise ArgumentError(f"text is {text!r}: it must be a str or an integer")

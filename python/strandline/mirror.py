@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 __all__ = ["Mirror", "MirrorError", "MirrorStatus"]
 
 _LOG = logging.getLogger("strandline")
-# How often a run reads the counts of the copy, in seconds.
+# How often a run polls the mirror's progress, in seconds.
 _TICK = 0.05
-# The time without a completed round or a copied record after which a mirror counts as retrying, in seconds.
+# A mirror counts as retrying after this many seconds without completing a round or copying a record.
 _STALLED = 30.0
 
 
@@ -72,7 +72,7 @@ class MirrorStatus(PipelineStatus):
 
 
 def _handle(cluster: Any) -> Any:
-    """Return the native handle of a cluster or a client, which the stub leaves out."""
+    """Return the native handle of a cluster or client, which the type stub omits."""
     return cluster._source()
 
 
@@ -88,7 +88,7 @@ def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> Mirr
 
 
 class _Runner(BaseRunner[MirrorStatus]):
-    """Waits for a run. The copy itself is in Rust, and waits out outages by itself."""
+    """Monitors a mirror run. The replication itself runs in Rust, which retries through outages."""
 
     kind = "mirror"
     publishes_status = False

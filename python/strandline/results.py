@@ -26,18 +26,18 @@ __all__ = ["Differences", "Hits", "Jobs", "Metrics", "Request", "Requests"]
 
 Row = TypeVar("Row")
 
-# The number of rows that a table shows of itself.
+# Number of rows in a table's preview.
 _SHOWN = 20
-# How wide a printed difference may be.
+# Maximum width of a printed cell, in characters.
 _WIDTH = 40
 
 
 class _Table(ABC, Generic[Row]):
-    """What all tables of results can do."""
+    """The base class of tabular results."""
 
     __slots__ = ()
 
-    # What a row is called.
+    # The noun for one row in summaries, such as "hit".
     _noun = "row"
 
     @abstractmethod
@@ -86,12 +86,12 @@ class _Table(ABC, Generic[Row]):
 
 
 class _NativeTable(_Table[dict[str, Any]]):
-    """A table whose columns come from Rust. Each row is a dict of its columns, which needs pyarrow."""
+    """A table backed by Arrow data from Rust. Accessing rows as dicts requires pyarrow."""
 
     __slots__ = ("_native",)
 
     def __init__(self, native: NativeBatch) -> None:
-        """Wrap a result; only the call that returns this table creates one."""
+        """Wrap a native result. Not intended to be called directly."""
         self._native = native
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
@@ -103,11 +103,11 @@ class _NativeTable(_Table[dict[str, Any]]):
         return len(self._native)
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
-        """Yield each row as a dict of its columns; this needs pyarrow."""
+        """Yield each row as a dict. Requires pyarrow."""
         return iter(self.to_pyarrow().to_pylist())
 
     def __getitem__(self, index: int) -> dict[str, Any]:
-        """Return a row as a dict of its columns; this needs pyarrow."""
+        """Return a row as a dict. Requires pyarrow."""
         position = range(len(self))[index]
         row: dict[str, Any] = self.to_pyarrow().slice(position, 1).to_pylist()[0]
         return row
@@ -144,7 +144,7 @@ class Differences(_NativeTable):
         self._first = first
 
     def __repr__(self) -> str:
-        """Show the first differences, one in a line."""
+        """Show the first differences, one per line."""
         if not len(self):
             return "no differences"
         heads = ["what", "topic", "partition", "offset", "name", "here", "there"]
@@ -196,7 +196,7 @@ class Hits(_NativeTable):
         return super()._sentence() + unreadable
 
     def __repr__(self) -> str:
-        """Show the first hits, one in a line."""
+        """Show the first hits, one per line."""
         try:
             return self._cells().text() if len(self) else self._sentence()
         except ImportError as error:
@@ -373,13 +373,13 @@ class Request(NamedTuple):
 
 
 _NUMBERS = ("number", "time", "connection", "version", "partition", "offset", "records")
-# The columns and the number of requests that are printed.
+# The columns that `repr` prints, and the number of trailing rows that it includes.
 _PRINTED = ("number", "client_id", "api", "group_id", "topic", "partition", "offset", "records", "error", "fault")
 _LAST = 30
 
 
 def _columns(number: object, flag: object, text: object) -> dict[str, object]:
-    """Return the type of each column of requests, given the three types in a library."""
+    """Return each `Request` column's type, given a library's integer, boolean and string types."""
     types = dict.fromkeys(Request._fields, text)
     return types | dict.fromkeys(_NUMBERS, number) | {"done": flag}
 
@@ -408,7 +408,7 @@ class Requests(_Table[Request]):
         self._rows = [Request._make(request + part) for request, part in rows]
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        """Return the table as an Arrow stream in a capsule; this needs pyarrow."""
+        """Export the table as an Arrow stream. Requires pyarrow."""
         return self.to_pyarrow().__arrow_c_stream__(requested_schema)
 
     def __len__(self) -> int:
@@ -442,7 +442,7 @@ class Requests(_Table[Request]):
         return frame
 
     def __repr__(self) -> str:
-        """Show the last rows, one in a line."""
+        """Show the last rows, one per line."""
         if not self._rows:
             return "no requests"
         rows = []

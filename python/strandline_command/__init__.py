@@ -1,10 +1,10 @@
-"""The ``strandline`` command of the wheel.
+"""The ``strandline`` console script that the wheel installs.
 
-It loads the extension module without the package around it, which takes longer to import than a broker takes to start.
-For the same reason it imports no module that Python has not loaded anyway.
+It loads the extension module directly, because importing the full package takes longer than starting a broker. For the
+same reason, it imports only modules that Python has already loaded.
 """
 
-# The module `signal` is this one with enums around it.
+# `_signal` is the C module behind `signal`, without the enum wrappers.
 import _signal  # type: ignore[import-not-found]
 import sys
 
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 
 def find(name: str, folders: "Sequence[str] | None" = None) -> "ModuleSpec | None":
-    """Return where a module is, without importing it, like `importlib.util.find_spec`."""
+    """Find a module's spec without importing it, like `importlib.util.find_spec`."""
     return next(filter(None, (finder.find_spec(name, folders) for finder in sys.meta_path)), None)
 
 
 def main() -> int:
     """Run the command line in ``sys.argv`` and return its exit code."""
     arguments = sys.argv[1:]
-    # These are written in Python: the demo, pipelines and queries.
+    # These commands are implemented in Python.
     if arguments[:1] in (["demo"], ["run"], ["sql"]):
         from strandline.__main__ import main as in_python
 
@@ -34,7 +34,7 @@ def main() -> int:
     native = found.loader.create_module(found)
     assert native is not None
     found.loader.exec_module(native)
-    # Python's own handler only sets a flag that is read once Rust has returned, so Ctrl-C would do nothing. The default
-    # one ends the process, and a command that wants to end with care puts its own in place.
+    # Python's SIGINT handler only sets a flag that is checked after the Rust code returns, so Ctrl-C would do nothing.
+    # The default handler terminates the process. Commands that must clean up on Ctrl-C install their own handler.
     _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     return int(native.main(["strandline", *arguments]))

@@ -1,4 +1,4 @@
-"""What to write instead of the names of other Kafka clients, pandas and polars."""
+"""`AttributeError` hints that suggest replacements for methods from other Kafka clients, pandas and polars."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ _ADVICE = {
 
 
 def missing(kind: str, name: str) -> str:
-    """Return the text of the `AttributeError` for a name that a class lacks."""
+    """Return the `AttributeError` message for a missing attribute of the class named `kind`."""
     return f"{kind!r} object has no attribute {name!r}{hint(kind, name)}"
 
 

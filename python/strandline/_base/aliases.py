@@ -8,7 +8,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-# Module `NAME` of each package on the left is module `_NAME` of the package on the right.
+# Maps old package names to current ones: `OLD.name` resolves to `CURRENT._name`.
 _PACKAGES = {
     "strandline._explore": "strandline.explore",
     "strandline._exports": "strandline.export",
@@ -46,5 +46,5 @@ class _AliasImporter:
 
 
 def install() -> None:
-    """Register the aliases. Python consults them only for names that no other finder knows."""
+    """Register the aliases. Python consults them only for names that no other finder can resolve."""
     sys.meta_path.append(_AliasImporter())

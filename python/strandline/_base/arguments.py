@@ -1,4 +1,4 @@
-"""The error for an argument of the wrong kind, and the converters of the extension module."""
+"""Argument validation: `ArgumentError` and the extension module's converters."""
 
 from collections.abc import Callable
 from functools import wraps
@@ -12,14 +12,15 @@ _Result = TypeVar("_Result")
 
 
 class ArgumentError(TypeError, ValueError):
-    """An argument is not of the kind that its parameter takes.
+    """An argument has the wrong type or format.
 
-    Text such as "soon" for a duration can be seen as a wrong type or as a wrong value, so programs catch either.
+    A string such as "soon" for a duration is arguably either a wrong type or a wrong value, so callers can catch either
+    `TypeError` or `ValueError`.
     """
 
 
 def older_names(**names: str) -> Callable[[Callable[_Parameters, _Result]], Callable[_Parameters, _Result]]:
-    """Let a function also take keywords that its signature does not show: `value="value_format"`."""
+    """Accept keyword aliases that are not in the function's signature, given as `alias="parameter"`."""
 
     def decorate(function: Callable[_Parameters, _Result]) -> Callable[_Parameters, _Result]:
         @wraps(function)

@@ -1,6 +1,6 @@
-"""The clock of all waits in this package. Tests of users stop `time.monotonic`, with freezegun for example."""
+"""The clock for all timeouts in this package. User tests may freeze `time.monotonic`, for example with freezegun."""
 
 from strandline._strandline import _monotonic
 
 monotonic = _monotonic
-"""Return the seconds since some moment in this process."""
+"""Return monotonic time in seconds, from an arbitrary origin in this process."""

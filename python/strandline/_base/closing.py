@@ -1,6 +1,6 @@
-"""The facts about the end of a client that only Python has: whether it is orderly, and how a task has ended.
+"""Inspects Python state to determine whether a client is closing cleanly, and how an asyncio task ended.
 
-`src/bindings/python-runtime/closing.rs` decides with them whether the messages in work are finished.
+`src/bindings/python-runtime/closing.rs` uses the results to decide whether in-flight messages count as processed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.Weak
 
 
 def watch_exit(frames: dict[int, FrameType]) -> None:
-    """Prepare for the end of this process, because it has a client. `frames` has the current one of each thread."""
+    """Prepare a process that has a client for exit. `frames` maps thread IDs to their current frames."""
     global _program
     frame = frames.get(threading.main_thread().ident or 0)
     while frame is not None:
@@ -35,28 +35,28 @@ def watch_exit(frames: dict[int, FrameType]) -> None:
 
 
 class _ChildExit:
-    """Closes the clients of a child of `multiprocessing`, which may end without the hooks of `atexit`."""
+    """Closes the clients in a `multiprocessing` child, which may exit without running `atexit` hooks."""
 
     def __init__(self) -> None:
         self.finalizer: Any = None
 
     def register(self) -> None:
-        """Add the hook to this process, unless it has it."""
+        """Register the exit hook in this process, unless it is already registered."""
         from multiprocessing import parent_process, util
 
         if self.finalizer is None:
-            # A new child drops all finalizers, also those from the import of its main module.
+            # A new child discards all finalizers, including any registered while its main module was imported.
             util.register_after_fork(self, _ChildExit.register)
         if self.finalizer is None or not self.finalizer.still_active():
-            # With a negative priority, it runs after the process has joined its own children.
+            # A negative priority makes the finalizer run after the process has joined its own children.
             self.finalizer = util.Finalize(None, self.run, exitpriority=-1000)
         is_late = util.is_exiting() and threading.current_thread() is not threading.main_thread()
         if is_late and parent_process() is not None:
-            # The finalizers may have run, and the child only waits for its threads.
+            # The finalizers may already have run, leaving the child just waiting for its threads.
             threading.Thread(target=self.run_last, name=_LAST_THREAD, daemon=False).start()
 
     def run(self) -> None:
-        """Close the clients after the other threads have ended, as the interpreter's exit does."""
+        """Close the clients after the other threads finish, mirroring interpreter shutdown."""
         from multiprocessing import parent_process
 
         if parent_process() is not None:
@@ -64,7 +64,7 @@ class _ChildExit:
             _at_exit()
 
     def run_last(self) -> None:
-        """Close the clients in a thread that outlasts those of the program."""
+        """Wait for all of the application's non-daemon threads, then close the clients."""
         while others := [
             thread
             for thread in threading.enumerate()
@@ -78,22 +78,22 @@ _CHILD_EXIT = _ChildExit()
 
 
 def has_program_returned() -> bool:
-    """Return whether the program has run to its last line. An exception or `sys.exit` may have interrupted its work."""
+    """Return whether the main script ran to completion, rather than exiting through an exception or `sys.exit`."""
     from opcode import opname
 
     return _program is not None and opname[_program.f_code.co_code[_program.f_lasti]].startswith("RETURN_")
 
 
 def is_orderly_call() -> bool:
-    """Return whether the caller handles neither an exception nor a signal, both of which interrupt its work."""
-    # An executor calls for another thread or task, whose exception is not visible here.
+    """Return whether the caller is in normal control flow, rather than handling an exception or a signal."""
+    # An executor makes the call on behalf of another thread or task, whose exception state is not visible here.
     caller = sys._getframe().f_back
     if sys.exc_info()[1] is not None or (caller and caller.f_globals.get("__name__") == "concurrent.futures.thread"):
         return False
     is_main = threading.current_thread() is threading.main_thread()
     uncaught = getattr(sys, "last_traceback", None)
     if is_main and (not threading.main_thread().is_alive() or (uncaught and uncaught.tb_frame is _program)):
-        # This is a hook of `atexit`, or `sys.excepthook`.
+        # The caller is an `atexit` hook or `sys.excepthook`.
         return has_program_returned()
     frame = sys._getframe() if is_main else None
     while frame is not None and not _is_signal_handler(frame):
@@ -102,7 +102,7 @@ def is_orderly_call() -> bool:
 
 
 def _is_signal_handler(frame: FrameType) -> bool:
-    """Return whether this may be a call for a signal: an argument is the interrupted frame, or was deleted."""
+    """Return whether a frame may be a signal handler: one of its arguments is the interrupted frame or was deleted."""
     import inspect
 
     if frame.f_back is None or (frame.f_code.co_argcount < 2 and not frame.f_code.co_flags & inspect.CO_VARARGS):
@@ -114,14 +114,20 @@ def _is_signal_handler(frame: FrameType) -> bool:
 
 
 class Polled(list[Any]):
-    """The messages of a poll. A loop that stops before the last one has left work undone, whatever has stopped it."""
+    """The messages returned by a poll.
+
+    Tracks iteration, because a loop that exits early leaves messages unprocessed.
+    """
 
     __slots__ = ("_loops",)
-    # The last loop, and the `LoopWatch` of the client.
+    # The most recent iterator, and the client's `LoopWatch`.
     _loops: tuple[list[Iterator[Any]], Any]
 
     def __iter__(self) -> Iterator[Any]:
-        """Begin a loop. Only the last one counts, because an earlier one may only have logged the messages."""
+        """Start a tracked iteration.
+
+        Only the latest counts, because an earlier loop may have just logged the messages.
+        """
         loop = super().__iter__()
         if hasattr(self, "_loops"):
             loops, watch = self._loops
@@ -130,31 +136,31 @@ class Polled(list[Any]):
         return loop
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle and copy it as a plain list."""
+        """Pickle and copy as a plain list."""
         return list, (self[:],)
 
 
 def has_stopped_early(loops: list[Iterator[Any]]) -> bool:
-    """Return whether the last loop over a poll has not come to its last message."""
+    """Return whether the latest iteration over a poll result stopped before the last message."""
     return any(map(operator.length_hint, loops))
 
 
 class TaskEnd:
-    """How a task has ended. It does not keep the task alive, which may hold the client."""
+    """Records how a task ended. Holds only a weak reference, because the task may own the client."""
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
-        """Watch a task that is running."""
+        """Watch a running task."""
         self.task = weakref.ref(task)
         self.has_returned = False
         task.add_done_callback(self._note)
 
     def _note(self, task: asyncio.Task[Any]) -> None:
-        # `task.exception()` would keep asyncio from logging an exception that nothing has retrieved.
+        # Calling `task.exception()` would suppress asyncio's "exception was never retrieved" log message.
         has_result = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
         self.has_returned = has_result and not _is_cancelling(task)
 
     def is_here_or_has_returned(self) -> bool:
-        """Return whether it is the current task, or has ended without an exception. A cancelled task is neither."""
+        """Return whether the task is the current task or returned normally. A cancelled task is neither."""
         if (task := self.task()) is not None:
             self._note(task)
             if _is_cancelling(task):
@@ -163,12 +169,12 @@ class TaskEnd:
 
 
 def _is_cancelling(task: asyncio.Task[Any]) -> bool:
-    """Return whether a task was cancelled, also if it has caught that. Python 3.10 does not know."""
+    """Return whether a task was cancelled, even if it caught the cancellation. Always false on Python 3.10."""
     return bool(getattr(task, "cancelling", int)())
 
 
 def task_end() -> TaskEnd | None:
-    """Return the `TaskEnd` of the current task; None outside of a task."""
+    """Return the current task's `TaskEnd`, or `None` outside a task."""
     try:
         task = sys.modules["asyncio"].current_task()
     except (KeyError, RuntimeError):

@@ -1,4 +1,4 @@
-"""HTML for notebooks: building blocks, and the displays of messages and admin results.
+"""HTML rendering for notebooks: shared helpers, and displays for messages and admin results.
 
 All external data (names, keys and values) is escaped.
 """
@@ -26,21 +26,21 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-# How long a request for a notebook's output may take, in seconds.
+# Timeout for requests made to render notebook output, in seconds.
 PATIENCE = 5.0
-# The largest number of rows in a table.
+# Maximum number of rows to display in a table.
 MAX_ROWS = 20
 
 
-# About how many bytes of a key or a value are shown.
+# Approximate number of bytes to display from a key or value.
 _PREVIEW_BYTES = 200
 
 
 def in_time(function: Callable[[], _T]) -> _T:
-    """Call `function` with a time limit that suits a notebook; raise what `function` raises.
+    """Call `function` with a short timeout suitable for a notebook, propagating any exception.
 
-    The clients' calls wait for a minute if no broker answers. The thread that waits for such a call continues until it
-    ends.
+    Client calls block for a minute if no broker responds. After a timeout, the background thread keeps running until
+    the call returns.
     """
     future = in_background(function)
     if not wait([future], PATIENCE).done:
@@ -92,7 +92,7 @@ def status(status: TopicStatus) -> str:
 
 
 def status_text(status: TopicStatus) -> str:
-    """Return the same table as lines of text."""
+    """Render a topic's status as a plain-text table."""
     rows = [_STATUS, *(tuple(map(_text, _status_row(partition))) for partition in status.partitions[:MAX_ROWS])]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_STATUS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
@@ -135,7 +135,7 @@ def _or_none(number: int | None) -> object:
 
 
 def diagnosis(diagnosis: Diagnosis) -> str:
-    """Show the findings about a cluster."""
+    """Render the findings of a cluster diagnosis."""
     problems = sum(finding.severity == "problem" for finding in diagnosis.findings)
     sentence = f"{problems or 'No'} problem{'' if problems == 1 else 's'} found"
     return page(sentence, ("severity", "finding"), [(found.severity, found.text) for found in diagnosis.findings])
@@ -153,14 +153,14 @@ def group(group: GroupDescription) -> str:
 
 
 def console(console: Console) -> str:
-    """Show the console's page in a frame, with a link for notebooks that cannot show it."""
+    """Embed the console in an iframe, with a link for notebooks that cannot display iframes."""
     url = escape(console.url)
     frame = f'<iframe src="{url}" title="Strandline console" width="100%" height="640" style="border: 0"></iframe>'
     return f'{frame}<div><a href="{url}" target="_blank" rel="noopener">{url}</a></div>'
 
 
 def message(message: Message) -> str:
-    """Show the fields of a message; bytes as text if they are valid text."""
+    """Render a message's fields, showing bytes as text where they are printable UTF-8."""
     rows = [("timestamp", _timestamp_text(message)), ("key", _bytes(message.key)), ("value", _bytes(message.value))]
     rows += _decoded(message)
     rows += [(f"header {key}", _bytes(value)) for key, value in message.headers]
@@ -169,13 +169,13 @@ def message(message: Message) -> str:
 
 
 def _decoded(message: Message) -> list[tuple[str, str]]:
-    """Return rows for the key and the value as Python objects, if a registry has their schemas."""
+    """Return table rows for the decoded key and value, if their schemas are in the registry."""
     rows = []
     headers = {key for key, _ in message.headers}
     parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
     for part, data in parts:
         if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
-            # Other bytes begin with 0 too; they are shown in any case.
+            # Data without a schema can also start with a zero byte. The raw bytes are shown either way.
             with suppress(KafkaError, ValueError, OverflowError):
                 text = repr(in_time(partial(message.decode, part)))
                 rows.append((f"decoded {part}", text if len(text) <= _PREVIEW_BYTES else text[:_PREVIEW_BYTES] + "..."))
@@ -199,7 +199,7 @@ def _bytes(value: bytes | None) -> str:
     try:
         text = shown.decode()
     except UnicodeDecodeError as error:
-        # The value may be cut within a character.
+        # Truncation may have split a multi-byte character.
         if not more or error.start < _PREVIEW_BYTES - 3:
             return f"{shown!r}{more}"
         text = shown[: error.start].decode()

@@ -1,4 +1,4 @@
-"""Libraries that only some methods need, and the oldest version of each that the tests run."""
+"""Optional dependencies, and the oldest tested version of each."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import sys
 from importlib import import_module
 from typing import Any
 
-# `docs/getting-started/installation.md` and the dependency group `oldest` in pyproject.toml have the same versions.
+# Keep in sync with `docs/getting-started/installation.md` and the `oldest` dependency group in pyproject.toml.
 OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 5)}
 
 
 def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:
-    """Import a library; the error names the method `what` and the package to install.
+    """Import an optional dependency, or raise an `ImportError` that names the feature `what` and the package.
 
-    A version that is too old is logged once, because most methods may still work with it. For those that are known not
-    to, `refuses_older` makes it an error.
+    An outdated version logs one warning, because most methods may still work. Methods that are known to fail with it
+    pass `refuses_older` to raise instead.
     """
     package = module.partition(".")[0]
     try:
@@ -31,9 +31,9 @@ def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:
 
 
 def imported(package: str) -> Any:
-    """Return a library if the program has imported it, otherwise `None`.
+    """Return a library if the application has already imported it, otherwise `None`.
 
-    It waits if another thread is still importing the library, whose module in `sys.modules` lacks names until then.
+    Blocks while another thread is importing the library, because its `sys.modules` entry is only partially initialized.
     """
     return None if sys.modules.get(package) is None else import_module(package)
 

@@ -1,4 +1,4 @@
-"""The progress of long work: a tqdm bar, or a call of the user's function."""
+"""Progress reporting for long operations, through a tqdm bar or a user callback."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeBatch, NativeBatches
     from strandline.types import MoveProgress
 
-# Whether to show a bar, or a function that gets the number of offsets read and the total.
+# Whether to show a bar, or a callback that receives the number of offsets read and the total.
 Progress: TypeAlias = bool | Callable[[int, int], object]
 
 
-# After how many seconds the status line appears, and how often it is updated.
+# The delay before the status line appears, and its refresh interval, in seconds.
 _QUIET, _UPDATE = 1.0, 0.25
 
 
 def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator[NativeBatch]:
-    """Yield the batches, and report after each how many offsets were read, and the total."""
+    """Yield the batches, reporting the number of offsets read and the total for each batch."""
     if not progress:
         yield from batches
         return
@@ -35,9 +35,9 @@ def reported(batches: NativeBatches, progress: Progress, topic: str) -> Iterator
 
 @contextmanager
 def offsets_reporter(progress: Progress | None, name: str, verb: str) -> Iterator[Callable[[int, int], object]]:
-    """Return the function that takes the number of offsets so far, and their total.
+    """Yield a progress callback that accepts the number of offsets processed and the total.
 
-    `None` shows a status line after a second, in terminals and notebooks only.
+    With `progress=None`, a status line appears after one second, in terminals and notebooks only.
     """
     if callable(progress):
         yield progress
@@ -53,12 +53,12 @@ def _is_interactive() -> bool:
     try:
         return "ipykernel" in sys.modules or sys.stderr.isatty()
     except (AttributeError, ValueError):
-        # The host program has removed, replaced or closed stderr.
+        # The host application has removed, replaced or closed stderr.
         return False
 
 
 def _bar(name: str) -> Iterator[Callable[[int, int], object]]:
-    # In a notebook the bar is a widget, in a terminal a line.
+    # `tqdm.auto` renders a widget in notebooks and a text bar in terminals.
     bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
     bar = None
     with ExitStack() as cleanup:
@@ -105,7 +105,7 @@ def _status_line(verb: str) -> Iterator[Callable[[int, int], object]]:
 
 @contextmanager
 def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int, int], object] | None]:
-    """Return the function that takes the numbers of `Worked`, for work whose total is not known."""
+    """Yield a progress callback that accepts done and failed counts, for work with an unknown total."""
     if callable(progress):
         yield progress
     elif progress:
@@ -117,7 +117,7 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
 
 
 def of_moves() -> Callable[[MoveProgress], None]:
-    """Return a function that shows the progress of moves as a bar. The bar ends when the function is dropped."""
+    """Return a callback that shows partition reassignment progress. The bar closes when the callback is freed."""
     bar = needs("tqdm.auto", "progress=True (but not a progress callback)").tqdm(desc="moves", unit=" partitions")
 
     def show(progress: MoveProgress) -> None:

@@ -1,4 +1,4 @@
-"""What differs between Unix and Windows: forks, and locks of files."""
+"""Fork hooks and file locks, which differ between Unix and Windows."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if sys.platform == "win32":
 
     @contextmanager
     def locked(path: Path) -> Iterator[None]:
-        """Wait until no other process has locked this file, and lock it for the block."""
+        """Hold an exclusive file lock for the duration of the block, waiting until it is available."""
         with path.open("a") as file:
             while True:
                 try:
@@ -36,12 +36,12 @@ else:
     import fcntl
 
     def after_fork(hook: Callable[[], None]) -> None:
-        """Call a function in the child of each fork."""
+        """Register a function to run in the child after each fork."""
         os.register_at_fork(after_in_child=hook)
 
     @contextmanager
     def locked(path: Path) -> Iterator[None]:
-        """Wait until no other process has locked this file, and lock it for the block."""
+        """Hold an exclusive file lock for the duration of the block, waiting until it is available."""
         with path.open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)
             yield

@@ -21,7 +21,7 @@ _FIRST_TIMESTAMP = struct.Struct(">27xq")
 
 
 def warn_of_expired(client: Client, data_dirs: list[str], now: int) -> None:
-    """Name the topics that begin with an expired record, unless their retention is configured."""
+    """Warn about topics that use the default retention and whose first record has expired."""
     cutoff = now - _DEFAULT_RETENTION_MS
     # In an object store, the check would download a chunk of every partition at each startup.
     local_dirs = [Path(data_dir) for data_dir in data_dirs if "://" not in data_dir]
@@ -50,10 +50,10 @@ def warn_of_expired(client: Client, data_dirs: list[str], now: int) -> None:
 
 
 def _with_old_segments(data_dir: Path, cutoff: int) -> set[str]:
-    """Return the topics whose files begin before the cutoff, so that a normal startup opens no logs."""
+    """Find topics with records older than the cutoff from their segment headers, to avoid opening logs at startup."""
     topics = set()
     for partition in (*data_dir.glob("*-*"), *data_dir.glob("broker-*/*-*")):
-        # The broker reports unreadable files, and an empty segment has no records.
+        # Ignore unreadable files, which the broker reports, and empty segments.
         with suppress(OSError, struct.error):
             segment = min(partition.glob("*.log"), default=None)
             if segment is None or partition.name.startswith("__"):

@@ -1,32 +1,32 @@
-"""What all jobs share. A job is a pipeline, a view, an export, a sink, a capture or a mirror.
+"""The runtime shared by all jobs: pipelines, views, exports, sinks, captures and mirrors.
 
-A module uses only those above it.
+Each module depends only on the modules listed above it.
 
 | module | what it does |
 |---|---|
-| `identity` | the kind and the name of a job, and the class of its errors |
-| `status` | the counts of a job |
+| `identity` | a job's kind, name and error class |
+| `status` | a job's counters |
 | `description` | what a job publishes about its definition, without credentials |
 | `health` | successes, errors and backoff |
 | `watchdog` | detects a job that is blocked or stalled |
 | `registry` | reads, publishes and deletes job status in a cluster |
 | `group` | the consumer group that shows a job's lag |
-| `topics` | asks whether a topic exists and where it ends, and waits for a new one |
+| `topics` | looks up topic existence and end offsets, and waits for new topics |
 | `topic_configs` | creates topics with required and optional configs, and reads configs for safety checks |
-| `origins` | decides whether a topic is the one that a saved position belongs to, also after a move |
+| `origins` | checks that a saved position belongs to a topic, even after a migration |
 | `cursor` | a position in an input; detects recreated topics, failovers, and lost offsets or tombstones |
-| `display` | shows rows in a message or a notebook |
-| `pace` | decides how long a job rests after a step |
+| `display` | formats rows for error messages and notebooks |
+| `pace` | decides how long a job pauses between micro-batches |
 | `arrivals` | wakes a job when a record arrives |
 | `publisher` | status updates and heartbeats |
-| `catch_up` | waits for a job to reach the ends of its inputs |
+| `catch_up` | waits for a job to reach the end offsets of its inputs |
 | `runner` | one run of a job: its attempts, its retries, and whether it still owns the state |
-| `log` | the state in the topic `NAME-state`, which is committed with the records of a step |
-| `run` | a job in a thread |
-| `job` | the description that the user holds: `run`, `start`, `status` and `delete` |
-| `supervisor` | restarts a failed job, and takes back one that no other process runs |
+| `log` | state stored in the `NAME-state` topic, committed with each micro-batch's output |
+| `run` | runs a job in a background thread |
+| `job` | the user-facing job definition: `run`, `start`, `status` and `delete` |
+| `supervisor` | restarts failed jobs, and reclaims jobs that no other process is running |
 | `monitoring` | `/metrics` and `/healthz` |
 | `service` | `strandline run` |
 
-A new kind of job is a subclass of `BaseJob` and one of `BaseRunner`, and gets a row in `tests/support/jobs.py`.
+To add a kind of job, subclass `BaseJob` and `BaseRunner`, and add a row to `tests/support/jobs.py`.
 """

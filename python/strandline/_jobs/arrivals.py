@@ -1,10 +1,11 @@
-"""Wakes a job that has caught up when a record arrives.
+"""Wakes an idle job when a new record arrives.
 
-A consumer keeps a fetch waiting at the brokers. Its records are only a signal and are discarded, because a step reads
-from the checkpoint's offsets. A lost signal therefore only delays a step until the job's next check.
+A consumer long-polls the brokers. The fetched records are only a wake-up signal and are discarded, because each
+micro-batch reads from the checkpointed offsets. A lost signal therefore only delays the micro-batch until the job's
+next poll.
 
-The consumer is asynchronous and has its own thread. A blocking one wakes ten times a second to check for Ctrl-C, which
-would be the main cost of an idle job.
+The consumer is asynchronous and runs on its own thread. A blocking consumer would wake ten times a second to check for
+Ctrl-C, which would dominate the CPU usage of an idle job.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ if TYPE_CHECKING:
     from strandline._strandline import AsyncConsumer, Message
 
 LOG = logging.getLogger("strandline")
-# How often a job checks its inputs without a signal, in seconds. New partitions and deletions send none. The interval
-# doubles while the job is idle.
+# Initial and maximum interval for polling the inputs, in seconds. Polling detects new partitions and deletions, which
+# produce no wake-up signal. The interval doubles while the job is idle.
 LOOK = 0.1
 MAX_LOOK = 10.0
-# The longest interval at which a wait checks whether the job was stopped, in seconds.
+# Maximum interval between checks for a stop request during a wait, in seconds.
 _MAX_STOP_CHECK_INTERVAL = 0.5
-# The consumer has no group, whatever the client's configs say, and a fetch returns with the first record batch.
+# Override the client's configs so that the consumer has no group and a fetch returns after the first record batch.
 _CONFIGS = {
     "group.id": "",
     "enable.auto.commit": False,
@@ -49,7 +50,7 @@ _CONFIGS = {
 
 
 class Arrivals:
-    """Waits for committed records. It connects at its first wait, so a job that never catches up pays nothing."""
+    """Waits for committed records. Connects lazily, so a job that is never idle opens no extra connections."""
 
     def __init__(
         self,
@@ -59,9 +60,10 @@ class Arrivals:
         *,
         on_idle: Callable[[float], object] | None = None,
     ) -> None:
-        """Create it. `pause` raises once the job is stopped. A wait polls it, unless `stopped` signals that moment.
+        """Initialize without connecting.
 
-        `on_idle` is called before each wait, with its maximum duration.
+        `pause` raises once the job is stopped. Waits poll `pause`, unless the `stopped` future is available to signal
+        the stop. `on_idle` is called before each wait with the wait's maximum duration.
         """
         self._on_idle = on_idle
         self._client = client
@@ -71,7 +73,7 @@ class Arrivals:
         self._consumer: AsyncConsumer | None = None
         self._assigned: set[tuple[str, int]] = set()
         self._ends: dict[tuple[str, int], int] = {}
-        # How long the next wait lasts by default.
+        # The default timeout of the next wait, in seconds.
         self.look = LOOK
 
     def close(self) -> None:
@@ -85,7 +87,7 @@ class Arrivals:
 
     def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
         """Wait until a partition has a record at or after its offset in `ends`, for at most `seconds` or `look`."""
-        # Heartbeats move the end of a state topic, which is not activity.
+        # Ignore state topics, because heartbeats advance their end offsets even when nothing happens.
         data_ends = {key: end for key, end in ends.items() if not key[0].endswith(STATE_SUFFIX)}
         if data_ends != self._ends or not ends:
             self._ends = data_ends
@@ -112,14 +114,14 @@ class Arrivals:
             if arrival.result():
                 self.look = LOOK
         except errors.KafkaError as error:
-            # The job's own requests decide what an error means.
+            # Leave error handling to the job's own requests.
             LOG.debug("could not wait for records: %s", error)
             self._pause(min(LOOK, seconds))
         finally:
             arrival.cancel()
 
     async def _await_record(self, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
-        """Return whether a record has arrived in time."""
+        """Return whether a record arrived before the timeout."""
         deadline = monotonic() + seconds
         if self._consumer is None:
             self._consumer = self._client.async_consumer(config=_CONFIGS)
@@ -148,7 +150,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
 
 
 async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
-    """Poll once, and return whether a record is new. A consumer that is behind the job skips to the job's offset."""
+    """Poll once and return whether there are new records. If the consumer lags the job, seek to the job's offset."""
     messages = await consumer.poll(timeout=seconds)
     positions = {(message.topic, message.partition): message.offset + 1 for message in messages}
     for key, position in positions.items():

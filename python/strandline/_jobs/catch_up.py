@@ -1,4 +1,4 @@
-"""Waits until a job's output includes everything that its inputs held at one moment."""
+"""Waits until a job's output reflects all input records that existed when the wait started."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def await_positions(
     positions: Callable[[], Mapping[tuple[str, int], int]],
     pause: Callable[[float], object],
 ) -> None:
-    """Wait until no record lies between a job's positions and the current ends of its inputs."""
-    # The goals include open transactions, because a commit is acknowledged before its markers are written.
+    """Wait until no records remain between a job's positions and the current end offsets of its inputs."""
+    # The target offsets include open transactions, because a commit is acknowledged before its markers are written.
     goals = {name: topics.ends(client.topic(name)) for name in description.inputs if topics.is_topic_name(name)}
     for name, ends in goals.items():
         topic = client.topic(name)
@@ -45,7 +45,7 @@ def await_positions(
 
 
 def await_visibility(client: Connected, outputs: Iterable[str], pause: Callable[[float], object]) -> None:
-    """Wait until readers see the last commit to these topics, unless another transaction hides it for long."""
+    """Wait until the last commit to these topics is visible, giving up if another open transaction delays it."""
     deadline = monotonic() + topics.SETTLING
     for name in filter(topics.is_topic_name, outputs):
         with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):

@@ -1,7 +1,7 @@
 """A job's position in one input topic, and the checks that the position is still valid.
 
-Pipelines, exports and sinks all read through an `InputCursor`. The cursor detects a discontinuity, and the job decides
-what to do about it: stop with advice that fits its output, or take a new snapshot.
+Pipelines, exports and sinks all read through an `InputCursor`. The cursor detects discontinuities, and the job handles
+them: it either stops with recovery advice specific to its output, or takes a new snapshot.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ class Discontinuity(NamedTuple):
     """Why a job cannot resume from its position."""
 
     kind: Literal["recreated", "expired", "truncated", "compacted"]
-    # A clause that can follow "because".
+    # A description of the problem, phrased to follow "because" in an error message.
     problem: str
-    # The `start=` that skips only what is lost; `None` if skipping would leave the output wrong.
+    # The `start=` value that skips only the lost records, or `None` if skipping would leave the output incorrect.
     restart: str | dict[int, int] | None
 
     def advice(self, output: str) -> str:
-        """Return the ways to recover a job that writes to `output`, such as "the table"."""
+        """Return recovery advice for the job. `output` names its destination, such as "the table"."""
         rebuild = f"reset(clear=True) to empty {output} and start over ({ONLY_RETAINED})"
         if self.restart is None:
             return f"call {rebuild}"
@@ -57,9 +57,9 @@ class InputCursor:
         partitions: list[int] | None = None,
         saved_id: str | None = None,
     ) -> None:
-        """Create it without sending a request. `saved_id` is the `Lineage.saved_id` in the job's checkpoint."""
+        """Initialize without sending requests. `saved_id` is the `Lineage.saved_id` from the job's checkpoint."""
         self.topic = client.topic(topic)
-        # The next offset to read in each partition. A pipeline tracks these in its lanes instead.
+        # The next offset to read in each partition. Pipelines track positions in their `Lane` objects instead.
         self.positions: dict[int, int] = {}
         # `None` until the first scan.
         self.known_lineage: Lineage | None = None
@@ -68,7 +68,7 @@ class InputCursor:
         self._error_for = error_for
         self._partitions = partitions
         self._saved_id = saved_id
-        # The last lookup of all committed offsets. Reads within it need no lookup of their own.
+        # The most recent scan of all committed offsets. Reads within its ranges skip the offset lookup.
         self._last_log: Scan | None = None
 
     @property
@@ -95,13 +95,13 @@ class InputCursor:
         return self.lineage.has_failed_over(self._saved_id)
 
     def rewound(self, offsets: Mapping[int, int]) -> dict[int, int]:
-        """Return checkpointed offsets, moved back to the point of any later failover."""
+        """Return checkpointed offsets, rewound to the failover point if the topic has since failed over."""
         return {
             partition: self.lineage.rewound(self._saved_id, partition, offset) for partition, offset in offsets.items()
         }
 
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
-        """Return the offsets of the cursor's partitions between two positions."""
+        """Return an offsets-only scan of the cursor's partitions between two positions."""
         log = self._verified(self.topic.scan(start, end, partitions=self._partitions, columns=["offset"], **options))
         is_whole = isinstance(start, str) and isinstance(end, str) and (start, end) == ("earliest", "latest")
         if is_whole and options.get("isolation_level", "read_committed") == "read_committed":
@@ -149,7 +149,7 @@ class InputCursor:
         raise self._error_for(Discontinuity("recreated", problem, "earliest"))
 
     def checked_log(self) -> Scan:
-        """Return the committed records, after checking that every position lies within the log."""
+        """Return a scan of the committed offsets, after checking that every position lies within the log."""
         log = self.log()
         for partition, (first, end) in log._ranges.items():
             position = self.positions.get(partition, 0)
@@ -184,7 +184,10 @@ class InputCursor:
         return self._error_for(Discontinuity("truncated", problem, restart))
 
     def check_tombstones(self, unread: Ranges, unread_since: float) -> None:
-        """Raise if compaction may have removed a tombstone in `unread`, whose records are newer than `unread_since`."""
+        """Raise if compaction may have removed an unread tombstone.
+
+        Records in `unread` are newer than `unread_since`.
+        """
         configs = configs_for_check(
             self._client, self.topic.name, "whether compaction has removed unprocessed tombstones"
         )
@@ -219,7 +222,7 @@ class InputCursor:
 
 
 def digest(value: object) -> int:
-    """Return a stable hash of plain values that fits a signed 64-bit integer."""
+    """Return a stable hash of plain values, as a number that fits in a signed 64-bit integer."""
     return int.from_bytes(hashlib.sha256(ascii(value).encode()).digest()[:7], "big")
 
 

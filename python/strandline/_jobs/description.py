@@ -1,4 +1,4 @@
-"""What a job publishes about its definition, and the redaction of credentials."""
+"""The published description of a job, and credential redaction."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ _CREDENTIALS = [
 
 @dataclass(frozen=True)
 class Description:
-    """A job's definition, as far as operators may see it."""
+    """The parts of a job's definition that are shown to operators."""
 
-    # Topics, and external systems. An external name contains a colon or a slash, so it cannot be a topic.
+    # Topics and external systems. An external name contains a colon or a slash, so it is never a valid topic name.
     inputs: Sequence[str] = ()
     outputs: Sequence[str] = ()
     query: str | None = None
-    # The partitions that count toward lag, for inputs where not all do.
+    # For inputs that the job reads only in part, the partitions that count toward lag.
     partitions: Mapping[str, Sequence[int]] = field(default_factory=dict)
     # The topic for rejected rows, if the job uses one.
     rejected: str | None = None
@@ -48,7 +48,7 @@ class Description:
 
 
 def redact(text: str, secrets: Sequence[str] = (), limit: int = 500) -> str:
-    """Remove credentials from a text, and truncate it to `limit` characters."""
+    """Remove credentials from a string, and truncate it to `limit` characters."""
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= _MIN_SECRET_LENGTH:
             text = text.replace(secret, "***")

@@ -1,4 +1,4 @@
-"""Shows rows in a message or a notebook."""
+"""Formats rows for error messages and notebooks."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
-# How many rows the display of a run has.
+# Number of rows in a run's notebook display.
 SHOWN_ROWS = 10
 
 
 def newest_rows(table: pa.Table) -> pa.Table:
-    """Return a copy of the last rows of a table, which does not keep the memory of the others."""
-    # Not every job loads pyarrow.
+    """Copy the last rows of a table, so that the result does not keep the whole table in memory."""
+    # Import lazily, because some jobs never load pyarrow.
     from strandline._base.arrow import integers
 
     first = max(0, table.num_rows - SHOWN_ROWS)
@@ -24,7 +24,7 @@ def newest_rows(table: pa.Table) -> pa.Table:
 
 
 def printable(table: pa.Table) -> list[dict[str, Any]]:
-    """Return the rows of a table for a message or a display, also if Python cannot hold one of their times."""
+    """Convert a table to dicts for display, using a placeholder for times that are out of Python's range."""
 
     def cell(value: pa.Scalar) -> Any:
         try:

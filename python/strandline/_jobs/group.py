@@ -1,6 +1,7 @@
-"""The consumer group with a job's name, in which the job commits offsets so that Kafka tools show its lag.
+"""The consumer group named after a job. The job commits offsets to it so that Kafka tools can show its lag.
 
-The job tags its commits. A group with members or with other commits belongs to someone else, and is left alone.
+The job tags its commits. A group that has members or commits without that tag belongs to another application, and is
+left alone.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def tag_legacy_offsets(client: Connected, job: JobId) -> None:
-    """Tag the commits of a job that was last run by a release without tags, unless consumers have used the group."""
+    """Tag offsets committed by an older release that did not use tags, unless consumers have used the group."""
     admin = client.admin()
     if admin._is_job_group(job.name, job.kind, is_legacy=True) and (offsets := admin.committed_offsets(job.name)):
         tagged = {partition: commit._replace(metadata=job.tag) for partition, commit in offsets.items()}
@@ -31,7 +32,7 @@ class JobGroup:
     """Decides what a run commits to the group."""
 
     def __init__(self, client: Connected, job: JobId, warn: Callable[[str], None], *, is_adopted: bool) -> None:
-        """Create it without sending a request. `is_adopted` means that the job's `start` names the group."""
+        """Initialize without sending requests. `is_adopted` means that the job's `start` position names this group."""
         self._client = client
         self._job = job
         self._warn = warn
@@ -40,7 +41,7 @@ class JobGroup:
         self._lookup: Future[bool] | None = None
 
     def prefetch(self) -> None:
-        """Start the lookup for `is_own`, which needs a login to the coordinator. Call it after `tag_legacy_offsets`."""
+        """Start the `is_own` lookup early, as it must connect to the coordinator. Call after `tag_legacy_offsets`."""
         if self._is_own is None:
             self._lookup = in_background(self._look_up)
 
@@ -56,7 +57,7 @@ class JobGroup:
         return self._is_own
 
     def commits(self, positions: Mapping[tuple[str, int], int]) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offsets to commit for these positions: none if the group belongs to someone else."""
+        """Return the offsets to commit for these positions, or an empty dict if another application owns the group."""
         if not self.is_own() and not self._is_adopted:
             problem = f"does not commit offsets to consumer group {self._job.name!r}, which other consumers use"
             self._warn(f"{problem}: rename the job if Kafka tools should show its lag. {AFTER_RENAME}")

@@ -8,10 +8,10 @@ STATES = ("running", "waiting", "retrying", "failed", "stopped", "lost")
 # The states in which a job's output is falling behind.
 UNHEALTHY = ("retrying", "failed", "lost")
 
-# The shortest and longest pause between attempts.
+# Minimum and maximum delay between attempts.
 RETRY = 0.5
 _MAX_RETRY = 5.0
-# The shortest and longest interval between log messages about one outage.
+# Minimum and maximum interval between log messages about the same outage.
 _MIN_LOG_INTERVAL = 2.0
 _MAX_LOG_INTERVAL = 300.0
 
@@ -46,5 +46,5 @@ class Health:
         return True
 
     def retry_delay(self, now: float) -> float:
-        """Return the pause before the next attempt: a tenth of the outage so far, within limits."""
+        """Return the delay before the next attempt: a tenth of the outage so far, clamped to the retry limits."""
         return min(max((now - self._failing_since) / 10, RETRY), _MAX_RETRY)

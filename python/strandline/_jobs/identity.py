@@ -1,4 +1,4 @@
-"""The kind and the name of a job."""
+"""A job's identity: its kind and name."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from strandline.errors import JobError, PipelineError
 
-# Programs catch the errors of these kinds as `PipelineError`, which is a `JobError`.
+# These kinds of job raise `PipelineError`, a subclass of `JobError`, because applications catch that class.
 _WITH_PIPELINE_ERRORS = ("pipeline", "sink", "capture")
 STATE_SUFFIX = "-state"
 AFTER_RENAME = "A renamed job starts over, so use an empty output to avoid duplicates"
@@ -21,29 +21,29 @@ class JobId(NamedTuple):
 
     @property
     def title(self) -> str:
-        """How a message names the job."""
+        """The job's name as it appears in messages, such as `pipeline 'orders'`."""
         return f"{self.kind} {self.name!r}"
 
     @property
     def state_topic(self) -> str:
-        """The compacted topic with its state."""
+        """The name of the compacted topic that stores the job's state."""
         return state_topic_of(self.name)
 
     @property
     def tag(self) -> str:
-        """The metadata that marks a committed consumer group offset as a job's."""
+        """The offset metadata that marks a consumer group commit as coming from a job."""
         return f"strandline-{self.kind}"
 
     def error(self, sentence: str) -> JobError:
-        """Return the error that ends the job."""
+        """Return a fatal error of the class that this kind of job raises."""
         return PipelineError(sentence) if self.kind in _WITH_PIPELINE_ERRORS else JobError(sentence)
 
     def check_name(self) -> None:
-        """Reject a name that cannot be part of the names of the job's topics."""
+        """Reject a name that is not valid as part of a topic name."""
         if not re.fullmatch(r"[\w.-]{1,240}", self.name, re.ASCII):
             raise ValueError(f"{self.title}: the name must be 1 to 240 ASCII letters, digits, '.', '_' or '-'")
 
 
 def state_topic_of(name: str) -> str:
-    """Return the topic with the state of the job of this name."""
+    """Return the name of a job's state topic."""
     return name + STATE_SUFFIX

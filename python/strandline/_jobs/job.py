@@ -1,4 +1,4 @@
-"""The description of a job that the user holds. Each run of it has a `BaseRunner`."""
+"""The user-facing job definition. Each run of a job gets its own `BaseRunner`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class BaseJob(ABC, Generic[StatusT]):
-    """The description of a job."""
+    """The base class for job definitions."""
 
     _kind: ClassVar[str]
 
@@ -30,28 +30,28 @@ class BaseJob(ABC, Generic[StatusT]):
     @property
     @abstractmethod
     def _client(self) -> Cluster | Client:
-        """The cluster of its topics."""
+        """The client for the cluster that hosts the job's topics."""
 
     @abstractmethod
     def _new_runner(self, until: str | None) -> BaseRunner[StatusT]:
-        """Return a new run."""
+        """Create the runner for a new run."""
 
     def _reads(self) -> set[str]:
-        """Return the topics that it reads."""
+        """Return the job's input topics."""
         return set()
 
     def _writes(self, topic: str) -> bool:
-        """Return whether it is known to write a topic."""
+        """Return whether the job is known to write to a topic."""
         return False
 
     def _create_outputs(self, topics: Collection[str]) -> None:
-        """Create those of these topics that it would create only after its own inputs exist."""
+        """Create any of these topics that the job outputs, without waiting for the job's inputs to exist."""
 
     def _delete_from_database(self, listed: ListedJob | None) -> None:
-        """Remove what the job keeps in a database. `listed` is its entry in the cluster, if it has one."""
+        """Delete the job's state from its external database. `listed` is the job's registry entry, if any."""
 
     def _stop_earlier(self) -> None:
-        """Stop the job of this name that this process has started before, as when a notebook's cell runs again."""
+        """Stop any earlier run of this job in this process, for example when a notebook cell is rerun."""
         if (earlier := running_here(self._client, JobId(self._kind, self.name))) is not None:
             halt([earlier])
 

@@ -1,10 +1,10 @@
-"""The state of a job in the compacted topic `NAME-state`, committed in one transaction with the records of a step.
+"""Stores a job's state in the compacted topic `NAME-state`, atomically with each micro-batch's output.
 
-Each record with the key `NAME` is a complete checkpoint in JSON. Its `format` field identifies the kind of job. The
-topic also holds status records (`publisher`), which are skipped here.
+Each record with the key `NAME` is a complete JSON checkpoint, whose `format` field identifies the kind of job. The
+topic also holds status records (see `publisher`), which this module skips.
 
-Crash: a step is committed whole or not at all. The next process first fences this one by the transactional id `NAME`,
-which ends its transaction, and then reads the last committed state.
+Crash: a micro-batch and its checkpoint commit in one transaction. The next process first fences this one through the
+transactional ID `NAME`, which resolves any open transaction, and then reads the last committed checkpoint.
 """
 
 from __future__ import annotations
@@ -42,23 +42,24 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
     from strandline.types import CommittedOffset, TopicPartition
 
-# How often an idle job commits its group's offsets again, in seconds. Otherwise they would expire.
+# How often an idle job recommits its consumer group offsets to keep them from expiring, in seconds.
 _OFFSET_REFRESH = 3600.0
-# Kafka's default of `transaction.max.timeout.ms`.
+# Kafka's default for `transaction.max.timeout.ms`.
 _MAX_TIMEOUT_MS = 900_000
 
 
 class State(TypedDict, total=False):
-    """What the states of all kinds of job have."""
+    """Checkpoint fields common to all kinds of job."""
 
     format: int | str
-    # The id of the run that owns the state. A reset writes a state without one.
+    # The ID of the run that owns the state. A reset writes a checkpoint without a run ID.
     run: str
-    # The offsets before which the output reflects every record, by topic and partition. `StateLog.commit` sets them.
+    # Input offsets by topic and partition: the output reflects all earlier records. Set by `StateLog.commit`.
     positions: dict[str, dict[str, int]]
-    # Whether each topic was new or empty when the job first used it. Deletion spares the others. A reset keeps this.
+    # Whether each output topic was new or empty when the job first used it. Deleting the job keeps topics that were
+    # not. This field survives a reset.
     started_empty: dict[str, bool]
-    # The IDs of those topics. Deletion also spares a topic that someone has recreated since.
+    # The IDs of the output topics. Deleting the job also keeps any topic that has since been recreated.
     output_ids: dict[str, str]
 
 
@@ -66,7 +67,7 @@ StateT = TypeVar("StateT", bound=State)
 
 
 def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
-    """Return the last state that readers can see as committed, of any kind of job."""
+    """Return the last committed checkpoint in a state topic, for any kind of job."""
     first, end = topic.scan(columns=["offset"]).ranges[0]
     count = 16
     while first < end:
@@ -109,14 +110,14 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
 
 @dataclass(frozen=True)
 class StateFormat(Generic[StateT]):
-    """The format of the state of one kind of job."""
+    """The checkpoint format of one kind of job."""
 
     written: int | str
-    # The formats of earlier releases, which are read too.
+    # Formats from earlier releases that can still be read.
     earlier: tuple[int | str, ...] = ()
 
     def last(self, job: JobId, client: Connected) -> StateT | None:
-        """Return the last state that readers can see as committed; `None` if there is none, or not even its topic."""
+        """Return the last committed checkpoint, or `None` if there is none or the state topic does not exist."""
         state: Any = _checkpoint_of(job, client)
         if state is None or state.get("format") in (self.written, *self.earlier):
             typed: StateT | None = state
@@ -126,7 +127,7 @@ class StateFormat(Generic[StateT]):
 
 
 def longest_transaction(client: Connected) -> int:
-    """Return the brokers' limit for a transaction in milliseconds, or Kafka's default if they do not show it."""
+    """Return the brokers' maximum transaction timeout in milliseconds, or Kafka's default if it cannot be read."""
     admin = client.admin()
     try:
         broker = admin.describe_cluster().brokers[0].id
@@ -139,18 +140,19 @@ def longest_transaction(client: Connected) -> int:
 
 
 class RefusedRow(errors.JobError):
-    """A record of a step cannot be written, and another attempt would fail alike. The cause says why."""
+    """A row in a micro-batch failed with a non-retriable error, which is available as `__cause__`."""
 
     def __init__(self, row: int) -> None:
-        """Create it with the number of the row in its table."""
+        """Record the row's index in the table that was being sent."""
         super().__init__(f"row {row} was refused")
         self.row = row
 
 
 class StateLog(Generic[StateT]):
-    """The producer of a job. Creating it fences every earlier one.
+    """A job's transactional producer. Creating a `StateLog` fences the job's earlier producers.
 
-    The first record of a step begins its transaction, and `commit` ends it. After an error the log must be closed.
+    The first record of a micro-batch starts a transaction, and `commit` ends it. After an error, the log must be
+    closed.
     """
 
     def __init__(
@@ -162,7 +164,7 @@ class StateLog(Generic[StateT]):
         inputs: Iterable[str] = (),
         **producer_configs: Any,
     ) -> None:
-        """Create the topic of the state, and fence earlier processes. `pause` waits, and may raise to end a wait."""
+        """Create the state topic and fence earlier processes. `pause` sleeps, and may raise to cancel a wait."""
         self.job = job
         self.client = client
         self.pause = pause
@@ -171,22 +173,22 @@ class StateLog(Generic[StateT]):
         self._created: set[str] = set()
         self._started_empty: dict[str, bool] = {}
         self._output_ids: dict[str, str] = {}
-        # The topics that were deleted since the job last used them.
+        # Output topics that were deleted and recreated since the job last used them.
         self.recreated: set[str] = set()
-        # The end of what was written, or may have been by an earlier process, by topic and partition.
+        # End offsets of committed writes by topic and partition, including any that an earlier process may have made.
         self._committed: dict[str, dict[int, int]] = {}
-        # The same for the open transaction, and the deliveries of its single records.
+        # End offsets written by the open transaction, and the deliveries of records sent with `send_text`.
         self._uncommitted: dict[str, dict[int, int]] = {}
         self._deliveries: list[tuple[str, Delivery]] = []
         self._transaction: Transaction | None = None
-        # The group's offsets in the last transaction, and its time.
+        # The most recently committed consumer group offsets, and the time of the last commit.
         self._offsets: dict[TopicPartition, CommittedOffset] = {}
         self._committed_at = monotonic()
         self.found_empty_state_topic = False
-        # The run whose positions are committed; a reset has none.
+        # The run whose positions this log commits. `None` during a reset.
         self.runner: BaseRunner[Any] | None = None
         with ExitStack() as stack:
-            # The logins overlap with the checks. Only the producer's first transaction fences.
+            # Connect in the background while the checks run. Nothing is fenced until the producer's first transaction.
             client.admin()._preconnect_all()
             self._producer = client.producer(transactional_id=job.name, linger_ms=0, **producer_configs)
             stack.callback(self._producer.close)
@@ -216,7 +218,7 @@ class StateLog(Generic[StateT]):
         return topic_id(log)
 
     def close(self) -> None:
-        """Abort the open step, and close the clients."""
+        """Abort any open transaction and close the clients."""
         with self._clients, suppress(errors.KafkaError):
             self.abort()
 
@@ -224,7 +226,7 @@ class StateLog(Generic[StateT]):
         return topics.once_known(lambda: self.client.topic(topic).scan(columns=["offset"]), self.pause)
 
     def check_compacted(self, topic: str) -> None:
-        """Refuse a topic whose retention would delete the state, after which the output would be doubled."""
+        """Reject a topic whose retention could delete the state, which would cause duplicate output."""
         try:
             policy = topics.once_known(self.client.topic(topic).configs, self.pause)["cleanup.policy"].value
         except errors.TopicAuthorizationFailedError:
@@ -238,7 +240,7 @@ class StateLog(Generic[StateT]):
     def create(self, topic: str, partitions: int | None = None, configs: TopicConfigs = DEFAULT_CONFIGS) -> None:
         """Create a topic unless it exists.
 
-        If an input is replicated, the topic gets as many replicas.
+        If an input topic is replicated, the new topic uses the same replication factor.
         """
         if topic in self._created:
             return
@@ -273,27 +275,30 @@ class StateLog(Generic[StateT]):
         self.create(topic)
 
     def forget(self, topic: str) -> None:
-        """Forget what is known of a topic that was deleted."""
+        """Discard cached information about a deleted topic."""
         self._created.discard(topic)
         self._committed.pop(topic, None)
 
     def has_written(self, topic: str) -> bool:
-        """Return whether this producer has written to a topic. The fence has waited for the markers of earlier ones."""
+        """Return whether this producer has written to a topic.
+
+        Fencing already waited for earlier producers' markers.
+        """
         return topic in self._committed
 
     def written_ends(self, topic: str) -> dict[int, int]:
-        """Return the offsets after the records that this producer has sent to a topic, with those of the open step."""
+        """Return the end offsets of this producer's writes to a topic, including the open transaction."""
         return self._committed.get(topic, {}) | self._uncommitted.get(topic, {})
 
     def settle(self, topic: str, deadline: float = math.inf) -> None:
-        """Wait until readers of a topic see all committed steps. A commit returns before its markers are written."""
+        """Wait until all commits to a topic are visible to readers. A commit returns before its markers are written."""
         if topic not in self._committed:
             self._committed[topic] = topics.ends(self.client.topic(topic))
         if any(self._committed[topic].values()):
             topics.await_markers(self.client.topic(topic), self._committed[topic], self.pause, deadline)
 
     def settle_all(self) -> None:
-        """Wait until readers see the last step, unless an open transaction of another producer hides it for long."""
+        """Wait until the last commit is visible in all topics, giving up if another open transaction delays it."""
         deadline = monotonic() + SETTLING
         for topic in list(self._committed):
             self.settle(topic, deadline)
@@ -310,7 +315,7 @@ class StateLog(Generic[StateT]):
 
     @property
     def is_open(self) -> bool:
-        """Whether a step has sent records that are not committed yet."""
+        """Whether a transaction is open."""
         return self._transaction is not None
 
     def _begin(self) -> Transaction:
@@ -319,7 +324,7 @@ class StateLog(Generic[StateT]):
         return self._transaction
 
     def send_rows(self, topic: str, table: pa.Table, **options: Any) -> None:
-        """Send rows with these options of `send_table`. Raises `RefusedRow` if one of them can never be written."""
+        """Send rows, passing `options` to `send_table`. Raise `RefusedRow` if a row fails with a permanent error."""
         self._begin()
         if not options.get("key_schema"):
             # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
@@ -337,7 +342,7 @@ class StateLog(Generic[StateT]):
             ends[partition] = part.last_offset + 1
 
     def send(self, topic: str, table: pa.Table, **options: Any) -> None:
-        """Send rows with these options of `send_table`. If one is refused, the error shows it."""
+        """Send rows like `send_rows`, but include a rejected row's contents in the error message."""
         try:
             self.send_rows(topic, table, **options)
         except RefusedRow as refused:
@@ -351,9 +356,9 @@ class StateLog(Generic[StateT]):
         self._deliveries.append((topic, self._producer.send(topic, text, key=key, partition=0)))
 
     def commit(self, state: StateT, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
-        """Write the state, and commit the step.
+        """Write the checkpoint and commit the transaction.
 
-        The output reflects every record before `offsets`. Lag and `catch_up` are measured from them.
+        The output must reflect every input record before `offsets`. Lag and `catch_up` are measured from these offsets.
         """
         saved: State = state
         positions = saved.get("positions", {}) if offsets is None else by_topic(offsets)
@@ -374,7 +379,7 @@ class StateLog(Generic[StateT]):
         try:
             transaction.__exit__(None, None, None)
         except errors.TransactionAbortableError:
-            # Only the error of the record that has failed says whether another attempt may succeed.
+            # Raise the failed record's own error, because only that error shows whether a retry may succeed.
             for _, delivery in self._deliveries:
                 delivery.result()
             raise
@@ -391,7 +396,7 @@ class StateLog(Generic[StateT]):
         self._deliveries = []
 
     def abort(self) -> None:
-        """Drop the records of the open step, if there is one."""
+        """Abort the open transaction, if any."""
         transaction = self._transaction
         self._transaction = None
         self._uncommitted = {}
@@ -400,7 +405,7 @@ class StateLog(Generic[StateT]):
             transaction.__exit__(errors.JobError, errors.JobError("the step is aborted"), None)
 
     def heartbeat(self) -> None:
-        """Commit the group's offsets again if there has been no step for a while. This writes no record."""
+        """Recommit the consumer group offsets if the job has been idle for a long time. This writes no checkpoint."""
         if self._offsets and not self.is_open and monotonic() >= self._committed_at + _OFFSET_REFRESH:
             with self._producer.transaction() as transaction:
                 transaction.send_offsets(self._group, self._offsets)
@@ -412,15 +417,15 @@ def _owner_of(state: State | None) -> str | None:
 
 
 class Ownership(Generic[StateT]):
-    """Keeps a run's claim on the state over all its attempts, each of which has a new `StateLog`."""
+    """Tracks a run's ownership of the job state across attempts. Each attempt uses a new `StateLog`."""
 
     def __init__(self, runner: BaseRunner[Any], state_format: StateFormat[StateT], if_deleted: str) -> None:
-        """Create it. `if_deleted` ends the message of a run whose topic `NAME-state` was deleted."""
+        """Initialize. `if_deleted` is appended to the error message if the `NAME-state` topic is deleted."""
         self._runner = runner
         self._format = state_format
         self._if_deleted = if_deleted
         self._topic_id: str | None = None
-        # At the last check, the number of offsets in the state topic that were not this run's status records.
+        # The state topic's end offset at the last check, minus the number of status records written by this run.
         self._checked_offsets: int | None = None
 
     def check_topic(self) -> int:
@@ -437,7 +442,7 @@ class Ownership(Generic[StateT]):
         raise job.error(f"{job.title} has stopped, because its topic {job.state_topic} was deleted{self._if_deleted}")
 
     def check(self) -> None:
-        """Stop if the state has another owner since the last attempt, because a new producer would fence that one."""
+        """Stop if another run has taken over since the last attempt, because a new producer would fence that run."""
         runner = self._runner
         if not runner.has_loaded_state:
             return
@@ -448,7 +453,7 @@ class Ownership(Generic[StateT]):
             self._checked_offsets = offsets
 
     def load(self, log: StateLog[StateT]) -> StateT | None:
-        """Return the state that an attempt continues. The attempt must save the run's id in its first commit."""
+        """Load the checkpoint to resume from. The attempt must save the run's ID in its first commit."""
         self._topic_id = log.state_topic_id
         log.runner = self._runner
         if log.found_empty_state_topic and log.job.state_topic not in self._runner.describe().inputs:
@@ -461,7 +466,7 @@ class Ownership(Generic[StateT]):
 
     @contextmanager
     def new_log(self, inputs: Iterable[str] = (), **producer_configs: Any) -> Iterator[StateLog[StateT]]:
-        """Return the log for the next attempt, unless the state has another owner."""
+        """Open a `StateLog` for the next attempt, or raise if another run has taken over."""
         self.check()
         runner = self._runner
         log = StateLog(runner.job, runner.client, self._format, runner.pause, inputs, **producer_configs)

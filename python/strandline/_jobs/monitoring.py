@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from strandline._jobs.run import Run
 
-# The suffix after `strandline_pipeline_`, the status field, the type and the help text of each progress metric.
+# Progress metrics, as (name suffix after `strandline_pipeline_`, status field, metric type, help text).
 _PROGRESS = [
     ("rows_read_total", "read", "counter", "Rows read."),
     ("rows_written_total", "written", "counter", "Rows committed to the output."),
@@ -33,7 +33,7 @@ def _state(run: Run[Any]) -> str:
 
 
 def _progress(runs: Mapping[str, Run[Any]]) -> dict[str, dict[str, int]]:
-    """Return each job's counts, and the gauges that can be measured in time."""
+    """Return each job's counters, plus any gauges that can be measured within `LAG_TIMEOUT`."""
     values: dict[str, dict[str, int]] = {}
 
     def measure(name: str) -> None:

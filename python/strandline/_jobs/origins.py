@@ -1,14 +1,15 @@
-"""Decides whether a topic is the one that a saved position belongs to.
+"""Checks whether a saved position belongs to a topic, even after the topic was migrated or failed over.
 
-**A job goes on with a topic of the same origin, and stops for any other.** A mirror gives each copy a new id, and lists
-the ids of the earlier topics in the config `mirror.origin`. The first of them is the origin. `mirror.failovers` has the
-end offsets that the copy had at each failover: beyond them, the copy and its source have different records.
+**A job resumes on a topic with the same origin, and stops on any other.** A mirror gives each copy a new topic ID, and
+lists the IDs of its ancestors in the `mirror.origin` config. The first ID in that list is the origin.
+`mirror.failovers` stores the copy's end offsets at each failover. Beyond those offsets, the copy diverges from its
+source.
 
-A job saves `Lineage.saved_id` with its positions. That is `ORIGIN/ID` for a copy, `ORIGIN/FAILOVERS/ID` if the copy has
-a number of failovers in its history, and the plain id for any other topic.
+A job saves `Lineage.saved_id` with its positions. The format is `ORIGIN/ID` for a copy, `ORIGIN/FAILOVERS/ID` for a
+copy that has failed over (`FAILOVERS` is the count), and the plain ID for any other topic.
 
-**A destination outside of the cluster remembers the number of failovers, and a job whose topic has fewer stops.**
-Such a job runs on a site that was left, whose offsets have other records.
+**External destinations store the failover count, and a job stops if its topic has a lower count.** Such a job is
+running on the abandoned cluster, where the same offsets hold different records.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ def topic_id(scan: Scan) -> str:
 
 @dataclass(frozen=True)
 class Lineage:
-    """A topic, and the topics of which it is a copy."""
+    """A topic and the chain of topics that it was mirrored from."""
 
-    # The oldest first, so the origin is the first, and the topic's own id is the last.
+    # Topic IDs, oldest first: the origin comes first, and the topic's own ID last.
     ids: tuple[str, ...]
-    # The end of each partition at a failover, by the id of the topic that was left.
+    # Each partition's end offset at a failover, keyed by the ID of the abandoned topic.
     failovers: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
-    # Whether the client may not read the topic's configs, so that earlier topics are unknown.
+    # Whether the client is not authorized to read the topic's configs, so the ancestors are unknown.
     is_hidden: bool = False
 
     @classmethod
     def parse(cls, own_id: str, configs: Mapping[str, str | None]) -> Lineage:
-        """Return the lineage that the configs of a topic record."""
+        """Parse the lineage from a topic's mirror configs."""
         # A copy without `mirror.origin` names only its source, as `CLUSTER_ID/TOPIC_ID`.
         source_id = (configs.get("mirror.source") or "").rpartition("/")[2]
         earlier_ids = _items(configs.get("mirror.origin") or source_id, ",")
@@ -57,31 +58,31 @@ class Lineage:
 
     @property
     def own_id(self) -> str:
-        """The id that the topic has in its cluster."""
+        """The topic's ID in its own cluster."""
         return self.ids[-1]
 
     @property
     def saved_id(self) -> str:
-        """What a job saves with its positions in this topic."""
+        """The identifier that a job saves with its positions in this topic."""
         if self.failovers:
             return f"{self.ids[0]}/{len(self.failovers)}/{self.own_id}"
         return self.own_id if len(self.ids) == 1 else f"{self.ids[0]}/{self.own_id}"
 
     def is_own(self, saved_id: str | None) -> bool:
-        """Return whether an id was saved in this very topic, so that no move lies between."""
+        """Return whether the ID was saved from this exact topic, with no migration since."""
         return saved_id is None or saved_id.rpartition("/")[2] == self.own_id
 
     def continues(self, saved_id: str | None) -> bool:
-        """Return whether positions that were saved with this id belong to the topic. `None` fits any topic."""
+        """Return whether positions saved with this ID are valid for the topic. `None` matches any topic."""
         return saved_id is None or saved_id.partition("/")[0] in self.ids
 
     def check_visible(self, job: JobId, topic: str) -> None:
-        """Stop a job whose saved id does not fit, if a missing permission hides whether the topic is a copy."""
+        """Raise if a missing permission makes it impossible to tell whether a mismatched topic is a mirrored copy."""
         if self.is_hidden:
             raise job.error(f"{job.title} cannot continue, because it needs {self.remedy(topic)}")
 
     def remedy(self, topic: str) -> str:
-        """Return what a job needs whose saved id does not fit the topic."""
+        """Describe what a job needs in order to continue when its saved ID does not match the topic."""
         if self.is_hidden:
             return (
                 f"the permission DescribeConfigs on topic {topic}, whose ID has changed, to check whether it was "
@@ -97,7 +98,7 @@ class Lineage:
             raise job.error(f"{job.title} cannot continue, because {problem}: {advice}")
 
     def id_after(self, failovers: int) -> str:
-        """Return the id of the last topic in this lineage that has had only this number of failovers."""
+        """Return the ID of the last topic in this lineage with the given failover count."""
         abandoned_ids = list(self.failovers)
         return abandoned_ids[failovers] if failovers < len(abandoned_ids) else self.own_id
 
@@ -114,9 +115,9 @@ class Lineage:
         return bool(self._failovers_since(saved_id))
 
     def rewound(self, saved_id: str | None, partition: int, position: int) -> int:
-        """Return a saved position, or the end of the partition at a later failover if the position is beyond that."""
+        """Clamp a saved position to the partition's end offset at any later failover."""
         for ends in self._failovers_since(saved_id):
-            # A partition that the copy lacked at the failover has none of the source's records.
+            # A partition that was missing from the copy at the failover contains none of the source's records.
             position = min(position, ends[partition] if partition < len(ends) else 0)
         return position
 
@@ -132,7 +133,7 @@ def _items(text: str, separator: str) -> list[str]:
 
 
 def lineage_of(client: Connected, scan: Scan) -> Lineage:
-    """Return the lineage of a scan's topic. Without the permission DescribeConfigs, it has only the topic itself."""
+    """Return the lineage of a scan's topic. Without DescribeConfigs permission, the ancestors are omitted."""
     try:
         configs = client.topic(scan.topic).configs()
     except (errors.TopicAuthorizationFailedError, errors.UnknownTopicOrPartitionError) as error:

@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from strandline._jobs.registry import Published, Update
 
 LOG = logging.getLogger("strandline")
-# In seconds: the heartbeat interval, the minimum interval between background updates, and the limit for one update.
+# In seconds: the heartbeat interval, the minimum interval between background updates, and the update timeout.
 HEARTBEAT = 10.0
 _MIN_INTERVAL = 0.5
 _TIMEOUT = 5.0
-# The replication factor of a state topic that is created before the inputs it would copy the factor from.
+# Replication factor for a state topic that is created before the job's inputs exist, capped at the broker count.
 _REPLICAS = 3
 
 
 class Publisher:
-    """The published status of one run."""
+    """Publishes the status of one run."""
 
     def __init__(self, client: Connected, job: JobId, snapshot: Callable[[], Update]) -> None:
         """Create a publisher that stays silent until `start`. `snapshot` returns the current status."""
@@ -72,14 +72,14 @@ class Publisher:
                 self._lock.release()
 
     def take_over(self) -> None:
-        """Publish that the run owns the job, which silences earlier runs."""
+        """Publish that this run owns the job, which stops earlier runs from publishing."""
         with self._lock:
             self._takes_over = True
         self.note_change()
         self.flush()
 
     def skip_topic_check(self) -> None:
-        """Note that the job has found its state topic empty and compacted, and so suitable for status records."""
+        """Skip validating the state topic, because the job has already found it empty and compacted."""
         self._has_checked_topic = True
 
     def note_change(self) -> None:

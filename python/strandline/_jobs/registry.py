@@ -11,12 +11,12 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline.errors import KafkaError
 
-# The prefix of the keys of status records in a state topic.
+# Key prefix of status records in a state topic.
 STATUS_KEY = b"status/"
 
 
 class Report(TypedDict, total=False):
-    """What a run reports about itself."""
+    """The status fields that a run publishes."""
 
     run: str
     kind: str
@@ -38,7 +38,7 @@ class Report(TypedDict, total=False):
 
 
 class ListedJob(Report):
-    """A job as the cluster describes it."""
+    """A job's entry in the cluster's job listing."""
 
     name: str
     last_success: int | None
@@ -67,14 +67,14 @@ class Update(TypedDict):
 
 
 class Published(NamedTuple):
-    """Whether a status was written, and the job's owner before that."""
+    """The outcome of publishing a status, and the job's owner before the update."""
 
     outcome: Literal["written", "missing", "foreign", "deferred", "superseded"]
     owner: str | None
 
 
 def by_topic(offsets: Mapping[tuple[str, int], int]) -> dict[str, dict[str, int]]:
-    """Return positions in their stored form."""
+    """Convert positions to their stored form, nested by topic and partition."""
     nested: dict[str, dict[str, int]] = {}
     for (topic, partition), offset in offsets.items():
         nested.setdefault(topic, {})[str(partition)] = offset
@@ -82,7 +82,7 @@ def by_topic(offsets: Mapping[tuple[str, int], int]) -> dict[str, dict[str, int]
 
 
 def by_partition(positions: Mapping[str, Mapping[str, int]]) -> dict[tuple[str, int], int]:
-    """Return stored positions by topic and partition."""
+    """Convert stored positions to a dict keyed by `(topic, partition)`."""
     flat = {}
     for topic, offsets in positions.items():
         for partition, offset in offsets.items():
@@ -102,7 +102,7 @@ def measure_lag(client: Connected, report: Report, timeout: float) -> int | None
 
 
 def publish(client: Connected, name: str, update: Update, timeout: float) -> Published:
-    """Publish a status, unless the run may not speak for the job."""
+    """Publish a status, unless the job's ownership rules prevent this run from doing so."""
     return Published(**json.loads(client.admin()._publish_job(name, json.dumps(update), timeout)))
 
 
@@ -113,5 +113,5 @@ def check_deletion(client: Connected, name: str, *, outputs: bool) -> ListedJob 
 
 
 def delete(client: Connected, name: str, *, outputs: bool) -> None:
-    """Delete what a job has created in the cluster."""
+    """Delete the resources that a job created in the cluster."""
     client.admin()._delete_job(name, outputs, check_only=False)

@@ -1,4 +1,4 @@
-"""A job that runs in a thread, and how a notebook shows it."""
+"""Runs a job in a background thread, and displays its progress in notebooks."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ if TYPE_CHECKING:
     from strandline.typing import Duration
 
 LOG = logging.getLogger("strandline")
-# The jobs that run in this process, by the address of their cluster.
+# Active runs in this process, keyed by cluster address and job ID.
 _RUNNING: dict[tuple[str, JobId], Run[Any]] = {}
-# How often a display is updated, in seconds.
+# Refresh interval of the notebook display, in seconds.
 REFRESH = 1.0
-# How long a job that is stopped may wait within its step, in seconds.
+# How long to wait for a stopping job before interrupting its micro-batch, in seconds.
 PATIENCE = 3.0
 
 
 def running_here(client: Connected, job: JobId) -> Run[Any] | None:
-    """Return the run of a job that this process has started, if it has not ended."""
+    """Return the job's active background run in this process, if any."""
     return _RUNNING.get((client.bootstrap_servers, job))
 
 
 def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
-    """Stop these runs at once, and wait until all have ended, or for `timeout` seconds in all."""
+    """Stop these runs concurrently, and wait for them to end for up to `timeout` seconds in total."""
     stopped = list(runs)
     for run in stopped:
         run._runner.stopping.set()
@@ -84,7 +84,7 @@ class Run(Generic[StatusT]):
     __module__ = "strandline"
 
     def __init__(self, runner: BaseRunner[StatusT], is_cancelled: Callable[[], object] = bool) -> None:
-        """Start the thread, and wait until the job has saved its start or has failed, or the wait is cancelled."""
+        """Start the thread, and wait until the job saves its start position or fails, or the wait is cancelled."""
         self._runner = runner
         self._key = (runner.client.bootstrap_servers, runner.job)
         self._error: BaseException | None = None

@@ -36,14 +36,14 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
 
 LOG = logging.getLogger("strandline")
-# In seconds: how long a job waits for an input before it warns, and the time limit for measuring lag.
+# In seconds: how long a job waits for an input before logging a warning, and the timeout for measuring lag.
 QUIET_WAIT = 10.0
 LAG_TIMEOUT = 3.0
 # How often a job checks that its upstream jobs provide its inputs, in seconds.
 _INPUT_CHECK = 5.0
 # The maximum length of a published query.
 _QUERY_LIMIT = 8000
-# The errors that require a new producer: it was fenced, its transaction timed out, or its transactional id expired.
+# Errors that require a new producer: it was fenced, its transaction timed out, or its transactional ID expired.
 OF_PRODUCER = (
     errors.InvalidTxnStateError,
     errors.ProducerFencedError,
@@ -54,7 +54,7 @@ OF_PRODUCER = (
 
 
 class _Stopped(Exception):
-    """Ends a wait of a job that was stopped."""
+    """Raised to interrupt a wait when the job is stopped."""
 
 
 class StopSignal(threading.Event):
@@ -102,12 +102,12 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.id = uuid.uuid4().hex[:12]
         self.newest: pa.Table | None = None
         self.stopping = StopSignal()
-        # Set once the start is fixed: each record that is sent afterwards is read.
+        # Set once the start position is fixed, so that every record sent afterwards will be read.
         self.begun = threading.Event()
         self.has_query_failed = False
-        # The offsets before which the output reflects every record. The mapping is replaced, never modified.
+        # Input offsets: the output reflects all earlier records. The mapping is replaced, never modified.
         self.positions: Mapping[tuple[str, int], int] = {}
-        # The same offsets, once the counts in `status` include their records.
+        # A copy of `positions` that advances only after the counters in `status` have been updated.
         self._counted_positions: Mapping[tuple[str, int], int] = {}
         self.health = Health()
         self.watchdog = Watchdog()
@@ -118,11 +118,12 @@ class BaseRunner(ABC, Generic[StatusT]):
         is_adopted = isinstance(start, Committed) and start.group_id == name
         self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
         self.quiet_wait = QUIET_WAIT
-        # Whether a failure is worth creating the state topic for. A rejected one-off run leaves nothing behind.
+        # Whether to create the state topic just to publish a failure. A one-off run that is rejected leaves nothing
+        # behind.
         self.lists_failure = False
         self.was_replaced = False
         self.final_state: str | None = None
-        # This run, and the one whose checkpoint it resumed; `None` until it has loaded that checkpoint.
+        # The IDs of this run and the run whose checkpoint it resumed. `None` until the checkpoint is loaded.
         self._known_runs: set[str | None] | None = None
         self._is_owner = False
         self._has_found_topics = False
@@ -130,11 +131,11 @@ class BaseRunner(ABC, Generic[StatusT]):
         self._catch_ups: list[object] = []
         self._logged: set[str] = set()
 
-    # What each kind of job implements
+    # Methods for subclasses to implement
 
     @abstractmethod
     def prepare(self) -> None:
-        """Send the first requests. They are not retried after a timeout, because an address may be wrong."""
+        """Send the initial requests. Timeouts are not retried here, because the address may be wrong."""
 
     @abstractmethod
     def attempt(self) -> None:
@@ -142,28 +143,28 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     @abstractmethod
     def saved_status(self) -> StatusT:
-        """Return the lag of the checkpoint. This changes nothing, and fences no run."""
+        """Return the status and lag from the saved checkpoint, without changing state or fencing a run."""
 
     @abstractmethod
     def describe(self) -> Description:
         """Return the job's inputs, outputs and query, without sending a request."""
 
     def writes(self, name: str) -> bool:
-        """Return whether the job writes a topic, or a table that another job has not resolved yet."""
+        """Return whether the job writes to `name`, which is a topic or another job's unresolved table name."""
         return name.removeprefix("views.") in self.describe().outputs
 
     def interrupt(self) -> None:
-        """End a wait that does not check `stopping`, if the job has such waits."""
+        """Interrupt any blocking operation that does not check `stopping`."""
 
     def missing_input(self) -> Obstacle | None:
-        """Return an input that its upstream job does not provide, if there is one."""
+        """Return an input that an upstream job is failing to provide, if any."""
         return None
 
     def drop_dead_connections(self) -> None:
-        """Close the connections to a peer that does not respond. Another thread calls this while the job is blocked."""
+        """Close connections to an unresponsive peer. Called from another thread while the job is blocked."""
 
     def left_behind(self) -> str | None:
-        """Return the harm that is done while the job is not running, if any."""
+        """Describe any problem that builds up while the job is not running."""
         return None
 
     def own_gauges(self) -> dict[str, int]:
@@ -171,25 +172,25 @@ class BaseRunner(ABC, Generic[StatusT]):
         return {}
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
-        """Wait until the job has processed everything that its inputs hold now."""
+        """Wait until the job has processed all records currently in its inputs."""
         catch_up.await_positions(self.client, self.describe(), lambda: self._counted_positions, pause)
 
     # Progress
 
     def pause(self, seconds: float) -> None:
-        """Wait, unless the job is stopped. Long operations call `pause(0)` between batches, which is progress."""
+        """Sleep, or raise if the job is stopped. Long operations call `pause(0)` between batches to report progress."""
         if self.stopping.wait(seconds):
             raise _Stopped
         if not seconds:
             self.note_progress()
 
     def rest(self, seconds: float) -> None:
-        """Pause by choice, which does not count as being blocked."""
+        """Pause deliberately, without the watchdog treating the job as blocked."""
         self.note_progress(seconds)
         self.pause(seconds)
 
     def note_progress(self, idle_seconds: float = 0.0) -> None:
-        """Note that the job is not blocked, and how long it is about to be idle."""
+        """Tell the watchdog that the job is making progress, and how long it is about to be idle."""
         self.watchdog.note_progress(monotonic() + idle_seconds)
 
     def _check_inputs(self) -> None:
@@ -207,7 +208,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.watchdog.set_obstacle("input", obstacle, monotonic())
 
     def report(self, **counts: Any) -> None:
-        """Replace some counts of the status."""
+        """Set the given status fields."""
         self.status = self.status._with(**counts)
         if self.status.waits_for is None and self._waiting_since is not None:
             self._waiting_since = None
@@ -215,11 +216,11 @@ class BaseRunner(ABC, Generic[StatusT]):
             self.publisher.note_change()
 
     def count(self, **rows: int) -> None:
-        """Add to some counts of the status."""
+        """Increment the given status counters."""
         self.report(**{name: getattr(self.status, name) + count for name, count in rows.items()})
 
     def note_begun(self) -> None:
-        """Note that an attempt has found its topics, and has saved its start."""
+        """Record that an attempt has found its topics and saved its start position."""
         self._has_found_topics = True
         self._counted_positions = self.positions
         self._release_start()
@@ -230,7 +231,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             self.begun.set()
 
     def note_success(self) -> None:
-        """Note that the job has committed a micro-batch, or has found nothing to do."""
+        """Record that the job committed a micro-batch or found nothing to do."""
         self._counted_positions = self.positions
         self.watchdog.note_recovery()
         self.note_progress()
@@ -277,13 +278,13 @@ class BaseRunner(ABC, Generic[StatusT]):
     # Logging and waiting
 
     def log_once(self, kind: str, sentence: str, level: int = logging.WARNING) -> None:
-        """Log what the job does, unless this run has logged something of this kind."""
+        """Log a message about the job, at most once per run for each `kind`."""
         if kind not in self._logged:
             self._logged.add(kind)
             LOG.log(level, "%s %s", self.title, sentence)
 
     def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
-        """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` ends the warning."""
+        """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` is appended to the warning."""
         if "failover" not in self._logged:
             self._logged.add("failover")
             sentence = f"{self.title} continues after a failover of topic {topic}"
@@ -309,7 +310,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.log_once(f"{level} {reason}", f"waits for {reason}", level)
 
     def wait_for(self, reason: str) -> None:
-        """Show what the job waits for, let `start` return, and pause."""
+        """Publish the reason for waiting, unblock `start`, and pause."""
         self.show_wait(reason)
         self._release_start()
         self.rest(RETRY)
@@ -341,14 +342,14 @@ class BaseRunner(ABC, Generic[StatusT]):
             raise self.replaced()
 
     def note_id_saved(self) -> None:
-        """Note that this run owns the job. From here on, a checkpoint without a run id is a reset."""
+        """Record that this run owns the job. After this, a checkpoint without a run ID indicates a reset."""
         if self._known_runs is not None:
             self._known_runs.discard(None)
         self._is_owner = True
         self.publisher.take_over()
 
     def replaced(self) -> errors.JobError:
-        """Note that this run has lost the job, and return the error to raise."""
+        """Record that another run or a reset has taken over, and return the error to raise."""
         self.was_replaced = True
         return self.job.error(f"{self.title} was started or reset elsewhere, so this one has stopped")
 
@@ -369,12 +370,12 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     @property
     def blockage(self) -> Blockage | None:
-        """What keeps the run from making progress, if anything."""
+        """The reason that the run cannot make progress, if any."""
         return None if self.final_state is not None else self.watchdog.blockage(monotonic())
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the run has been blocked or retrying for its stall timeout."""
+        """Whether the run has been blocked or retrying for at least its stall timeout."""
         if self.final_state is None and self.watchdog.has_stalled_retrying(monotonic()):
             return True
         blockage = self.blockage
@@ -425,11 +426,11 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     @property
     def is_hurried(self) -> bool:
-        """Whether a caller of `catch_up` is waiting, so that records must not wait for a batching interval."""
+        """Whether a `catch_up` call is waiting, in which case the job must skip its batching delay."""
         return bool(self._catch_ups)
 
     def catch_up(self, pause: Callable[[float], object]) -> None:
-        """Wait until the output includes everything acknowledged so far. `pause` raises to end the wait."""
+        """Wait until the output includes everything acknowledged so far. `pause` may raise to cancel the wait."""
         self._catch_ups.append(pause)
         try:
             while not self._is_owner:
@@ -488,7 +489,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             had_found = self._has_found_topics
             self._has_found_topics = False
             return had_found
-        # The run that this one replaces may have fenced it, before it could see the new checkpoint.
+        # Retry producer errors: the previous run may have fenced this one before it saw the new checkpoint.
         return isinstance(error, OF_PRODUCER) or error.retriable
 
     def run(self) -> StatusT:
@@ -516,7 +517,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         return self.status
 
     def run_attempts(self) -> None:
-        """Prepare, and make attempts until one returns or raises a permanent error."""
+        """Call `prepare`, then retry `attempt` until it returns or raises a permanent error."""
         self.prepare()
         self.lists_failure |= self.until is None
         while True:

@@ -24,7 +24,7 @@ from strandline._jobs.supervisor import Supervisor
 from strandline._jobs.watchdog import STALL_TIMEOUT
 from strandline.errors import JobError, KafkaError
 
-# How long a stop by a signal may take for all jobs together, in seconds. Supervisors kill a process after 30.
+# Total time allowed for stopping all jobs after a signal, in seconds. Process supervisors typically kill after 30.
 DEADLINE = 25.0
 # With --keep-going, how long one job's startup may delay the next job's, in seconds.
 _MAX_STARTUP_WAIT = 10.0
@@ -127,7 +127,7 @@ def _upstream_jobs(jobs: dict[str, BaseJob[Any]]) -> dict[str, set[str]]:
 
 
 def _in_order(jobs: dict[str, BaseJob[Any]]) -> dict[str, BaseJob[Any]]:
-    """Sort each job after those that feed it, so that `--until` leaves no lag between them."""
+    """Sort jobs so that each follows its upstream jobs, which lets `--until` finish with no lag between them."""
     upstream = _upstream_jobs(jobs)
     pending = list(jobs)
     ordered = {}
@@ -139,7 +139,7 @@ def _in_order(jobs: dict[str, BaseJob[Any]]) -> dict[str, BaseJob[Any]]:
 
 
 def _create_links(jobs: list[BaseJob[Any]], *, keep_going: bool = False) -> None:
-    """Create the outputs that other jobs read, because pipelines that read each other would wait forever."""
+    """Create the outputs that other jobs read. Otherwise, pipelines that feed each other would wait forever."""
     inputs = {job.name: job._reads() for job in jobs}
     for job in jobs:
         read_by_others = [topics for name, topics in inputs.items() if name != job.name]
@@ -152,7 +152,7 @@ def _create_links(jobs: list[BaseJob[Any]], *, keep_going: bool = False) -> None
 
 
 def _end_process(signals: list[int]) -> None:
-    """End the process as a kill does, which each job survives, because a step may wait for brokers that are down."""
+    """Exit immediately, because a micro-batch may be blocked on brokers that are down. Jobs recover as after a kill."""
     try:
         LOG.warning("exiting %g s after the signal: the next run repeats any uncommitted micro-batches", DEADLINE)
     finally:
@@ -160,7 +160,7 @@ def _end_process(signals: list[int]) -> None:
 
 
 def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: bool, stall_timeout: float) -> None:
-    """Run jobs until a signal arrives, or until one ends. With `keep_going`, until none is left to restart."""
+    """Run jobs until a signal arrives or any job ends. With `keep_going`, run until no job is left to restart."""
     started_at = monotonic()
     signals: list[int] = []
     deadline = threading.Timer(DEADLINE, _end_process, [signals])
@@ -197,7 +197,8 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
     if address:
         print(f"metrics: {monitoring.serve(address, runs)}/metrics", flush=True)
     try:
-        # Readers first: one that starts at "latest" would miss what the others write before that.
+        # Start downstream jobs first. Otherwise, a job that starts at "latest" would miss its upstream job's first
+        # records.
         for name, upstream in reversed(_upstream_jobs(jobs).items()):
             start(jobs[name], has_upstream=bool(upstream))
         print(f"running: {', '.join(jobs)}", flush=True)

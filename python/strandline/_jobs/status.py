@@ -1,4 +1,4 @@
-"""The counts of a job."""
+"""Job status types: row counts and lag."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ class JobStatus(_Counts):
     waits_for: str | None = None
 
     def _with(self, **changes: Any) -> Self:
-        """Return a copy with other values for some counts and attributes."""
+        """Return a copy with the given counters and attributes replaced."""
         counts = [changes.pop(name, count) for name, count in self._asdict().items()]
         changed = type(self)(*counts)
         vars(changed).update(vars(self), **changes)
         return changed
 
     def _summary(self) -> str:
-        """Return the counts for the display of a run."""
+        """Format the counters for a run's display."""
         return f"{self.read:,} read, {self.written:,} written, {self.rejected:,} rejected, lag {self.lag:,}"
 
     def __repr__(self) -> str:

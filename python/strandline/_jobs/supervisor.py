@@ -1,7 +1,7 @@
 """Keeps one job of a service running.
 
-A failed job is restarted with exponential backoff. While another process runs the job, the service stands by, and it
-takes the job back once that process has gone. Of two services, the one that started later keeps the job.
+A failed job is restarted with exponential backoff. While another process runs the job, this service stays on standby,
+and reclaims the job once that process is gone. If two services run the same job, the newer service keeps it.
 """
 
 from __future__ import annotations
@@ -18,21 +18,22 @@ if TYPE_CHECKING:
     from strandline._jobs.job import BaseJob
     from strandline._jobs.registry import ListedJob
 
-# The first and the longest delay before a restart, in seconds. A run that lasts longer than that resets the delay.
+# Initial and maximum restart delay, in seconds. A run that is still succeeding after the maximum resets the backoff.
 FIRST_DELAY = 1.0
 MAX_DELAY = 60.0
-# How long a job waits for another job of the service before it warns, in seconds. A first snapshot can take minutes.
+# How long a job waits for an upstream job in this service before warning, in seconds. An initial snapshot can take
+# minutes.
 _QUIET_WAIT = 600.0
-# The time limit for checking who owns the job, in seconds.
+# Timeout for looking up the job's owner, in seconds.
 _TIMEOUT = 2.0
-# How long a job must be unattended before it is taken back, in seconds. This lets a reset finish.
+# How long a job must be unattended before this service reclaims it, in seconds. This gives a reset time to finish.
 TAKEBACK_DELAY = 10.0
 # Services that started within this many seconds of each other do not displace each other.
 _SAME_AGE = 1.0
 
 
 class Supervisor:
-    """The current run of one job."""
+    """Supervises one job, and holds its current run."""
 
     def __init__(
         self,
@@ -42,7 +43,7 @@ class Supervisor:
         has_upstream: bool = False,
         stall_timeout: float = STALL_TIMEOUT,
     ) -> None:
-        """Start the job in the background. `has_upstream` means that another job of the service writes an input."""
+        """Start the job in the background. `has_upstream` means that another job in this service writes an input."""
         self._job = job
         self._service_started_at = service_started_at
         self._has_upstream = has_upstream
@@ -50,10 +51,10 @@ class Supervisor:
         self._delay = FIRST_DELAY
         self._restart_at: float | None = None
         self._own_runs: set[str] = set()
-        # Whether the cluster has listed the job, and the run that owned it at that time.
+        # Whether the job has appeared in the cluster's job listing, and the run that owned it at that time.
         self._was_listed = False
         self._predecessor: str | None = None
-        # The run and state that the cluster last listed, and when they were first seen.
+        # The run ID and state in the latest listing, and when that pair was first observed.
         self._observed: tuple[str, str] | None = None
         self._observed_at = 0.0
         # Whether the job has finished or been deleted.
@@ -133,7 +134,7 @@ class Supervisor:
         return not requires_status
 
     def _may_replace(self, listed: ListedJob) -> bool:
-        """Return whether a new run may follow the one that the cluster lists."""
+        """Return whether a new run may replace the run in the cluster's job listing."""
         runner = self.run._runner
         if (listed["run"], listed["state"]) != self._observed:
             self._observed = listed["run"], listed["state"]

@@ -1,4 +1,4 @@
-"""Sets and checks the configs of a job's topics, on clusters that restrict either."""
+"""Sets and checks the configs of a job's topics, tolerating clusters that restrict config access."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
 
 LOG = logging.getLogger("strandline")
-# The errors with which brokers and managed services reject a topic config.
+# Errors that brokers and managed services return when they reject a topic config.
 REJECTIONS = (errors.PolicyViolationError, errors.InvalidConfigError, errors.InvalidRequestError)
 _logged_checks: set[tuple[str, str, str]] = set()
 
 
 class TopicConfigs(NamedTuple):
-    """The configs that a job requires of a new topic, and those that it can run without."""
+    """Configs for a new topic: those that the job requires, and optional tuning configs."""
 
     required: Mapping[str, str] = {}
     tuning: Mapping[str, str] = {}
 
     @property
     def preferred(self) -> dict[str, str]:
-        """All the configs."""
+        """The required and tuning configs combined."""
         return {**self.required, **self.tuning}
 
     def candidates(self) -> Iterator[dict[str, str]]:
-        """Yield the required configs with each subset of the tuning, largest first."""
+        """Yield the required configs with each subset of the tuning configs, largest subset first."""
         for size in range(len(self.tuning), -1, -1):
             for subset in combinations(self.tuning.items(), size):
                 yield {**self.required, **dict(subset)}
@@ -47,7 +47,7 @@ STATE_CHECK = "that retention will not delete a job's state"
 def create_topic(
     client: Connected, topic: str, partitions: int | None, replicas: int | None, configs: TopicConfigs
 ) -> None:
-    """Create a topic unless it exists, with as much of the tuning as the cluster accepts."""
+    """Create a topic unless it exists, with as many tuning configs as the cluster accepts."""
     rejections = []
     # A rejection identifies the offending config only in free text, so each candidate is tried.
     for candidate in configs.candidates():
@@ -64,7 +64,7 @@ def create_topic(
 
 
 def configs_for_check(client: Connected, topic: str, check: str) -> dict[str, str]:
-    """Return a topic's configs, or none if it does not exist.
+    """Return a topic's configs, or an empty dict if the topic does not exist.
 
     If access is denied, warn that the check is skipped. `check` completes the phrase "cannot check".
     """
@@ -84,7 +84,7 @@ def warn_of_skipped_check(topic: str, check: str) -> None:
 
 
 def warn_once(client: Connected, topic: str, check: str) -> None:
-    """Log a skipped check once per cluster and topic, although jobs repeat it at each attempt or micro-batch."""
+    """Log a skipped check only once per cluster and topic, because jobs repeat checks in every micro-batch."""
     key = (client.bootstrap_servers, topic, check)
     if key not in _logged_checks:
         _logged_checks.add(key)

@@ -1,4 +1,4 @@
-"""What jobs ask about their topics."""
+"""Topic metadata and offset lookups for jobs."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from strandline._strandline import Topic
 
 _T = TypeVar("_T")
-# The first offset and the one after the last, by partition.
+# Half-open offset ranges `(first, end)`, by partition.
 Ranges: TypeAlias = dict[int, tuple[int, int]]
 
-# The columns that a scan has for each record. A field with one of these names has the prefix `value.`.
+# The record metadata columns of a scan. A value field with one of these names gets the prefix `value.`.
 OF_RECORDS = ("partition", "offset", "timestamp", "key", "headers")
-# How often to look whether the markers of a transaction are written, in seconds.
+# Initial poll interval while waiting for transaction markers, in seconds.
 MARKER_POLL_INTERVAL = 0.002
-# The longest wait until a broker knows a new topic, in seconds.
+# Maximum wait for a new topic's metadata to reach the brokers, in seconds.
 METADATA_TIMEOUT = 10.0
-# The longest wait for the markers of a committed transaction, in seconds.
+# Maximum wait for a committed transaction's markers, in seconds.
 SETTLING = 10.0
-# The largest backlog in a partition whose records are counted. Beyond it, every offset counts as a record.
+# Maximum partition backlog whose records are counted exactly. Larger backlogs are estimated from offsets.
 _MAX_COUNTED = 100_000
 
 
@@ -47,7 +47,7 @@ def exists(client: Connected, topic: str) -> bool:
 
 
 def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:
-    """Return the greatest number of replicas among these topics; `None` unless one of them is replicated."""
+    """Return the highest replication factor among these topics, or `None` if none of them is replicated."""
     factor = 1
     for topic in inputs:
         with suppress(errors.UnknownTopicOrPartitionError):
@@ -56,7 +56,7 @@ def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:
 
 
 def once_known(request: Callable[[], _T], pause: Callable[[float], object]) -> _T:
-    """Repeat a request about a new topic, of which Apache Kafka's brokers learn after it was created."""
+    """Retry a request until a new topic is known. Apache Kafka propagates topic metadata asynchronously."""
     deadline = monotonic() + METADATA_TIMEOUT
     while monotonic() < deadline:
         with suppress(errors.UnknownTopicOrPartitionError):
@@ -66,7 +66,7 @@ def once_known(request: Callable[[], _T], pause: Callable[[float], object]) -> _
 
 
 def ends(topic: Topic) -> dict[int, int]:
-    """Return the end of each partition, with the records of open transactions."""
+    """Return each partition's end offset, including records in open transactions."""
     ranges = topic.scan(columns=["offset"], isolation_level="read_uncommitted").ranges
     return {partition: end for partition, (_, end) in ranges.items()}
 

@@ -1,4 +1,4 @@
-"""Finds the jobs that keep a topic from being current: its writers, and the jobs that feed them."""
+"""Finds the upstream jobs, direct or indirect, that are making a topic stale."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from strandline._jobs.registry import ListedJob
 
 LOG = logging.getLogger("strandline")
-# The longest that an unavailable upstream job delays the caller, in seconds.
+# Maximum time to wait for an upstream job's status, in seconds.
 _TIMEOUT = 3.0
 
 
@@ -61,7 +61,8 @@ def _upstream(client: Connected, topics: set[str], known: Collection[str]) -> It
 
 
 def _possible_writers(client: Connected, topics: set[str], known: Collection[str]) -> list[ListedJob]:
-    # A pipeline's output can have any name, but comes with watermarks. Views and captures name their topics.
+    # A pipeline's output can have any name, but has a watermarks topic. View and capture outputs are named after the
+    # job.
     if any(f"{topic}-watermarks" in known for topic in topics):
         return registry.read(client, timeout=_TIMEOUT).jobs
     candidates = topics | {topic.partition(".")[0] for topic in topics}

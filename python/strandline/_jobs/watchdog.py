@@ -16,7 +16,7 @@ from typing import NamedTuple
 BLOCKED_AFTER = 30.0
 STALL_TIMEOUT = 300.0
 
-# What a thread waits for while it is in a module or function. The outermost match applies.
+# Maps each dependency to the modules and functions that wait for it. The outermost matching stack frame wins.
 _DEPENDENCIES = {
     "PostgreSQL": ("psycopg.", "strandline.postgres._replication."),
     "its target's storage": (
@@ -31,9 +31,9 @@ _DEPENDENCIES = {
 
 
 class Obstacle(NamedTuple):
-    """Something that a job needs and does not get."""
+    """Something that a job needs but that is unavailable."""
 
-    # The words after "waiting for".
+    # A description, phrased to follow "waiting for".
     reason: str
     # Whether it is reported immediately, because waiting is unlikely to help.
     is_definite: bool = False
@@ -52,19 +52,19 @@ class Blockage(NamedTuple):
 
 
 class Watchdog:
-    """The progress of one run. The job's thread updates it, and any thread may call `blockage`."""
+    """Tracks the progress of one run. The job's thread updates the watchdog, and any thread may call `blockage`."""
 
     def __init__(self) -> None:
         """Create a watchdog that reports nothing until `start`."""
         self.stall_timeout = STALL_TIMEOUT
         self._thread_id: int | None = None
         self._progressed_at = 0.0
-        # The last progress before the current series of failed attempts, and the time that the series has taken.
+        # The time of the last progress before the current series of failed attempts, and the duration of that series.
         self._outage_began_at: float | None = None
         self._outage_seconds = 0.0
         # More specific descriptions for keys of `_DEPENDENCIES`. Any thread may change them.
         self.descriptions: dict[str, str] = {}
-        # Each obstacle and the time when it appeared, by the component that reports it.
+        # Each obstacle and the time it appeared, keyed by the reporting component.
         self._obstacles: dict[str, tuple[Obstacle, float]] = {}
 
     @property
@@ -94,7 +94,7 @@ class Watchdog:
         self._outage_seconds = 0.0
 
     def has_stalled_retrying(self, now: float) -> bool:
-        """Return whether the failed attempts and the current operation have together taken the stall timeout."""
+        """Return whether the failed attempts plus the current operation have lasted at least the stall timeout."""
         if self._outage_began_at is None:
             return False
         return self._outage_seconds + now - self._progressed_at >= self.stall_timeout
@@ -125,7 +125,7 @@ class Watchdog:
 
 
 def _awaited_by(thread_id: int) -> str:
-    """Name what a thread is waiting for. Reading its stack covers every call, and costs a healthy job nothing."""
+    """Infer what a thread is waiting for from its stack, which covers every call at no cost to a healthy job."""
     awaited = "a broker or the schema registry"
     if (innermost := sys._current_frames().get(thread_id)) is not None:
         for frame, _ in traceback.walk_stack(innermost):

@@ -1,7 +1,7 @@
-"""The schemas that a user declares, in the forms that the writers and the readers need.
+"""Converts user-declared schemas into the forms that the writers and readers need.
 
-`models` lists the fields of a model, and `kinds` reads its types or those of Arrow. `texts` writes them in the three
-languages of a registry, and `columns` as those of a scan.
+`models` lists a model's fields, and `kinds` converts model or Arrow types to a common representation. `texts` renders
+that representation as Avro, Protobuf or JSON Schema, and `columns` converts it to Arrow types for a scan.
 """
 
 from __future__ import annotations
@@ -18,35 +18,35 @@ from strandline._schemas import columns, dtypes, kinds, texts
 if TYPE_CHECKING:
     import pyarrow
 
-# The text, the format, the Protobuf message, the imported files, the defaults and the model, as `Declaration` has them
-# in `src/formats/codecs/declared/mod.rs`.
+# The schema text, format, Protobuf message name, imported files, defaults and model. Mirrors `Declaration` in
+# `src/formats/codecs/declared/mod.rs`.
 Declaration = tuple[str, str | None, str | None, list[tuple[str, str]], str | None, str | None]
 
 
 def is_parsed_text(schema: object) -> bool:
-    """Return whether a schema is an Avro record or a JSON Schema as a dict, and not names with Arrow's types."""
+    """Return whether a dict is a parsed Avro record or JSON Schema, rather than a mapping of names to Arrow types."""
     if not isinstance(schema, dict):
         return False
     return "$schema" in schema or (isinstance(schema.get("type"), str) and schema["type"] in ("record", "object"))
 
 
 def is_by_topic(schema: object) -> bool:
-    """Return whether a pipeline's `output_schema` is a dict of topic to schema, and not one schema."""
+    """Return whether a pipeline's `output_schema` maps topics to schemas, rather than being a single schema."""
     if not isinstance(schema, dict) or is_parsed_text(schema):
         return False
     return not all(isinstance(value, needs("pyarrow", "a pipeline").DataType) for value in schema.values())
 
 
 def has_columns(schema: object) -> bool:
-    """Return whether a schema is one of Arrow or a model, which name the types of columns."""
+    """Return whether a schema defines column types directly, as an Arrow schema or a model does."""
     is_arrow = hasattr(schema, "__arrow_c_schema__") or isinstance(schema, Mapping) or dtypes.is_dtypes(schema)
     return kinds.is_model(schema) or (is_arrow and not is_parsed_text(schema))
 
 
 def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
-    """Return the schema of a model, or of anything that `pyarrow.schema` takes.
+    """Return the Arrow schema for a model, or for anything that `pyarrow.schema` accepts.
 
-    With `has_notes`, the metadata of a model's fields has their aliases and defaults.
+    With `has_notes`, a model's aliases and defaults are stored in the field metadata.
     """
     pa = needs("pyarrow", "this kind of schema")
     if dtypes.is_dtypes(schema):
@@ -62,7 +62,7 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
 
 
 def for_scan(schema: object) -> object:
-    """Return the schema of a scan as an object with Arrow's PyCapsule interface."""
+    """Convert a scan's schema to an object that implements the Arrow PyCapsule interface."""
     if hasattr(schema, "__arrow_c_schema__"):
         return schema
     if not has_columns(schema):
@@ -72,7 +72,7 @@ def for_scan(schema: object) -> object:
 
 
 def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
-    """Return a schema as text for a format. Without a format, a model or a schema of Arrow is one for plain JSON."""
+    """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
     if isinstance(schema, str) or is_parsed_text(schema):
         return schema if isinstance(schema, str) else json.dumps(schema), form, None, [], None, None
     if isinstance(schema, type) and hasattr(message := getattr(schema, "DESCRIPTOR", None), "full_name"):
@@ -101,7 +101,7 @@ def _list_hint(schema: object) -> str:
 
 
 def _protobuf_declaration(message: Any, form: str | None) -> Declaration:
-    """Return the declaration of a generated class, with its files as Confluent's serializer registers them."""
+    """Declare a generated Protobuf class, encoding its files the way Confluent's serializer registers them."""
     files: dict[str, str] = {}
 
     def add(file: Any) -> None:

@@ -1,4 +1,4 @@
-"""The types of a model as the columns that a scan reads. `src/formats/columns/model.rs` describes their metadata."""
+"""Converts model types to Arrow types for scans. `src/formats/columns/model.rs` describes the field metadata."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
-    """Return the type of the column that reads a type. Any field may be null, because a record may lack it."""
+    """Return the Arrow type for reading a `Kind`. Every field is nullable, because a record may omit it."""
     import pyarrow as pa
 
     def part(field_kind: Kind, name: str) -> pyarrow.Field:

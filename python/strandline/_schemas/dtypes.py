@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def is_dtypes(schema: object) -> bool:
-    """Return whether a schema is `frame.dtypes`, or the same as a dict."""
+    """Return whether a schema is a pandas `DataFrame.dtypes`, or an equivalent dict."""
     pandas = imported("pandas")
     if pandas is None or not isinstance(schema, pandas.Series | dict) or not len(schema):
         return False
@@ -37,6 +37,6 @@ def to_arrow(dtypes: Any) -> pyarrow.Schema:
             categories = dtype.categories.tolist()
             if all(isinstance(category, str | int | float) for category in categories):
                 column["metadata"]["categories"] = categories
-        # The object dtype does not say what a column contains.
+        # The object dtype has no element type, so default to string.
         fields.append(field.with_type(pa.string() if pa.types.is_null(kind) else kind))
     return pa.schema(fields, metadata={"pandas": json.dumps(described)})

@@ -1,4 +1,4 @@
-"""The types of a pydantic model, a dataclass or a schema of Arrow, in one form that needs neither library."""
+"""A library-independent representation of the types in a pydantic model, a dataclass or an Arrow schema."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ from uuid import UUID
 
 from strandline._schemas.models import ModelField, fields_of
 
-# The default of a field that each value must have.
+# Sentinel default for a required field.
 REQUIRED = object()
-# The digits of a `Decimal` whose annotation does not name them.
+# Default precision and scale for a `Decimal` whose annotation does not specify them.
 _DIGITS, _PLACES = 38, 9
 _LISTS = (list, set, frozenset, abc.Sequence, abc.Set)
 
 
 @dataclass(frozen=True)
 class Kind:
-    """A type. `word` is the name of Arrow's function for it, or "union"."""
+    """A data type. `word` is the name of its pyarrow factory function, or "union"."""
 
     word: str
-    # Its unit and zone, or its precision and scale.
+    # Type parameters: the time unit and zone, or the decimal precision and scale.
     arguments: tuple[Any, ...] = ()
     # The fields of a struct, the items of a list, the keys and values of a map, or the branches of a union.
     parts: tuple[Kind, ...] = ()
     # The name of a struct's record or message.
     title: str = ""
     is_nullable: bool = False
-    # The only values that an enum or a literal allows; none if any value of the type is allowed.
+    # The values that an enum or literal allows. Empty if any value of the type is allowed.
     choices: tuple[Any, ...] = ()
-    # The others belong to a field. `default` is the one that a schema can express.
+    # The remaining attributes apply only to fields. `default` is set only if a schema can express the value.
     name: str = ""
     default: object = REQUIRED
     of_model: ModelField | None = None
@@ -55,17 +55,17 @@ _PLAIN = {
     dt.time: Kind("time64", ("us",)),
     dt.timedelta: Kind("duration", ("us",)),
 }
-# pydantic's annotations that are no subclasses of their types.
+# pydantic annotations that are not subclasses of their underlying types.
 _PYDANTIC_TYPES = {"EmailStr": str, "NaiveDatetime": dt.datetime, "AwareDatetime": dt.datetime, "PastDate": dt.date}
 
 
 def is_model(schema: object) -> bool:
-    """Return whether a schema is the class of a pydantic model or of a dataclass."""
+    """Return whether a schema is a pydantic model class or a dataclass type."""
     return isinstance(schema, type) and (hasattr(schema, "model_fields") or dataclasses.is_dataclass(schema))
 
 
 def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tuple[type, ...] = ()) -> Kind:
-    """Return the type of the field at `path`. `notes` are its constraints, and `around` the models that contain it."""
+    """Convert the annotation of the field at `path`. `notes` holds constraints, and `around` the enclosing models."""
     origin, arguments = get_origin(hint), get_args(hint)
 
     def inner(part: Any) -> Kind:
@@ -80,7 +80,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         )
     if origin is Literal or (isinstance(hint, enum.EnumMeta)):
         values = [getattr(member, "value", member) for member in (arguments if origin is Literal else hint)]
-        # Flags can be combined to further values.
+        # Flags can be combined into values that are not listed.
         is_listed = not (isinstance(hint, type) and issubclass(hint, enum.Flag))
         is_listed &= all(value is None or _is_json_scalar(value) for value in values)
         branches = [replace(inner(type(value)), choices=(value,) * is_listed) for value in values if value is not None]
@@ -113,7 +113,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
 
 
 def _is_json_scalar(value: Any) -> bool:
-    """Return whether a value is a text, a boolean or a number that JSON has."""
+    """Return whether a value is a string, a boolean or a finite number."""
     return type(value) in (str, bool, int) or (type(value) is float and math.isfinite(value))
 
 
@@ -131,7 +131,7 @@ def _union(branches: list[Kind], is_nullable: bool) -> Kind:
 
 
 def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
-    """Return a field. It keeps a default that JSON has, and one that may be null has null if it has no other."""
+    """Convert a model field. Keep a default that JSON can express. A nullable field without one defaults to null."""
     try:
         kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.notes, around)
     except TypeError:
@@ -153,7 +153,7 @@ def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | Non
 
 
 def of_arrow(kind: Any, title: str) -> Kind:
-    """Return a type of Arrow. `title` is the name for its struct."""
+    """Convert an Arrow type. `title` names the type if it is a struct."""
     import pyarrow as pa
 
     def part(field: Any, name: str = "") -> Kind:
@@ -185,7 +185,7 @@ def of_arrow(kind: Any, title: str) -> Kind:
 
 
 def spelled(kind: Kind) -> str:
-    """Return the code for the type in pyarrow; the outermost struct as a dict."""
+    """Return the pyarrow source code for a type. The outermost struct is written as a dict."""
 
     def inner(part: Kind) -> str:
         return f"pa.struct({spelled(part)})" if part.word == "struct" else spelled(part)
@@ -196,7 +196,7 @@ def spelled(kind: Kind) -> str:
 
 
 def of_value(value: object, depth: int = 0) -> Kind:
-    """Return a type for a value, to suggest it in an error. What has none is text."""
+    """Infer a value's type for a suggestion in an error message, falling back to string."""
     if isinstance(value, abc.Mapping) and depth < 10:
         return Kind(
             "struct", parts=tuple(replace(of_value(item, depth + 1), name=str(name)) for name, item in value.items())

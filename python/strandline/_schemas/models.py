@@ -1,4 +1,4 @@
-"""The fields of a pydantic model or of a dataclass, as their library reads and writes them."""
+"""Describes the fields of a pydantic model or dataclass, including their aliases and defaults."""
 
 from __future__ import annotations
 
@@ -8,30 +8,30 @@ from typing import Any, get_type_hints
 
 from strandline._strandline import _json_texts
 
-# The factories whose result is the same for each record.
+# Default factories that return the same value for every record.
 _EMPTY = (list, dict, set, frozenset, tuple)
 
 
 @dataclass(frozen=True)
 class ModelField:
-    """A field. Its `name` is the one in Python."""
+    """A model field. `name` is its Python attribute name."""
 
     name: str
     hint: Any = dataclasses.field(repr=False)
-    # Its constraints.
+    # The field's constraints.
     notes: tuple[Any, ...] = dataclasses.field(default=(), repr=False)
-    # `MISSING` if it has none, or a factory makes a new one for each record.
+    # `MISSING` if there is no default, or if a factory may produce a different value for each record.
     default: object = dataclasses.field(default_factory=lambda: MISSING, repr=False)
     is_required: bool = False
-    # The name that `model_dump_json` writes, if that is another one.
+    # The name that `model_dump_json` writes, if it differs from `name`.
     alias: str | None = None
-    # The names or paths that `model_validate_json` reads before its own name.
+    # The aliases or alias paths that `model_validate_json` tries before `name`.
     sources: tuple[tuple[str | int, ...], ...] = ()
     is_excluded: bool = False
     is_computed: bool = False
 
     def default_json(self) -> str | None:
-        """Return its default as JSON; `None` if it is null, or if JSON lacks it."""
+        """Return the default as JSON, or `None` if it is missing, null or not JSON-serializable."""
         if self.default is MISSING:
             return None
         try:
@@ -41,7 +41,7 @@ class ModelField:
 
 
 def fields_of(model: Any) -> list[ModelField]:
-    """Return the fields of a class, and then those that it computes."""
+    """Return a model's declared fields, followed by its computed fields."""
     if not hasattr(model, "model_fields"):
         return _dataclass_fields(model)
     fields = []
@@ -68,7 +68,7 @@ def fields_of(model: Any) -> list[ModelField]:
 
 
 def written_alias(model: Any, name: str, alias: str | None) -> str | None:
-    """Return the name that `model_dump_json` writes for a field, unless that is its own."""
+    """Return the alias that `model_dump_json` writes for a field, or `None` if it writes the field's name."""
     return alias if model.model_config.get("serialize_by_alias") and alias != name else None
 
 
@@ -90,7 +90,7 @@ def _constant_default(factory: Any) -> object:
 
 
 def _paths(alias: Any) -> tuple[tuple[str | int, ...], ...]:
-    """Return the paths of an alias for validation: a name, an `AliasPath`, or `AliasChoices` of those."""
+    """Return the paths of a validation alias, which is a name, an `AliasPath` or an `AliasChoices`."""
     choices = [] if alias is None else getattr(alias, "choices", [alias])
     return tuple((choice,) if isinstance(choice, str) else tuple(choice.path) for choice in choices)
 

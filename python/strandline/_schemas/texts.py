@@ -1,4 +1,4 @@
-"""Writes the types of a model or of Arrow as a schema in Avro, Protobuf or JSON Schema."""
+"""Renders model or Arrow types as an Avro, Protobuf or JSON Schema definition."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ _PROTOBUF = dict.fromkeys(_SHORT, "int32") | {name: name for name in ("int64", "
 _PROTOBUF |= {"bool_": "bool", "float32": "float", "float64": "double", "binary": "bytes", "uuid": "string"}
 _PROTOBUF |= {"decimal128": "string"}
 _PROTOBUF |= {"timestamp": "google.protobuf.Timestamp", "duration": "google.protobuf.Duration"}
-# The keyword with a type that JSON lacks; `src/formats/codecs/json_schema/mod.rs` reads it.
+# The JSON Schema keyword for types that JSON cannot express. Read by `src/formats/codecs/json_schema/mod.rs`.
 _EXACT = "strandline.type"
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
-# The number of the first computed field in Protobuf, which leaves room for further fields of the model.
+# The Protobuf field number of the first computed field. The gap leaves room to add fields to the model.
 _COMPUTED = 1000
 
 
 def as_written(kind: Kind, form: str | None) -> Kind:
-    """Return a type whose fields have the names under which they are written, as far as the format allows them."""
+    """Rename fields to their serialization aliases where the format allows, and drop unsupported computed fields."""
     parts = []
     for part in (as_written(child, form) for child in kind.parts):
         field = part.of_model
@@ -48,7 +48,7 @@ def as_written(kind: Kind, form: str | None) -> Kind:
 
 
 def _problem(field: Kind, form: str | None) -> str | None:
-    """Return why a format cannot have a field, if it cannot."""
+    """Return the reason that a format cannot represent a field, or `None` if it can."""
     try:
         if form == "avro":
             avro(field, set())
@@ -64,7 +64,7 @@ def _written(record: Kind) -> list[Kind]:
 
 
 def _own_name(field: Kind) -> str | None:
-    """Return the name of a field in Python, if it is written under an alias."""
+    """Return a field's Python name if the field is written under an alias."""
     return field.of_model.name if field.of_model and field.of_model.name != field.name else None
 
 
@@ -82,13 +82,13 @@ def _checked(name: str, language: str) -> str:
 
 
 def _time(kind: Kind) -> str:
-    """Return the name that Avro has for a timestamp, and the same for a time or a duration."""
+    """Return the Avro logical type name for a timestamp, or the analogous name for a time or duration."""
     is_local = kind.word == "timestamp" and kind.arguments[1] is None
     return f"{'local-' * is_local}{kind.word.rstrip('2346')}-{_UNITS[kind.arguments[0]]}"
 
 
 def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
-    """Return a type in Avro. `defined` has the name and the fields of each record so far."""
+    """Convert a type to Avro. `defined` holds the name and fields of each record defined so far."""
     field = kind.name or field
     parts = kind.parts
     avro_type: Any
@@ -113,7 +113,7 @@ def avro(kind: Kind, defined: set[tuple[str, str]], field: str = "") -> Any:
         raise _unsupported_error("Avro", field, "durations")
     if not kind.is_nullable:
         return avro_type
-    # The default of a union must be of its first branch.
+    # A union's default must match its first branch.
     branches = avro_type if kind.word == "union" else [avro_type]
     return ["null", *branches] if kind.default is None or kind.default is REQUIRED else [*branches, "null"]
 
@@ -128,14 +128,14 @@ def _record(kind: Kind, defined: set[tuple[str, str]]) -> Any:
         if part.default is not REQUIRED:
             field["default"] = part.default
         if python_name := _own_name(part):
-            # With it, this version can read the records that have the field under its own name.
+            # The alias lets this schema version read records that were written with the field's Python name.
             field["aliases"] = [python_name]
         fields.append(field)
     return {"type": "record", "name": name, "fields": fields}
 
 
 def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str, bool]:
-    """Return a name for a struct that no other one has, and whether it must still be defined."""
+    """Return a unique name for a struct, and whether the struct still needs to be defined."""
     name, fields = kind.title, repr(kind.parts)
     while any(known == name and theirs != fields for known, theirs in defined):
         name += "_"
@@ -145,7 +145,7 @@ def _name(kind: Kind, defined: set[tuple[str, str]], language: str) -> tuple[str
 
 
 def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
-    """Return a file whose first message has this type, and the defaults of its fields. They are numbered in order."""
+    """Return a `.proto` file whose first message is `root`, and the field defaults. Fields are numbered in order."""
     if root.word != "struct":
         raise ValueError("a Protobuf schema must have fields: declare a model or an Arrow schema")
     defined: set[tuple[str, str]] = set()
@@ -186,7 +186,7 @@ def protobuf(root: Kind) -> tuple[str, dict[str, object]]:
 
 
 def _numbered(message: Kind) -> list[tuple[int, Kind]]:
-    """Return the fields that are written, each with its number. An excluded field leaves its number free."""
+    """Return the written fields with their field numbers. An excluded field's number stays unused."""
     computed = [field for field in message.parts if field.of_model and field.of_model.is_computed]
     stored = message.parts[: len(message.parts) - len(computed)]
     numbered = [*enumerate(stored, 1), *enumerate(computed, max(_COMPUTED, len(stored) + 1))]
@@ -194,7 +194,7 @@ def _numbered(message: Kind) -> list[tuple[int, Kind]]:
 
 
 def model(root: Kind) -> dict[str, Any]:
-    """Return a type as the JSON Schema that `src/formats/codecs/declared/model.rs` reads. It is never registered."""
+    """Return the internal JSON Schema that `src/formats/codecs/declared/model.rs` reads. It is never registered."""
     return _described(root, has_notes=True)
 
 
@@ -241,7 +241,7 @@ def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
     elif word == "decimal128":
         schema = {"type": "number", _EXACT: "decimal({},{})".format(*kind.arguments)}
     elif kind.arguments:
-        # A scan has no durations in milliseconds.
+        # Scans do not support millisecond durations.
         schema[_EXACT] = _time(kind).replace("duration-millis", "duration-micros")
         schema |= {"format": "date-time"} if schema[_EXACT].startswith("timestamp") else {}
     else:

@@ -1,1 +1,1 @@
-"""Python's objects and frames on their way into records."""
+"""Converts Python objects and DataFrames into records."""

@@ -1,4 +1,4 @@
-"""NumPy arrays as records, and as the cells of a column."""
+"""Converts NumPy arrays to records or to column values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Prepares objects and rows for the writer of a known schema, `src/bindings/python-records/objects.rs`."""
+"""Prepares objects and rows for the schema-based writer in `src/bindings/python-records/objects.rs`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _nanos(duration: dt.timedelta, finer: object = None) -> int:
 
 
 def reduced(value: Any) -> tuple[str, str, Any]:
-    """Return the form of an object, a text that goes with that form, and a simpler value. Times are in nanoseconds."""
+    """Reduce an object to a type tag, a tag-specific string and a simpler value. Times become nanoseconds."""
     kind = type(value)
     match value:
         case _ if kind.__name__ in MISSING:
@@ -68,11 +68,11 @@ def split(
     others: tuple[list[str], list[str]],
     is_declared: bool,
 ) -> tuple[list[Any], list[dict[str, Any]]] | None:
-    """Return the value of each row, and its cells in the columns that are `used` for other parts of the record.
+    """Split rows into record values and the cells of the `used` columns, which supply the other record parts.
 
-    `value` has the columns that are named for the value, and whether the only one is the value itself. If it names
-    none, the value has all fields but the first list of `others`, of which it keeps the second. Without a declared
-    schema, the result is `None` for rows that inference must look at.
+    `value` holds the columns selected for the value, and whether a single selected column is the value itself. If none
+    are selected, the value contains all fields except those in `others[0]` that are not also in `others[1]`. Without a
+    declared schema, return `None` if the rows must go through schema inference.
     """
     (named, is_alone), left_out = value, {*others[0]} - {*others[1]}
     if not is_declared and not (rows and all(type(row) is dict for row in rows)):
@@ -94,7 +94,7 @@ def split(
         values = [_without(row, left_out) for row in cells]
     else:
         values = [*rows]
-    # Inference refuses a table without columns for the value.
+    # Fall back to inference, which rejects a table that has no value columns.
     if not is_declared and not any(values):
         return None
     return values, [{name: row.get(name) for name in used} for row in cells]
@@ -125,7 +125,7 @@ def _cells(row: Any) -> Mapping[Any, Any]:
 
 
 def suggestion(value: object, argument: str = "schema") -> str:
-    """Return the argument that declares the types of a value, to be pasted."""
+    """Return a ready-to-paste schema argument that declares a value's types."""
     if kinds.is_model(type(value)) or hasattr(value, "SerializeToString"):
         return f"{argument}={type(value).__name__}"
     kind = kinds.of_value(value)

@@ -1,4 +1,4 @@
-"""The types of DuckDB whose values change when it exports them to Arrow."""
+"""Detects DuckDB types whose values are exported to Arrow incorrectly."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ _EXPORTED_WRONGLY = ("UHUGEINT", "BIGNUM", "VARINT", "BIT", "VARIANT", "TIME WIT
 
 
 def children(kind: Any) -> list[Any]:
-    """Return the types directly within a type of DuckDB."""
+    """Return the direct child types of a DuckDB type."""
     is_nested = kind.id in ("list", "array", "struct", "tuple", "map", "union")
     return [child for _, child in kind.children if hasattr(child, "id")] if is_nested else []
 
 
 def wrong_exports(column: str, kind: Any, verb: str = "is") -> Iterator[str]:
-    """Yield a sentence for each such type in a column, at any depth."""
+    """Yield a message for each incorrectly exported type in a column, at any depth."""
     if str(kind) in _EXPORTED_WRONGLY:
         yield f"column {column!r} {verb} {kind}, which DuckDB exports incorrectly: cast it to VARCHAR"
     for child in children(kind):

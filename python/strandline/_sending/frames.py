@@ -1,7 +1,7 @@
-"""Frames of pandas and polars, and lists of dicts, as Arrow data, for `Producer.send_table`.
+"""Converts pandas and polars DataFrames, and lists of dicts, to Arrow data for `Producer.send_table`.
 
-Their own export to Arrow adds the row numbers of pandas, writes a period as a number and an object as its address, and
-refuses some types. Here each column keeps what it shows, or an error names it.
+The libraries' own Arrow export adds pandas row numbers, writes periods as integers and objects as memory addresses, and
+rejects some types. This module either preserves each column's values or raises an error that names the column.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     import polars
     import pyarrow
 
-# The key in the metadata of a column that says what its cells were; `src/formats/codecs/given.rs` reads it.
+# The field metadata key that records what a column was converted from. Read by `src/formats/codecs/given.rs`.
 _CELLS = "strandline.cells"
 OF_OBJECTS = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
@@ -56,7 +56,7 @@ _DICT_METADATA = {"strandline.dicts": ""}
 
 @dataclass
 class _Columns:
-    """The use of a table's columns, as in `exported`, and what their conversion has found."""
+    """The role of each column (see `exported`), and metadata collected while converting the columns."""
 
     whole: list[str]
     timestamp: str | None
@@ -74,7 +74,7 @@ class _Columns:
         return name not in (*self.whole, self.timestamp, *self.keys)
 
     def table(self, columns: Sequence[Any], names: Sequence[str], of_dicts: bool = False) -> pyarrow.Table:
-        """Return the table of these columns. With `of_dicts`, its rows were given as dicts."""
+        """Build a table from these columns. `of_dicts` means that the rows were passed as dicts."""
         import pyarrow as pa
 
         origin = _DICT_METADATA if of_dicts else {}
@@ -85,7 +85,7 @@ class _Columns:
         return pa.Table.from_arrays(columns, schema=pa.schema(fields))
 
     def of_objects(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
-        """Convert a column of Python's objects."""
+        """Convert a column of Python objects."""
         column = self._converted(cells, name, of_pandas)
         if name in self.keys:
             warn_of_widened_keys(cells, column, name)
@@ -106,11 +106,11 @@ class _Columns:
             self.notes[name] = _MAY_BE_TEXT
             return Typed(False, of_pandas).column(cells)
         if is_typed and self.is_field(name) and self.value_format is not None:
-            # In a struct, dicts with different names would be written with each other's names.
+            # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
             is_typed = has_one_type(cells, True, merges_names=False) or not has_one_type(cells, True)
             is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
         if is_typed:
-            # pyarrow ignores a mask.
+            # pyarrow ignores NumPy masks.
             cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
             if self._is_one_array(cells, name in self.keys, of_pandas):
                 with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
@@ -128,7 +128,7 @@ class _Columns:
             if any(issubclass(kind, pa.Scalar) for kind in set(map(type, cells))):
                 cells = [cell.as_py() if isinstance(cell, pa.Scalar) else cell for cell in cells]
             try:
-                # Only the objects of polars have a note already.
+                # At this point, only special polars columns already have a note.
                 is_mixed = not self.is_json and (name in self.notes or not has_one_type(cells, True, wider=any_size))
                 column = Typed(self.is_json, of_pandas).column(cells, is_mixed or has_inexact_integers(cells))
             except (pa.ArrowException, TypeError, ValueError) as error:
@@ -143,9 +143,9 @@ class _Columns:
         return pa.array(self.texts(cells, name), pa.large_string())
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
-        """Return whether the cells of a key or of a query's column get one type of Arrow.
+        """Return whether the cells of a key column or query column are converted to a single Arrow type.
 
-        The bytes of a key depend on the answer, and so does its partition: for keys it must never change.
+        A key's bytes, and therefore its partition, depend on the result, so the result for keys must never change.
         """
         nested = (cell for cell in cells if isinstance(cell, Mapping | list | tuple | set))
         if self.is_json and any(not of_pandas or has_inner_nanos(cell) for cell in nested):
@@ -162,7 +162,7 @@ class _Columns:
         return has_one_type(cells, merges and not of_pandas, wider=wider) and not has_foreign_nulls(cells)
 
     def texts(self, cells: list[Any], name: str) -> list[str | None]:
-        """Return objects as JSON. Avro and Protobuf get strings without their quotes."""
+        """Serialize objects as JSON. For Avro and Protobuf, strings are returned unquoted."""
         try:
             texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
         except TypeError as error:
@@ -174,7 +174,7 @@ class _Columns:
 
 
 def checked(data: object) -> object:
-    """Return a scan with the columns that fit all its values, as for a query, and any other table as it is."""
+    """Give a scan column types that cover all its values, as for a query. Return other tables unchanged."""
     return reading.Exported(reading.for_queries(data._native), True) if isinstance(data, Scan) else data
 
 
@@ -190,28 +190,28 @@ def exported(
     headers: str | None = None,
     is_for_query: bool = False,
 ) -> tuple[object, list[str]]:
-    """Return an object that exports Arrow data, and the names of its columns whose text is JSON.
+    """Return an object that exports Arrow data, and the names of its columns that contain JSON strings.
 
     Parameters
     ----------
     data : object
-        What the user passed.
+    The table that the user passed.
     whole : list of str
         The columns whose cells are keys, values, partitions or headers, rather than fields of a JSON object.
     timestamp : str, optional
         The column of timestamps.
     keys, values : list of str
-        The columns that are named for the key and for the value.
+    The columns selected for the key and for the value.
     is_json : bool
         Whether the value is JSON, rather than Avro or Protobuf.
     value_format : str, optional
-        The format in which the table is sent, if it is.
+    The serialization format, if the table is being sent.
     allow_nan : bool
-        Whether JSON has NaN and infinity.
+    Whether NaN and infinity are allowed in JSON.
     headers : str, optional
         The column of headers.
     is_for_query : bool
-        Whether each column of objects gets one type, unless that would change the names of dicts that are sent.
+    Whether to give each object column a single type, unless that would change the keys of the dicts being sent.
     """
     columns = _Columns(whole, timestamp, keys, is_json, value_format, allow_nan, headers, is_for_query)
     table: object
@@ -230,12 +230,12 @@ def exported(
 
 
 def written(value: object) -> str:
-    """Return a value as JSON, as `Producer.send` writes a key.
+    """Serialize a value as JSON, the same way that `Producer.send` serializes a key.
 
     Raises
     ------
     TypeError
-        If JSON has no form for it.
+    If the value is not JSON-serializable.
     """
     return _json_texts([value], "key", False)[0] or "null"
 
@@ -265,13 +265,13 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
                 error.args = (f"{error}. Or declare the types explicitly: {suggestion(cells)}",)
             raise
     if not arrays:
-        # A table without columns keeps its number of rows.
+        # Preserve the row count even though the table has no columns.
         return pa.table({"row": pa.nulls(len(rows))}).select([])
     return columns.table([*arrays.values()], [*arrays], of_dicts=True)
 
 
 def _has_mixed_precision(cells: list[Any]) -> bool:
-    """Return whether cells of one kind have floats or times whose sizes one array would not keep."""
+    """Return whether cells of one kind contain floats or times whose precision a single array would not preserve."""
     if has_one_type(cells, True):
         return bool(groups_of(cells) & {dict, list}) and any(map(has_inner_nanos, cells))
     return has_one_type(cells, True, wider=any_size)
@@ -287,12 +287,13 @@ def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
 
 
 def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:
-    """Convert cells that are keys, values, timestamps or partitions by themselves."""
+    """Convert cells that each form an entire key, value, timestamp or partition."""
     import pyarrow as pa
 
     cells = in_one_unit(cells)
     groups = groups_of(cells)
-    # pyarrow makes dates of times that come after a date, and floats of integers, which as keys have other bytes.
+    # pyarrow converts datetimes that follow a date to dates, and integers among floats to floats, which changes key
+    # bytes.
     has_fractions = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
     if (dt.date not in groups or len(groups) == 1) and not has_fractions:
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
@@ -307,7 +308,7 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
 
 
 def _headers(cells: list[Any], name: str) -> pyarrow.Array:
-    """Convert the headers of each row: a dict, pairs, or the dicts with `key` and `value` that a scan has."""
+    """Convert each row's headers, given as a dict, as pairs, or as the `key`/`value` dicts that a scan returns."""
     import pyarrow as pa
 
     def pairs(cell: Any) -> list[object] | None:
@@ -332,7 +333,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
         for position, name in enumerate(data.index.names):
             if str(name) in keys:
                 check_key(data.index.get_level_values(position).to_series(), str(name))
-        # A subclass may have an export of its own.
+        # A subclass may override the Arrow export.
         if type(data).__arrow_c_stream__ is pandas.DataFrame.__arrow_c_stream__:
             return _convert_pandas(data, columns)
     elif (pyarrow := imported("pyarrow")) is not None and isinstance(data, pyarrow.Table):
@@ -375,7 +376,7 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
         raise ValueError(f"{reason}: convert this column to text or numbers") from error
     arrays = dict(zip(others, table.columns, strict=True))
     for position, dtype in enumerate(frame.dtypes):
-        # Only these types have no other way to say that a value is missing.
+        # NumPy floats are the only dtypes for which NaN is the sole way to represent a missing value.
         if (
             dtype in ("float32", "float64")
             and position in arrays
@@ -390,7 +391,7 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
 
 
 def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
-    """Return the columns of the index, named as by `reset_index`; none if it has only row numbers."""
+    """Return the index levels as columns named as in `reset_index`, or nothing if the index is just row numbers."""
     import pandas as pd
 
     index = frame.index
@@ -410,7 +411,7 @@ def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Serie
 
 
 def _is_special(dtype: Any) -> bool:
-    """Return whether pyarrow converts a column of this type to something else, or not at all."""
+    """Return whether pyarrow converts this dtype incorrectly or not at all."""
     import numpy as np
     import pandas as pd
 

@@ -1,4 +1,4 @@
-"""Finds the keys of a frame that would get other bytes than their sender means, and so another partition."""
+"""Detects keys whose serialized bytes, and therefore partition, would differ from what the sender intended."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
-    """Warn of a key that the type of its column changes. It keeps those bytes, so that it keeps its partition."""
+    """Warn if the column's type changes a key. The changed bytes are still sent, to keep partitioning stable."""
     import pyarrow as pa
 
     if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
@@ -34,7 +34,7 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
 
 
 def check_key_cells(cells: list[object], name: str) -> None:
-    """Refuse whole floats beside NaN, which `to_dict` of pandas makes of integers with a null."""
+    """Reject whole-number floats mixed with NaN, which pandas `to_dict` produces from integers with nulls."""
     floats = [cell for cell in cells if isinstance(cell, float)]
     present = [number for number in floats if not math.isnan(number)]
     if not present or any(number % 1 for number in present):
@@ -48,9 +48,10 @@ def check_key_cells(cells: list[object], name: str) -> None:
 
 
 def check_key(series: pandas.Series, name: str) -> None:
-    """Refuse integers that pandas has converted to floats because one is missing: other clients send other bytes.
+    """Reject integer keys that pandas converted to floats because of a null.
 
-    After `dropna` or `fillna` they cannot be told from real floats, so that is a warning.
+    Other clients would send different bytes for the same key. After `dropna` or `fillna`, such keys are
+    indistinguishable from real floats, so only warn.
     """
     import numpy as np
 
@@ -74,7 +75,7 @@ def check_key(series: pandas.Series, name: str) -> None:
 
 
 def warn_of_whole_floats(present: list[float], name: str) -> None:
-    """Warn of a float key with nulls, which may have come from pandas. It is sent, because it may be meant as float."""
+    """Warn about float keys with nulls, which pandas may have converted. They may be real floats, so do not raise."""
     if present and all(number % 1 == 0 for number in present):
         sentence = (
             f"key: column {name!r} contains whole-number floats and a null, so pandas may have converted integers to "

@@ -1,4 +1,4 @@
-"""The fields of a model or of a dataclass for the writer, `src/bindings/python-records/objects.rs`."""
+"""Extracts model and dataclass field values for the writer in `src/bindings/python-records/objects.rs`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from strandline._schemas.models import written_alias
 
 
 class ModelField(NamedTuple):
-    """A field of an instance. `name` is the one in Python, and `written_name` that of `model_dump_json`."""
+    """A field of a model instance. `name` is its Python name, and `written_name` is its `model_dump_json` name."""
 
     name: str
     written_name: str
@@ -20,7 +20,7 @@ class ModelField(NamedTuple):
 
 
 class ModelFields(Mapping[str, Any]):
-    """The fields of a model that is written with other fields or names than it has. Either name finds a value."""
+    """The fields of a model with aliased, excluded or computed fields. Lookups accept either name of a field."""
 
     def __init__(self, fields: list[ModelField]) -> None:
         """Wrap the fields."""
@@ -34,7 +34,7 @@ class ModelFields(Mapping[str, Any]):
         return by_name[name]
 
     def __iter__(self) -> Iterator[str]:
-        """Yield the names in Python."""
+        """Iterate over the Python field names."""
         return (field.name for field in self.fields)
 
     def __len__(self) -> int:
@@ -42,12 +42,12 @@ class ModelFields(Mapping[str, Any]):
         return len(self.fields)
 
     def only(self, is_kept: Callable[[set[str]], bool]) -> ModelFields:
-        """Return the fields whose names pass a test."""
+        """Return the fields whose names satisfy a predicate."""
         return ModelFields([field for field in self.fields if is_kept({field.name, field.written_name})])
 
 
 def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
-    """Return the fields of a model or a dataclass; `None` for another object."""
+    """Return the fields of a model or dataclass instance, or `None` for any other object."""
     kind = type(value)
     if not hasattr(kind, "model_fields"):
         if not dataclasses.is_dataclass(kind):

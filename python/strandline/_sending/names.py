@@ -1,4 +1,4 @@
-"""Finds the names that would not survive the export of a table."""
+"""Detects column and field names that would not survive export to Arrow."""
 
 import sys
 import warnings
@@ -8,12 +8,12 @@ from typing import Any
 
 from strandline._base.optional import imported
 
-# pyarrow imports this many levels of nested columns.
+# The maximum nesting depth that pyarrow imports.
 _LEVELS = 64
 
 
 def with_text_names(cells: list[Any]) -> list[Any]:
-    """Decode the names of dicts that are bytes, as pyarrow does for pandas, if each name of the column is text then."""
+    """Decode `bytes` dict keys, as pyarrow does for pandas, provided that all keys in the column become strings."""
 
     def decoded(cell: Any) -> Any:
         if isinstance(cell, dict):
@@ -23,7 +23,7 @@ def with_text_names(cells: list[Any]) -> list[Any]:
     names: set[object] = set()
     parts, kinds = cells, (dict, list, tuple)
     for _ in range(_LEVELS):
-        # By identity, because an object may contain itself.
+        # Deduplicate by identity, because an object may contain itself.
         nested = {id(part): part for part in parts if isinstance(part, kinds)}.values()
         names.update(chain.from_iterable(part for part in nested if isinstance(part, dict)))
         parts = [*chain.from_iterable(part.values() if isinstance(part, dict) else part for part in nested)]
@@ -35,7 +35,7 @@ def with_text_names(cells: list[Any]) -> list[Any]:
 
 
 def check_names(table: object, sent: Collection[str] | None) -> None:
-    """Refuse U+0000 in the columns that are sent, or in all: pyarrow would cut a name there, and polars would abort."""
+    """Reject U+0000 in the names in the `sent` columns (default: all). pyarrow truncates there, and polars aborts."""
     pyarrow, polars = imported("pyarrow"), imported("polars")
     names: list[str] = []
     if pyarrow is not None and isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
@@ -50,7 +50,7 @@ def check_names(table: object, sent: Collection[str] | None) -> None:
 
 
 def warn_of_range_index(table: object) -> None:
-    """Warn of an index that pandas has stored as a range. It is not sent, because the rows may be sorted since."""
+    """Warn about an index that pandas stored as a range. It is not sent, because the rows may have been reordered."""
     pyarrow = imported("pyarrow")
     if pyarrow is None or not isinstance(table, pyarrow.Table | pyarrow.RecordBatch | pyarrow.RecordBatchReader):
         return

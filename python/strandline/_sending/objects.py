@@ -1,7 +1,8 @@
-"""Python's objects as the cells of a table: each keeps its own type, whatever the other cells have.
+"""Converts Python objects to Arrow columns, preserving each cell's own type.
 
-JSON is written from the objects themselves. A schema needs Arrow's types, so a column of several kinds becomes a union,
-in which dicts with different names are different structs. Very many of these become one struct with absent cells.
+JSON is serialized directly from the objects. Writing with a schema requires Arrow types, so a mixed-type column becomes
+a union, in which dicts with different keys are different structs. If there are very many such structs, they are merged
+into one struct with absent cells.
 """
 
 from __future__ import annotations
@@ -30,20 +31,20 @@ if TYPE_CHECKING:
 _NONE = type(None)
 _SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
 _GROUPS = ((numbers.Integral, int), (float, float), (str, str), (bytes | bytearray, bytes), (Mapping, dict))
-# The groups of cells whose join is a float.
+# The type groups whose common supertype is float.
 NUMBERS = frozenset([int, float, "float32", "float16"])
 # A union has at most 128 children.
 _CHILDREN = 100
-# An array takes over 50 µs to make and to write. An absent cell takes about 0.1 µs, and five bytes.
+# Building and writing an array takes over 50 µs. An absent cell costs about 0.1 µs and five bytes.
 _CELLS_PER_ARRAY = 400
 
 
 class Absent:
-    """The cell of a dict that lacks the field."""
+    """Marks a field that is missing from a dict."""
 
 
 class _Json(str):
-    """A value that is JSON already."""
+    """A string that already contains serialized JSON."""
 
 
 def _has_nanos(cell: object) -> bool:
@@ -57,7 +58,7 @@ def has_inner_nanos(cell: Any) -> bool:
 
 
 def _group(cell: Any) -> object:
-    """Return what the cells have in common that pyarrow converts together without a change; `object` for none."""
+    """Return a cell's type group: pyarrow converts cells of one group together losslessly. `object` means none."""
     kind = type(cell)
     if kind in _SINGLE or kind in (dict, list, Absent, _Json):
         return kind
@@ -67,7 +68,7 @@ def _group(cell: Any) -> object:
     if isinstance(cell, dt.datetime | dt.timedelta):
         return isinstance(cell, dt.datetime), getattr(cell, "tzinfo", None) is None, _has_nanos(cell)
     if name in ("datetime64", "timedelta64", "float32", "float16", "bool", "bool_") and hasattr(cell, "dtype"):
-        # pyarrow has no unit above seconds.
+        # pyarrow has no time unit coarser than seconds.
         return (
             bool
             if cell.dtype.kind == "b"
@@ -83,7 +84,7 @@ def _group(cell: Any) -> object:
 
 
 def groups_of(cells: Sequence[Any]) -> set[object]:
-    """Return the kinds of the cells that are not missing. Beside other kinds than numbers, NaN is missing."""
+    """Return the type groups of the non-missing cells. NaN counts as missing when mixed with non-numeric cells."""
     kinds: set[object] = set(map(type, cells))
     groups = (kinds if kinds <= _SINGLE else set(map(_group, cells))) - {_NONE, Absent}
     if float in groups and groups - {int, float} and all(cell != cell for cell in cells if isinstance(cell, float)):
@@ -92,7 +93,7 @@ def groups_of(cells: Sequence[Any]) -> set[object]:
 
 
 def has_foreign_nulls(cells: Sequence[Any]) -> bool:
-    """Return whether a missing value has another type than the other cells: `pd.NA`, or NaN among dates."""
+    """Return whether a missing value has a different type from the other cells, such as `pd.NA`, or NaN among dates."""
     kinds = set(map(type, cells)) - {_NONE, Absent}
     names, floats = {kind.__name__ for kind in kinds}, any(issubclass(kind, float) for kind in kinds)
     return len(kinds) > 1 and (
@@ -119,27 +120,27 @@ def has_foreign_parts(cells: Sequence[Any], is_inner: bool = False) -> bool:
 
 
 def _is_special_decimal(cell: object) -> bool:
-    """Return whether a cell is a decimal that Arrow lacks: NaN or infinity."""
+    """Return whether a cell is a decimal NaN or infinity, which Arrow cannot represent."""
     return isinstance(cell, Decimal) and not cell.is_finite()
 
 
 def _is_name(key: object) -> bool:
-    """Return whether the key of a dict can be the name of a field."""
+    """Return whether a dict key can be used as a field name."""
     return isinstance(key, str) or (isinstance(key, bytes) and key.isascii())
 
 
 def _doubled_names(names: Sequence[object]) -> set[str]:
-    """Return the names that occur both as text and as bytes. A struct would have each of them twice."""
+    """Return the names that occur as both `str` and `bytes`, which would become duplicate struct fields."""
     return {name.decode() for name in names if isinstance(name, bytes)}.intersection(names)
 
 
 def has_inexact_integers(cells: Sequence[Any]) -> bool:
-    """Return whether floats are beside integers that a float may round."""
+    """Return whether floats are mixed with integers too large for a float to represent exactly."""
     return groups_of(cells) == {int, float} and any(_group(cell) is int and abs(int(cell)) > 2**53 for cell in cells)
 
 
 def any_size(group: object) -> object:
-    """Return one group for all times, one for all durations and one for all floats, whatever their zones and sizes."""
+    """Collapse type groups that differ only in time zone or precision: all timestamps, all durations, all floats."""
     return group[:1] if isinstance(group, tuple) else float if group in NUMBERS - {int} else group
 
 
@@ -149,10 +150,10 @@ def has_one_type(
     merges_names: bool = True,
     wider: Callable[[object], object] = lambda group: group,
 ) -> bool:
-    """Return whether one type of Arrow holds all cells, with inner integers as floats.
+    """Return whether a single Arrow type can hold all cells, allowing nested integers to become floats.
 
-    With `merges_names`, dicts may have different names: their struct has all of them. `wider` maps the groups that
-    count as one to the same value.
+    With `merges_names`, dicts may have different keys, and their struct contains all of the keys. `wider` maps groups
+    that should be treated as one to the same value.
     """
     groups = set(map(wider, groups_of(cells)))
     if groups == {dict}:
@@ -164,7 +165,7 @@ def has_one_type(
         return all(_is_name(name) and has_one_type(parts, True, merges_names, wider) for name, parts in fields.items())
     if groups == {list}:
         lists = [cell for cell in cells if _group(cell) is list]
-        # The items of an array of numbers have one type, so the first one stands for all.
+        # A numeric array is homogeneous, so checking its first item is enough.
         items = (sequence[:1] if getattr(sequence, "dtype", "O") != "O" else sequence for sequence in lists)
         is_flat = all(getattr(sequence, "ndim", 1) == 1 for sequence in lists)
         return is_flat and has_one_type([*chain.from_iterable(items)], True, merges_names, wider)
@@ -172,7 +173,7 @@ def has_one_type(
 
 
 def in_one_unit(cells: list[Any]) -> list[Any]:
-    """Give the times of numpy one unit that pyarrow has. A time that would overflow keeps its own."""
+    """Convert NumPy datetimes to a common unit that pyarrow supports. A value that would overflow keeps its unit."""
     units = {cell.dtype for cell in cells if type(cell).__name__ == "datetime64"}
     if not units:
         return cells
@@ -193,10 +194,10 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
     except pa.ArrowInvalid:
         if groups_of(cells) != {int}:
             raise
-        # pyarrow does not join the signed and the unsigned integers of numpy.
+        # pyarrow cannot mix signed and unsigned NumPy integers.
         array = pa.array([int(cell) if _group(cell) is int else None for cell in cells])
     is_timestamp = pa.types.is_timestamp(array.type)
-    # pyarrow drops the nanoseconds of pandas.
+    # pyarrow drops the nanoseconds from pandas timestamps and timedeltas.
     if (is_timestamp or pa.types.is_duration(array.type)) and any(map(_has_nanos, cells)):
         return pa.array(
             cells, pa.timestamp("ns", array.type.tz) if is_timestamp else pa.duration("ns"), from_pandas=True
@@ -205,9 +206,9 @@ def single(cells: Sequence[Any], nan_is_null: bool) -> pyarrow.Array:
 
 
 def with_more_digits(decimals: pyarrow.Array) -> pyarrow.Array:
-    """Give decimals 18 digits, at least ten of them before the point, so that their schema takes larger numbers later.
+    """Widen decimals to at least 18 digits, 10 or more before the point, so the schema accepts larger values later.
 
-    With all 38 digits, pyarrow could not add them, and DuckDB would round them to combine two scales.
+    With the full 38 digits, pyarrow could not add the values, and DuckDB would round them when combining two scales.
     """
     import pyarrow as pa
 
@@ -219,14 +220,18 @@ def with_more_digits(decimals: pyarrow.Array) -> pyarrow.Array:
 class Typed:
     """Converts objects to Arrow, each with its own type."""
 
-    # Whether the values become JSON, which has a form for all that Arrow refuses.
+    # Whether the values are written as JSON, which can represent everything that Arrow rejects.
     is_json: bool
     nan_is_null: bool
-    # Whether the cells are parts of dicts or lists. Their NaN is set apart, because its field decides what it is.
+    # Whether the cells are nested in dicts or lists. A nested NaN is kept separate, because its meaning depends on the
+    # field.
     is_inner: bool = False
 
     def column(self, cells: Sequence[Any], may_be_text: bool = False) -> pyarrow.Array:
-        """Convert cells of any kinds. With `may_be_text`, a field that has no other type for them gets their JSON."""
+        """Convert cells of mixed types.
+
+        With `may_be_text`, a field with no other suitable type receives them as JSON.
+        """
         import pyarrow as pa
 
         groups = groups_of(cells)
@@ -284,7 +289,7 @@ class Typed:
                 for kind, child_rows in rows.items()
             ]
         if may_be_text:
-            # The join of text and any other type is text.
+            # Add an empty string child, because the common supertype of string and any other type is string.
             children.append(("text", [], pa.array([], pa.string())))
         return _union(children, len(cells))
 
@@ -314,7 +319,7 @@ class Typed:
         if kind is dict:
             dict_keys = [key for cell in present for key in cell]
             if any(_group(key) is _NONE or key != key for key in dict_keys):
-                # A map has no null key, so all keys get the names that JSON has for them.
+                # Arrow maps do not allow null keys, so convert every key to its JSON string form.
                 texts = _json_texts([{key: 0} for key in dict_keys], "value", False)
                 dict_keys = [name for text in texts for name in json.loads(str(text))]
             keys = self.column(dict_keys)
@@ -333,7 +338,7 @@ class Typed:
         return pa.LargeListArray.from_arrays(ends, items, mask=mask)
 
     def _fields(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
-        """Convert the cells of each name. One absent cell is converted for all the dicts that lack it."""
+        """Convert each field to an array. All dicts that are missing a field share one converted `Absent` cell."""
         import pyarrow as pa
 
         places: dict[object, list[int]] = {name: [] for name in names}
@@ -367,7 +372,7 @@ class Typed:
 
 
 def _merge_dicts(rows: dict[object, list[int]]) -> None:
-    """Make one kind of very many kinds of dicts, if its absent cells cost less than an array for each name of each."""
+    """Merge many dict shapes into one, if the absent cells cost less than one array per field of each shape."""
     kinds = [kind for kind in rows if isinstance(kind, tuple) and kind[0] is dict]
     names = [*dict.fromkeys(chain.from_iterable(kinds))]
     cells = len(names) * sum(len(rows[kind]) for kind in kinds)
@@ -376,14 +381,14 @@ def _merge_dicts(rows: dict[object, list[int]]) -> None:
     order: graphlib.TopologicalSorter[object] = graphlib.TopologicalSorter()
     for before, after in dict.fromkeys(chain.from_iterable(map(pairwise, kinds))):
         order.add(after, before)
-    # Each dict keeps the order of its names, unless two of them contradict each other.
+    # Preserve each dict's key order, unless two dicts have conflicting orders.
     with suppress(graphlib.CycleError):
         names = [*order.static_order()]
     rows[tuple(names)] = [row for kind in kinds for row in rows.pop(kind)]
 
 
 def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
-    """Return floats whose nulls were NaN as a union with a child for these."""
+    """Convert a float array whose nulls were originally NaN to a union with a separate child for the NaNs."""
     import pyarrow as pa
     import pyarrow.compute as pc
 
@@ -394,13 +399,13 @@ def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
 
 
 def _simpler(cell: object) -> object:
-    """Return an object that Arrow has no type for as one that it has."""
+    """Convert an object that has no Arrow type to a value that does."""
     form, value = ("json", str(cell)) if type(cell) is int else plain(cell)
     return _Json(value) if form == "json" else value
 
 
 def _union(children: Iterable[tuple[str, list[int], pyarrow.Array]], count: int) -> pyarrow.Array:
-    """Return the union of children, each with its name, its rows and their cells."""
+    """Build a dense union. Each child is a tuple of name, row indexes and values."""
     import pyarrow as pa
 
     names, places, arrays = zip(*children, strict=True)

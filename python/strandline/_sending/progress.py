@@ -1,4 +1,4 @@
-"""Reports how far `send_table` has got. The extension module calls this."""
+"""Progress reporting for `send_table`, called by the extension module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reduces the objects of Python, numpy and pandas to the few types that the writer of JSON knows."""
+"""Reduces Python, NumPy and pandas objects to the few types that the JSON writer supports."""
 
 import dataclasses
 import datetime as dt
@@ -15,23 +15,24 @@ _INTERVALS = ("DateOffset", "relativedelta", "MonthDayNano")
 
 
 def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
-    """Reduce an object for the writer of JSON, which knows only the exact types of Python.
+    """Reduce an object for the JSON writer, which supports only exact built-in types.
 
     Returns
     -------
     tuple
-        A simpler "value", text that is "json", a "time" in ISO 8601, a duration in "nanoseconds", or bytes of "floats".
+    A tag and a payload: "value" (a simpler object), "json" (serialized JSON), "time" (an ISO 8601 string),
+    "nanoseconds" (a duration) or "floats" (packed float32 bytes).
 
     Raises
     ------
     TypeError
-        If JSON has no form for it.
+    If the value is not JSON-serializable.
     """
     kind = type(value)
     match value:
         case _ if kind.__name__ in MISSING:
             return "value", None
-        # Whole columns have these types, so they come before the slower tests.
+        # These types fill entire columns, so check them before the slower cases.
         case _ if kind.__name__ in ("ndarray", "int64") and kind.__module__ == "numpy" and value.dtype.kind != "c":
             return _reduce_numpy(value, is_key)
         case UUID():
@@ -48,7 +49,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             # Arrow's decimals have no exponent, and at most 76 digits.
             return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
         case str():
-            # The writer takes any other string than one with half of a surrogate pair.
+            # The writer handles plain strings itself, unless they contain a lone surrogate.
             return ("json", json.dumps(value)) if kind is str else ("value", str.__str__(value))
         case bytes() | bytearray() | memoryview():
             return "value", bytes(value)
@@ -79,7 +80,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
 
 
 def is_list(value: object) -> bool:
-    """Return whether a value is written as a list of its items. Aggregates such as `unique` give arrays of pandas."""
+    """Return whether a value is serialized as a list. This includes pandas arrays, which `unique` returns."""
     pandas = sys.modules.get("pandas")
     of_pandas = (pandas.api.extensions.ExtensionArray, pandas.Index) if pandas and hasattr(pandas, "api") else ()
     return isinstance(value, (list, tuple, set, frozenset, ValuesView, *of_pandas))
@@ -90,10 +91,10 @@ def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
     if value.shape:
         if is_short and value.ndim == 1 and not hasattr(value, "mask"):
             return "floats", value.astype("<f4").tobytes()
-        # As a list, nanoseconds would be integers.
+        # `tolist` would turn nanosecond times into integers.
         return "value", list(value) if is_short or kind in "mM" else value.tolist()
     if kind == "f":
-        # Its own digits: as a double, 1.1 of 32 bits has more.
+        # Use the shortest float32 representation, because widening 1.1 to a double would add spurious digits.
         return "value", float(str(value.astype("f4")[()])) if is_short else Decimal(str(value))
     if kind in "mM" and (is_key or value.dtype != "M8[D]"):
         micros, nanos = value.astype(f"{kind}8[us]"), value.astype(f"{kind}8[ns]")
@@ -104,7 +105,7 @@ def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
 
 
 def _in_utc(moment: dt.datetime) -> str:
-    """Return a time with a zone in ISO 8601, also if Python lacks its year in UTC."""
+    """Format an aware datetime as ISO 8601 in UTC, even if the UTC year is outside Python's range."""
     try:
         return moment.astimezone(dt.timezone.utc).isoformat().replace("+00:00", "Z")
     except OverflowError:
@@ -113,7 +114,7 @@ def _in_utc(moment: dt.datetime) -> str:
 
 
 def _interval(value: object) -> str:
-    """Return an interval of the calendar with the text that a column of intervals has."""
+    """Format a calendar interval the same way as a value in an interval column."""
     import pyarrow as pa
 
     months, days, nanos = pa.scalar(value).as_py()

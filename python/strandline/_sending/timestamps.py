@@ -7,7 +7,7 @@ from typing import Any
 from strandline._base.arguments import convert
 from strandline._base.optional import imported
 
-# How many cells are converted to Python strings at a time.
+# Number of cells to convert to Python strings at a time.
 _CHUNK_ROWS = 65_536
 
 

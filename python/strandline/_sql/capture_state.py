@@ -1,10 +1,11 @@
-"""The state of a capture, which is each record of its topic `NAME-state`. Reading it needs no psycopg.
+"""The checkpoint format of a capture, stored in its `NAME-state` topic. Reading it does not require psycopg.
 
-At the `ends` of one record, the tables without `reading` show the database after one and the same commit. The record
-cannot show one exception: a migration that changes values is seen only at the table's next change, or within 10 s.
+At a checkpoint's `ends`, all tables that are not marked `reading` reflect the same database commit. There is one
+exception that the checkpoint cannot show: a migration that rewrites values is detected only at the table's next change,
+or within 10 s.
 
-The format `capture-1` had one LSN for all tables, and no shapes. A release that writes it would write changes twice if
-it continued a state whose tables have different LSNs, so the format has another name.
+Format `capture-1` had one LSN for all tables and no shapes. A release that writes `capture-1` would duplicate changes
+if it resumed from a checkpoint with per-table LSNs, so the current format has a different name.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from strandline._jobs.log import State, StateFormat
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-# The ids of PostgreSQL's types.
+# PostgreSQL type OIDs.
 BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, REAL, DOUBLE, VARCHAR = 16, 17, 20, 21, 23, 25, 700, 701, 1043
 DATE, TIME, TIMETZ, TIMESTAMP, TIMESTAMPTZ, INTERVAL = 1082, 1083, 1266, 1114, 1184, 1186
 JSON, JSONB, NUMERIC, UUID = 114, 3802, 1700, 2950
@@ -25,55 +26,56 @@ INTEGERS, FLOATS, TIMESTAMPS = (SMALLINT, INTEGER, BIGINT), (REAL, DOUBLE), (TIM
 
 
 class Column(NamedTuple):
-    """A column of a table. The state has it as a list."""
+    """A table column, stored in the checkpoint as a list."""
 
     name: str
     type: int
     modifier: int
-    # An omitted column is in the stream but was not chosen. A generated column is unsent if the stream lacks it.
+    # "omitted" columns are in the replication stream but not selected. "unsent" columns are generated columns that the
+    # stream does not include.
     use: Literal["kept", "omitted", "unsent", "dropped"]
-    # For a domain, the type and the modifier that it is based on.
+    # For a domain, the base type's OID and modifier.
     base: list[int] | None
 
 
 class Shape(TypedDict):
-    """What shows that the rows of a table may have changed without a change in the stream."""
+    """Catalog metadata that reveals when a table's rows may have changed without a replication event."""
 
-    # The id and the file of the table and of each partition, and the transaction that has attached the partition.
+    # For the table and each partition: its OID, its file node, and the transaction that attached the partition.
     files: list[list[int]]
-    # The version of the publication, and the ids of the entries by which it has the table.
+    # The publication's version, and the OIDs of the publication entries that include the table.
     entries: list[int]
-    # By their numbers, so with the dropped ones.
+    # Columns in attribute number order, including dropped columns.
     columns: list[list[Any]]
 
 
 class SavedTable(TypedDict):
-    """What the state has of a table."""
+    """The checkpointed state of one table."""
 
     oid: int
     key: list[str]
     topic_id: str | None
     # The offset after the last record of each partition.
     ends: dict[str, int]
-    # The topic has the changes of all transactions that have committed before this LSN.
+    # The topic contains the changes from all transactions that committed before this LSN.
     lsn: int
     shape: Shape
-    # Whether the topic may differ from the table, until a read has written the differences.
+    # Whether the topic may differ from the table until a table read has written the differences.
     reading: bool
-    # How the topic's keys are spelled. While that is not known, the table's changes are held back.
+    # The encoding of the topic's keys (see `spelling_of`). While it is unknown, the table's changes are held back.
     spelling: list[list[int]] | None
-    # Whether the topic has had keys that may have been spelled in another way.
+    # Whether the topic may contain keys that were written with a different encoding.
     respelled: bool
 
 
 class CaptureState(State, total=False):
-    """A whole state. That of a reset has none of these fields."""
+    """A capture's complete checkpoint. After a reset, all of these fields are absent."""
 
-    # The lowest LSN of the tables, up to which the slot is confirmed. It is 0 until the slot exists.
+    # The lowest LSN across tables, up to which the replication slot is confirmed. 0 until the slot exists.
     lsn: int
-    # By `SCHEMA.TABLE`.
+    # Keyed by `SCHEMA.TABLE`.
     tables: dict[str, SavedTable]
-    # The argument `publication`, and the saved id of the topic `NAME-state`.
+    # The `publication` argument, and the saved ID of the `NAME-state` topic.
     publication: str | None
     topic_id: str
 
@@ -87,19 +89,19 @@ def topic_of(capture: str, title: str) -> str:
 
 
 def columns_of(shape: Shape, *uses: str) -> list[Column]:
-    """Return the columns that have one of these uses."""
+    """Return the columns whose `use` is in `uses`."""
     columns = [Column(*fields) for fields in shape["columns"]]
     return [column for column in columns if column.use in uses]
 
 
 def precision_and_scale(modifier: int) -> tuple[int, int]:
-    """Return what the modifier of a `numeric` declares. The scale has 11 bits, and may be negative."""
+    """Decode the precision and scale from a `numeric` type modifier. The scale is a signed 11-bit number."""
     bits = modifier - 4
     return bits >> 16, ((bits & 0x7FF) ^ 1024) - 1024
 
 
 def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[list[int]] | None:
-    """Return what decides the JSON of a key, given each column's type and modifier; `None` if one is missing."""
+    """Return the type attributes that determine a key's JSON encoding, or `None` if a key column is missing."""
     spelling = []
     for name in key:
         if name not in types:
@@ -117,7 +119,7 @@ def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[
 
 
 def saved_tables(state: CaptureState) -> dict[str, SavedTable]:
-    """Return the tables of a state. Those of the format `capture-1` must be read once, because it has no shapes."""
+    """Return a checkpoint's tables. `capture-1` tables have no shapes, so they are marked to be reread once."""
     tables = state.get("tables", {})
     if state.get("format") == FORMAT.written:
         return tables
@@ -125,7 +127,7 @@ def saved_tables(state: CaptureState) -> dict[str, SavedTable]:
 
 
 def _upgraded(table: Any, lsn: int) -> SavedTable:
-    # A column was its number, its type and its modifier, or `None` if it had vanished.
+    # In `capture-1`, a column was `[number, type, modifier]`, or `None` if it no longer existed.
     types = {name: column[1:] for name, column in table["columns"].items() if column is not None}
     return SavedTable(
         oid=table["oid"],

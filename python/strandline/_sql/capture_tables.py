@@ -1,6 +1,7 @@
-"""The tables of a capture under the name `CAPTURE.TABLE` in SQL. This needs no psycopg.
+"""Exposes a capture's tables in SQL as `CAPTURE.TABLE`. This does not require psycopg.
 
-A value gets the type of its column exactly, or there is an error. A type that SQL lacks stays PostgreSQL's text.
+Each value is converted to its column's type exactly, or an error is raised. Types with no SQL equivalent keep
+PostgreSQL's text representation.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _ARROW_TYPES = {
     types.BYTEA: pa.binary(),
     types.INTERVAL: pa.month_day_nano_interval(),
 }
-# DuckDB parses these, because Arrow has no infinite time, no time 24:00, and no type for the others.
+# DuckDB parses these types from text, because Arrow cannot represent infinite times, 24:00, or the other types at all.
 _SQL_TYPES = {
     types.DATE: "DATE",
     types.TIME: "TIME",
@@ -46,13 +47,13 @@ _SQL_TYPES = {
     types.JSON: "JSON",
     types.JSONB: "JSON",
 }
-# The most digits of a decimal, and those after the point if a `numeric` declares none, or too many in all.
+# The maximum decimal precision, and the scale to use if a `numeric` is unconstrained or exceeds that precision.
 _DIGITS, _SCALE = 38, 18
 _INTERVAL = re.compile(r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?)?")
 
 
 def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
-    """Return the table `TABLE` or `SCHEMA.TABLE` of a capture, if it has one."""
+    """Return the capture's table named `TABLE` or `SCHEMA.TABLE`, if it exists."""
     tables = saved_tables(state)
     if (title := _title_of(job, ".".join(rest), tables)) is None:
         return None
@@ -82,7 +83,7 @@ def topic_behind(job: str, state: CaptureState, rest: Name) -> str | None:
 
 
 def _title_of(job: str, name: str, titles: Collection[str]) -> str | None:
-    """Return the table that a name means. The exact spelling comes first, and then the schema `public`."""
+    """Resolve a name to a `SCHEMA.TABLE` title, preferring an exact-case match and then the `public` schema."""
     for normalize in (str, str.lower):
         for prefix in ("", "public."):
             if found := [title for title in titles if normalize(title) == normalize(prefix + name)]:
@@ -124,7 +125,7 @@ class CapturedColumns(NamedTuple):
     columns: dict[str, Column]
 
     def postgres_type(self, name: str) -> list[int]:
-        """Return the id and the modifier of a column's type. A domain is resolved to its base type."""
+        """Return a column's type OID and modifier. A domain is resolved to its base type."""
         return _base_of(self.columns[name])
 
     def texts(self, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]) -> Iterator[pa.RecordBatch]:
@@ -149,7 +150,10 @@ class CapturedColumns(NamedTuple):
 
 
 def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
-    """Return the values of a column. A domain has PostgreSQL's text where its base type has JSON of its own."""
+    """Parse a column's strings into its Arrow type.
+
+    A domain's values are in PostgreSQL's text format, even if its base type has a native JSON form.
+    """
     kind, wanted = _base_of(column)[0], _arrow_type(column)
     try:
         if kind == types.BOOLEAN:
@@ -174,7 +178,7 @@ def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
 
 
 def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
-    # Arrow's own check lets some numbers with too many digits overflow.
+    # Arrow's own check misses some overflows from numbers with too many digits.
     whole = wanted.precision - wanted.scale
     fits = pc.match_substring_regex(texts, rf"^-?(0|\d{{0,{whole}}})(\.\d{{0,{wanted.scale}}}0*)?$")
     if misfits := texts.filter(pc.invert(fits)):
@@ -185,7 +189,7 @@ def _decimals(texts: pa.Array, wanted: Any) -> pa.Array:
 
 
 def _interval(text: str) -> tuple[int, int, int]:
-    """Return the months, days and nanoseconds of an interval in ISO 8601."""
+    """Parse an ISO 8601 interval into months, days and nanoseconds."""
     if (match := _INTERVAL.fullmatch(text)) is None:
         raise ValueError(f"{text} is not a finite interval")
     years, months, days, hours, minutes, seconds = (Decimal(part or 0) for part in match.groups())

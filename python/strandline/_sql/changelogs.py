@@ -21,12 +21,12 @@ LOG = logging.getLogger("strandline")
 
 
 def warn(client: Readable, tables: Tables, keywords: Collection[str], known: Collection[str]) -> None:
-    """Warn about each view that is read by its plain name. Passing the topic as one of the `keywords` is deliberate."""
+    """Warn about each view that is read by its bare name, unless the topic was passed explicitly in `keywords`."""
     deliberate = {(keyword.lower(),) for keyword in keywords}
     for name, (topic, is_latest) in tables.topics.items():
         if is_latest or name in deliberate or state_topic_of(topic.name) not in known:
             continue
-        # A reader of the topic needs no access to the checkpoint.
+        # A client that reads the topic may not have access to the checkpoint.
         with suppress(TopicAuthorizationFailedError, UnknownTopicOrPartitionError):
             if job_tables.is_view(client, topic.name):
                 identifier = topic.name if topic.name.isidentifier() else quoted(topic.name)

@@ -1,4 +1,4 @@
-"""The warning for a query that compares times as text, and the advice for one that lacks a column or a type."""
+"""Warnings for queries that compare times as strings, and hints for missing-column and type errors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan
 
-# `src/tables/scan/schema.rs` has the same sentence.
+# Keep in sync with the same message in `src/tables/scan/schema.rs`.
 MOVED_COLUMNS = (
     "If the column was passed to send_table() as key= or timestamp=, read the key or timestamp column: "
     "send_table() omits it from the value unless keep=True"
@@ -26,14 +26,14 @@ _WITHOUT_FIELDS = {
 }
 _COMPARING = ("=", "==", "!=", "<>", "<", "<=", ">", ">=")
 _SELECTING = ("select", "from", "with")
-# A name in lower case: a column, after its table or before its fields.
+# A lowercase column name, optionally preceded by its table or followed by nested fields.
 Name = syntax.Name
-# The positions of the subqueries around a token.
+# The token positions of the subqueries that enclose a token.
 _Scope = tuple[int, ...]
 
 
 def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
-    """Warn of each column of these scans that has times as text, and that a query compares with a constant text."""
+    """Warn about each column that stores times as strings and that the query compares with a string literal."""
     values = params.values() if isinstance(params, Mapping) else params or ()
     compared = compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
     for scan in scans:
@@ -42,9 +42,9 @@ def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[
 
 
 def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -> set[Name]:
-    """Return the columns that a query compares with a constant text, also through an alias, `min` or `max`.
+    """Return the columns that a query compares with a string literal, including through an alias, `min` or `max`.
 
-    It reads tokens, because statements such as COPY have no syntax tree.
+    This works on tokens, because statements such as COPY have no syntax tree.
     """
     terms = _terms(duckdb, query, has_text_params)
     compared: list[tuple[Name, _Scope]] = []
@@ -70,7 +70,7 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
 
 
 def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _Scope]]) -> Iterator[Name]:
-    """Yield the columns that a name may mean. An alias in another subquery replaces the column of its name."""
+    """Yield the columns that a name may refer to. An alias in another subquery shadows the column of the same name."""
     matching = [alias for alias in aliases if alias[0] == name[-1]]
     if all(scope[: len(alias_scope)] == alias_scope for _, _, alias_scope in matching):
         yield name
@@ -81,10 +81,10 @@ def _sources(name: Name, scope: _Scope, aliases: list[tuple[str, Name | None, _S
 
 
 def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | str, _Scope]]:
-    """Return the names and the signs of a query, each with its subquery. `min(day)` and `max(day)` are their column."""
+    """Return a query's names and symbols with their subquery scopes. `min(day)` and `max(day)` reduce to `day`."""
     terms: list[tuple[Name | str, _Scope]] = []
     tokens = [*syntax.tokens(duckdb, query)]
-    # The position of each open parenthesis, or `None` if it has no subquery.
+    # The position of each open parenthesis, or `None` if it does not start a subquery.
     opened: list[int | None] = []
     for index, token in enumerate(tokens):
         scope = tuple(position for position in opened if position is not None)
@@ -110,7 +110,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
 
 
 def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
-    """Return the columns of a scan that have one of these names, and times in ISO 8601 as text."""
+    """Return the scan's columns that match one of these names and contain unparsed ISO 8601 strings."""
     known = {column.lower() for column, content in scan.columns if content in ("field", "path")}
     candidates = [name for name in names if not known.isdisjoint(name)]
     found = []
@@ -122,7 +122,7 @@ def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
 
 
 def compared_as_text(column: str, topic: str) -> str:
-    """Return the warning about a column that `unparsed_dates` has found among the compared ones."""
+    """Return the warning for a column of time strings that a query compares with a string."""
     return (
         f"{column} of topic {topic} stores times as text, so the query compares them as strings: "
         "read it with parse_dates=True, or cast it in the query"
@@ -137,9 +137,9 @@ def for_binding(
     of_auto: list[NativeScan],
     options: Mapping[str, Any],
 ) -> Iterator[str]:
-    """Yield what may explain why DuckDB finds no column or no function for a query on these scans.
+    """Yield hints that may explain why DuckDB could not bind a column or function in a query on these scans.
 
-    `of_auto` has those whose values have the format that "auto" has chosen. `options` are the read options.
+    `of_auto` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
     names = [term for term, _ in _terms(duckdb, query, False) if isinstance(term, tuple)]
     for scan in of_auto:
@@ -156,7 +156,7 @@ def for_binding(
 
 
 def _has_unknown_column(read: syntax.Reads, scans: list[NativeScan]) -> bool:
-    """Return whether a query names a column that is neither one of these scans nor an alias."""
+    """Return whether a query references a name that is neither a column of these scans nor an alias."""
     known = {column.lower() for scan in scans for column, _ in scan.columns}
     named = []
     for node in syntax.nodes(read.trees):

@@ -1,7 +1,7 @@
-"""The tables that jobs keep in compacted topics, under their names in SQL: `views.NAME` and `CAPTURE.TABLE`.
+"""Exposes the tables that jobs keep in compacted topics to SQL, as `views.NAME` and `CAPTURE.TABLE`.
 
-Such a table is the last row of each key at the offsets of one record in `JOB-state`, with the columns that this record
-lists. So all tables of one job in a query show the job after one and the same step.
+Such a table consists of the latest row for each key, as of the offsets in one `JOB-state` checkpoint and with the
+columns that the checkpoint lists. Within a query, all of a job's tables therefore reflect the same micro-batch.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
     from strandline._strandline import NativeScan
 
-# How long a query waits until a job has a table ready, and how often it looks, in seconds.
+# How long a query waits for a job's table to become ready, and the poll interval, in seconds.
 PATIENCE = 5.0
 _POLL = 0.02
 
 
 class Found(NamedTuple):
-    """A table of a job, and the committed records of its topic up to the table's ends."""
+    """A job's table, and its topic's committed records up to the table's end offsets."""
 
     table: JobTable
     records: NativeScan
@@ -41,7 +41,7 @@ class Found(NamedTuple):
 
 
 def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
-    """Yield each job with a state that a name may mean, and the rest of the name."""
+    """Yield each job with a state topic that a name may refer to, together with the rest of the name."""
     meanings = [(name[0], name[1:])] if len(name) > 1 else []
     if len(name) == 2 and name[0].lower() == "views":
         meanings.insert(0, (name[1], ()))
@@ -55,7 +55,7 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
 
 
 def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:
-    """Return those of these names that are tables of jobs. `known` has the cluster's topics. Raises `NotReady`."""
+    """Look up the names that refer to job tables. `known` lists the cluster's topics. Raises `NotReady`."""
     states: dict[str, dict[str, Any]] = {}
     found = {}
     for name in names:
@@ -69,7 +69,7 @@ def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dic
 
 
 def find_when_ready(client: Readable, names: Collection[Name], known: Collection[str]) -> dict[Name, Found]:
-    """Return the result of `find`, for which a running job gets some seconds."""
+    """Call `find`, retrying for a few seconds while a table is not ready."""
     deadline = monotonic() + PATIENCE
     while True:
         try:
@@ -95,7 +95,7 @@ def topic_behind(client: Readable, name: Name, known: Collection[str]) -> str | 
 
 
 def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | None:
-    """Return the error's text if a name means a table of a capture that has no tables, as after its `reset`."""
+    """Return an error message if a name refers to a capture that has no tables, as is the case after `reset`."""
     for job, rest in jobs_of(name, known):
         state = state_of(client, job)
         if rest and str(state.get("format")).startswith("capture-") and not state.get("tables"):
@@ -109,7 +109,7 @@ def is_view(client: Readable, job: str) -> bool:
 
 
 def state_of(client: Readable, job: str) -> dict[str, Any]:
-    """Return the last state of a job. It is empty if the topic has none, because it may be the user's own."""
+    """Return a job's last checkpoint, or an empty dict if there is none, as when the topic belongs to the user."""
     try:
         state: object = last_record(client.topic(state_topic_of(job)))
     except (TypeError, ValueError):
@@ -133,9 +133,9 @@ def _table_of(job: str, state: dict[str, Any], rest: Name) -> JobTable | None:
 
 
 def locate(client: Readable, name: Name, table: JobTable) -> Found:
-    """Return the records before the ends of a table, once all of them are visible."""
+    """Return the records up to a table's end offsets, waiting until all of them are visible."""
     topic = client.topic(table.topic)
-    # A commit reaches the topics one after another, so the markers may still be missing.
+    # Commit markers reach the topics one at a time, so this topic's markers may not have arrived yet.
     deadline = monotonic() + (0 if isinstance(client, DataDir) else 1)
     while True:
         scan = topic.scan(columns=["offset"])
@@ -152,9 +152,9 @@ def locate(client: Readable, name: Name, table: JobTable) -> Found:
 
 
 def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[int, int]:
-    """Return the ends of a table in the topic of this scan, which may be a copy of the one that the job has written."""
+    """Return a table's end offsets in the scanned topic, which may be a mirror of the topic that the job wrote."""
     own_id = topic_id(scan)
-    # A data dir does not show the configs of a topic, so only the ends can be checked there.
+    # Topic configs are not available from a data directory, so only the end offsets can be checked there.
     if isinstance(client, DataDir) or Lineage((own_id,)).is_own(table.saved_id):
         return dict(table.ends)
     lineage = lineage_of(client, scan)
@@ -165,7 +165,7 @@ def _ends_in(client: Readable, scan: Any, name: Name, table: JobTable) -> dict[i
 
 
 def relation(connection: Any, client: Readable, found: Found, wanted: Collection[str] | None) -> Any:
-    """Return the rows of a table as a relation of DuckDB, with the `wanted` columns."""
+    """Return the `wanted` columns of a table as a DuckDB relation."""
     pa = needs("pyarrow", "sql")
     table = found.table
     topic = client.topic(table.topic)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def first_missing(client: Connected, inputs: Iterable[Name], *, are_tables: bool = False) -> Obstacle | None:
-    """Return the first such table or topic. `are_tables` means that no name can refer to a future topic."""
+    """Return an obstacle for the first missing input. `are_tables` means that no name can refer to a future topic."""
     for name in inputs:
         if len(name) < 2 or not topics.is_topic_name(name[0]):
             continue

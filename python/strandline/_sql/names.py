@@ -1,4 +1,4 @@
-"""What the names of tables in a query mean. `sql` and views resolve them alike."""
+"""Resolves the table names in a query, for both `sql` and views."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 
 class Tables(NamedTuple):
-    """The tables of a query, by their names in lower case."""
+    """The tables that a query reads, keyed by lowercase name."""
 
-    # The frames and scans of keywords.
+    # DataFrames and scans passed as keyword arguments.
     given: dict[Name, Any]
-    # Each topic, and whether the name means the last record of each key.
+    # Each topic, and whether the name selects only the latest record for each key.
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]]
     of_jobs: dict[Name, Found]
 
@@ -40,9 +40,9 @@ def resolve(
     known: Collection[str],
     find: Callable[[Any, list[Name], Collection[str]], dict[Name, Found]],
 ) -> Tables:
-    """Return the tables that a query reads: a keyword comes before a topic, and a topic before the table of a job.
+    """Resolve the tables that a query reads. Keyword arguments take precedence, then topics, then job tables.
 
-    `known` has the cluster's topics, and `find` is a function of `job_tables`.
+    `known` lists the cluster's topics, and `find` is a lookup function from `job_tables`.
     """
     tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]] = {}
@@ -76,7 +76,7 @@ def lowered(name: Name) -> Name:
 
 
 def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
-    """Return the topic that a name means, and whether it means the last record of each key."""
+    """Return the topic that a name refers to, and whether it selects only the latest record for each key."""
     is_latest = len(name) > 1 and name[0].lower() == "latest"
     wanted = ".".join(name[is_latest:])
     alike = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
@@ -84,7 +84,7 @@ def _topic(name: Name, known: Collection[str]) -> tuple[str, bool] | None:
 
 
 def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:
-    """Raise an error with similar topics, unless DuckDB knows the table, as it knows a file."""
+    """Raise an error that suggests similar topics, unless DuckDB can resolve the table itself, such as a file."""
     try:
         connection.sql(f"FROM {quoted(*name)}")
     except (duckdb.CatalogException, duckdb.BinderException):
@@ -140,22 +140,22 @@ def _check_permission(client: Readable, name: Name, known: Collection[str], advi
 
 
 def check_reported_table(client: Readable, names: Collection[Name], known: Collection[str], error: Exception) -> None:
-    """Raise if the table that DuckDB reports as missing is forbidden. For statements without a syntax tree."""
+    """Raise if a table that DuckDB reports as missing is a forbidden topic. For statements without a syntax tree."""
     for name in names:
         if f"Table with name {name[-1]} " in str(error):
             _check_permission(client, name, known)
 
 
 def own_name(name: Name) -> str:
-    """Return the name of the temporary view that has the rows of a table."""
+    """Return the name of the temporary view that holds a table's rows."""
     return name[0] if len(name) == 1 else f"table {'.'.join(name)}"
 
 
 def publish(connection: Any, name: Name, all_names: Collection[Name]) -> None:
-    """Give the view `own_name(name)` its name in the query, which may have a schema and a catalog."""
+    """Expose the view `own_name(name)` under the name used in the query, which may include a schema and catalog."""
     source = quoted(own_name(name))
     if len(name) == 2 and any(len(other) > 2 and other[0] == name[0] for other in all_names):
-        # DuckDB refuses a schema with the name of a catalog, but looks for the name in that catalog too.
+        # DuckDB rejects a schema with the same name as a catalog, but it also resolves two-part names in that catalog.
         name = (name[0], "main", name[1])
     if len(name) > 2:
         connection.execute(f"ATTACH IF NOT EXISTS ':memory:' AS {quoted(name[0])}")
@@ -171,12 +171,15 @@ def table_names(query: str) -> list[Name]:
         with duckdb.connect() as connection:
             return list(syntax.reads(duckdb, connection, query).tables)
     except duckdb.Error:
-        # The run reports the mistake.
+        # The error is reported when the query runs.
         return []
 
 
 def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
-    """Return the topics that a query may read, without asking a cluster. The name of a capture begins its topics."""
+    """Return the topics that a query may read, without contacting a cluster.
+
+    A captured table's name is kept whole, because a capture's topics start with the capture's name.
+    """
     topics = set()
     for parts in table_names(query):
         has_prefix = len(parts) > 1 and parts[0].lower() in ("latest", "views")

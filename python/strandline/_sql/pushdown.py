@@ -1,12 +1,12 @@
-"""Narrows a scan to the records that a query can use, before they are read to check their types.
+"""Pushes filters and limits down into a scan before its records are read for type checking.
 
-DuckDB pushes filters down only when it runs a query, and never its limit. So both are taken from the syntax tree, if
-the query names the table once:
+DuckDB pushes filters down only when it executes a query, and never pushes limits down. If the query references a table
+only once, this module extracts both from the syntax tree:
 
-- conditions of its WHERE that compare `partition`, `offset` or `timestamp` with a constant, joined by AND;
-- its LIMIT, if each row of the table gives one row of the result.
+- WHERE conditions, joined by AND, that compare `partition`, `offset` or `timestamp` with a constant;
+- the LIMIT, if each table row produces exactly one result row.
 
-Anything else narrows nothing. DuckDB still applies the whole query to the rows.
+Nothing else narrows the scan. DuckDB still applies the whole query to the resulting rows.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ _OPERATORS = {
     "COMPARE_GREATERTHANOREQUALTO": ">=",
 }
 _UNITS = ("milliseconds", "seconds", "minutes", "hours", "days", "weeks", "months", "years")
-# The functions that a constant may call. DuckDB's parser makes `trunc` and `to_hours` of INTERVAL 1 HOUR.
+# Functions allowed in a constant expression. DuckDB's parser rewrites INTERVAL 1 HOUR to `trunc` and `to_hours`.
 _CONSTANT_FUNCTIONS = {"+", "-", "*", "trunc", "epoch_ms", "to_timestamp", *(f"to_{unit}" for unit in _UNITS)}
 _CLOCKS = ("now", "today", "current_timestamp", "current_date")
-# The classes of expressions that give one value for each row, if their functions do.
+# Expression classes that produce one value per row, provided that the functions they call are scalar.
 _ROW_WISE_CLASSES = {
     *("STAR", "COLUMN_REF", "CONSTANT", "PARAMETER", "CAST", "TYPE", "FUNCTION"),
     *("OPERATOR", "COMPARISON", "CONJUNCTION", "BETWEEN", "CASE"),
 }
-# The names of DuckDB's scalar functions, once a query has needed them.
+# The names of DuckDB's scalar functions, loaded on first use.
 _SCALARS: set[str] = set()
 
 
@@ -46,7 +46,7 @@ class Pushdown:
     """Narrows the scans of one query."""
 
     def __init__(self, duckdb: Any, connection: Any, read: syntax.Reads, params: Any, limit: int | None) -> None:
-        """Create it. `limit` is the largest number of rows that the caller takes from the result."""
+        """Initialize. `limit` is the maximum number of result rows that the caller will read."""
         self._duckdb = duckdb
         self._connection = connection
         self._trees = read.trees
@@ -54,7 +54,7 @@ class Pushdown:
         self._params = params
 
     def applied(self, name: syntax.Name, scan: NativeScan) -> NativeScan:
-        """Return the scan of the table with this name in lower case, without records that the query cannot use."""
+        """Narrow the scan of the table with this lowercase name to the records that the query can use."""
         table = self._only_reference(name)
         names = {column.lower() for column, _ in scan.columns}
         # DuckDB renames a column whose name differs only in case from another.
@@ -72,7 +72,7 @@ class Pushdown:
         return scan
 
     def _only_reference(self, name: syntax.Name) -> Node | None:
-        """Return the reference to a table, unless the query may read it elsewhere too."""
+        """Return the query's only reference to a table, or `None` if the query may also read the table elsewhere."""
         found = []
         for node in syntax.nodes(self._trees):
             if node.get("function_name") in ("query", "query_table"):
@@ -82,7 +82,7 @@ class Pushdown:
         return found[0] if len(found) == 1 else None
 
     def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
-        """Yield the bounds that the WHERE of a SELECT sets for the columns of its table."""
+        """Yield the bounds that a SELECT's WHERE clause places on the table's columns."""
         prefixes = [[(table["alias"] or table["table_name"]).lower()]]
         if select["from_table"] is table:
             prefixes.append([])
@@ -92,7 +92,8 @@ class Pushdown:
             column, content = columns.get(last, ("", ""))
             if prefix not in prefixes or content not in ("partition", "offset", "timestamp"):
                 continue
-            # The query runs later, when the clock has moved on. That only raises a lower bound.
+            # The query runs later, when the current time is greater. That can only raise a lower bound, so lower bounds
+            # are safe.
             takes_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
             if not all(_is_constant(operand) or (takes_clock and _follows_clock(operand)) for operand in operands):
                 continue
@@ -111,7 +112,7 @@ class Pushdown:
                 yield column, "<=", max(known) + is_time
 
     def _needed_rows(self, select: Node) -> int | None:
-        """Return how many rows of its table a SELECT without a WHERE needs; `None` if it may need all."""
+        """Return how many table rows a SELECT without a WHERE clause needs, or `None` if it may need all of them."""
         if any(select.get(clause) for clause in ("group_expressions", "group_sets", "having", "qualify")):
             return None
         if select["aggregate_handling"] != "STANDARD_HANDLING":
@@ -134,7 +135,7 @@ class Pushdown:
         return number if number is not None and 0 <= number < 2**62 else None
 
     def _is_row_by_row(self, expressions: list[Node]) -> bool:
-        """Return whether expressions have neither aggregates, nor windows, nor anything that changes the rows."""
+        """Return whether the expressions are free of aggregates, windows and anything else that changes the rows."""
         parts = [node for node in syntax.nodes(expressions) if "class" in node]
         if any(node["class"] not in _ROW_WISE_CLASSES for node in parts):
             return False
@@ -147,7 +148,7 @@ class Pushdown:
         return functions <= _SCALARS
 
     def _integer(self, expression: Node, is_time: bool) -> int | None:
-        """Return the value of an expression, for a time in whole milliseconds; `None` if it has no such value."""
+        """Evaluate a constant expression as an integer (whole milliseconds for a time), or return `None`."""
         execute = self._connection.execute
         params = syntax.params_of(expression, self._params)
         shown = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
@@ -156,12 +157,12 @@ class Pushdown:
             value = execute(f"SELECT {shown} FROM ({text}) constants(constant)", params).fetchall()[0][0]
             return value // 1000 if is_time else int(value)
         except (self._duckdb.Error, TypeError, ValueError):
-            # The query itself reports a wrong constant.
+            # Leave it to the query itself to report an invalid constant.
             return None
 
 
 def _keeps_rows(source: Node, table: Node) -> bool:
-    """Return whether a FROM has the table, and what it makes of one of its rows does not depend on the others."""
+    """Return whether a FROM clause includes the table and processes each of its rows independently."""
     if source.get("sample") or source.get("column_name_alias"):
         return False
     if source["type"] != "JOIN":
@@ -172,7 +173,7 @@ def _keeps_rows(source: Node, table: Node) -> bool:
 
 
 def _conditions(node: Node) -> Iterator[tuple[Node, str, list[Node]]]:
-    """Yield the comparisons that must all hold: a column, an operator, and the operands, of which any may match."""
+    """Yield the comparisons that must all hold, as (column, operator, operands), where any operand may match."""
     match node:
         case {"type": "CONJUNCTION_AND", "children": children}:
             for child in children:
@@ -200,7 +201,7 @@ def _is_constant(expression: Node) -> bool:
 
 
 def _follows_clock(expression: Node) -> bool:
-    """Return whether an expression is the present time, or a constant span before or after it."""
+    """Return whether an expression is the current time, optionally plus or minus a constant interval."""
     match expression:
         case {"function_name": "+" | "-"}:
             # DuckDB 2 wraps each argument.

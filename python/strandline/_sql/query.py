@@ -1,4 +1,4 @@
-"""`Cluster.sql`: gives DuckDB a table for each topic that a query names, with only the columns that it reads."""
+"""Implements `Cluster.sql`: registers each topic in a query as a DuckDB table, with only the columns it reads."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
     from strandline._strandline import Client, Cluster, DataDir, NativeScan
 
-# The database for the plain queries of each process: opening one takes as long as a small query.
+# One shared database per process ID for simple queries, because opening a database takes as long as a small query.
 _SHARED: dict[int, Any] = {}
-# The keywords of `sql` that name no table: `params`, and those of `strandline.typing.ReadOptions`.
+# The `sql` keywords that are options rather than tables: `params` and the keys of `strandline.typing.ReadOptions`.
 _OPTIONS = ("params", "partitions", "columns", "key_format", "value_format", "schema", "parse_dates", "errors")
-# The table that takes the place of SHOW TABLES.
+# The table that replaces SHOW TABLES.
 _LISTING = "__strandline_tables"
 
 
@@ -38,10 +38,10 @@ def sql(
     keywords: dict[str, Any] | None,
     limit: int | None = None,
 ) -> Any:
-    """Return the relation of a query. `keywords` has options and tables; the caller takes at most `limit` rows."""
+    """Return a query's relation. `keywords` holds options and tables. The caller reads at most `limit` rows."""
     options, given = options_and_tables(keywords or {})
     params = options.pop("params", None)
-    # The relations of an older DuckDB do not keep their connection open.
+    # In older DuckDB versions, a relation does not keep its connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
     if os.getpid() not in _SHARED:
@@ -49,7 +49,8 @@ def sql(
     connection = _SHARED[os.getpid()].cursor()
     read = syntax.reads(duckdb, connection, query)
     if not read.is_exact or any(len(name) > 1 for name in read.tables):
-        # Only temporary views belong to one connection. Schemas and tables must not be seen by other queries.
+        # Only temporary views are private to a connection. Use a new database so that other queries cannot see this
+        # query's schemas and tables.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
     if _shows_tables(read):
@@ -76,7 +77,8 @@ def sql(
                 needed = {name: Scan(scan) for name, scan in narrowed.items()}
                 return _relation(connection, query, tables | needed, read.columns, params)
         try:
-            # A field may be too rare for the sample. If the name is wrong, the error suggests one among all columns.
+            # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
+            # name suggests a match.
             return _relation(connection, query, tables, None, params)
         except duckdb.BinderException as error:
             chosen = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
@@ -90,7 +92,7 @@ def sql(
 
 
 def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Split the keywords. A table may have the name of an option, so the kind of its value decides."""
+    """Split keywords into options and tables. A table may share an option's name, so the value's type decides."""
     options, tables = {}, {}
     for name, value in keywords.items():
         is_schema = hasattr(value, "__arrow_c_schema__") and not hasattr(value, "__arrow_c_stream__")
@@ -106,7 +108,7 @@ def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[s
 
 
 def _is_plain(value: object) -> bool:
-    """Return whether a value can only be meant for an option. DuckDB takes a list of NumPy's arrays as a table."""
+    """Return whether a value can only be an option. DuckDB accepts a list of NumPy arrays as a table."""
     items = value if isinstance(value, list | tuple | set) else [value]
     return all(isinstance(item, str | int | type) for item in items)
 
@@ -117,7 +119,7 @@ def _shows_tables(read: syntax.Reads) -> bool:
 
 
 def _with_listing(duckdb: Any, query: str) -> str:
-    """Return a query that reads the listing in place of each SHOW TABLES, because DuckDB knows no topic yet."""
+    """Rewrite each SHOW TABLES to read the listing table, because no topics are registered with DuckDB yet."""
     data = query.encode()
     for first, second in reversed([*pairwise(syntax.tokens(duckdb, query))]):
         if (first.text.lower(), second.text.lower()) == ("show", "tables"):
@@ -139,7 +141,7 @@ def _database(duckdb: Any) -> Any:
 def _scans(
     topics: dict[Name, tuple[Topic | DataDirTopic, bool]], start: Any, end: Any, options: dict[str, Any] | None = None
 ) -> dict[Name, Scan]:
-    """Return a scan for each name, with these `ReadOptions`. No record is read before the ends of all are fixed."""
+    """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
     options = {"key_format": "auto", "value_format": "auto", **(options or {})}
     partitions = options.pop("partitions", None)
     wholes = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
@@ -150,7 +152,7 @@ def _scans(
             first = "earliest" if is_latest or start is None else start
             part = topic.scan(first, end, partitions=partitions, read_to_end=True)._native
             as_of = part.end_time
-            # The state at a time needs the later records too, because they show whether compaction matters.
+            # A point-in-time state also needs the later records, which show whether compaction affects the result.
             records = records if is_latest and as_of is not None else part.within(records.ranges)
         if is_latest:
             records = latest.select(topic, records, as_of, is_whole=True)
@@ -169,7 +171,7 @@ def _relation(
 
 
 def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None) -> Any:
-    """Return these columns of a scan: a table if they are small, otherwise a dataset that streams."""
+    """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
 

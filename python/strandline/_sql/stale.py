@@ -36,7 +36,7 @@ def warn(
 
 
 def _why_stale(client: Connected, topic: str, known: Collection[str]) -> str | None:
-    """Describe the jobs that keep a topic from being current, if there are any."""
+    """Describe the jobs that are making a topic stale, if any."""
     reasons = []
     try:
         for job, problem in upstream.problems(client, [topic], known):

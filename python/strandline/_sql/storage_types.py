@@ -1,6 +1,7 @@
-"""The types in which the columns of a result are stored.
+"""The types used to store the columns of a query result.
 
-A *carrier* is a type of DuckDB that Arrow and JSON hold exactly, and from which a cast restores the column's own type.
+A *carrier* is a DuckDB type that Arrow and JSON represent exactly, and that can be cast back to the column's original
+type.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from strandline._sql.tables import quoted
 _INTEGERS = ("tinyint", "smallint", "integer", "bigint", "utinyint", "usmallint", "uinteger", "ubigint")
 _TIMES = ("date", "time", "timestamp", "timestamp with time zone", "timestamp_s", "timestamp_ms", "timestamp_ns")
 _SELF_CARRIERS = {"boolean", *_INTEGERS, "float", "double", "decimal", "blob", *_TIMES}
-# The text of such a value does not say which type it has.
+# These types cannot be stored as text, because the text does not identify the value's type.
 _REFUSED = ("union", "variant")
 
 

@@ -16,34 +16,34 @@ Name = tuple[str, ...]
 # A node of a syntax tree, as `json_serialize_sql` returns it.
 Node = dict[str, Any]
 
-# The start of a token that is a name or a keyword. A comment may follow it.
+# Matches an identifier or keyword at the start of a token's text, which may be followed by a comment.
 _WORD = re.compile(r'"((?:[^"]|"")*)"|[\w$]+')
-# The start of any other token, except a text.
+# Matches the start of any other token, except a string literal.
 _SIGN = re.compile(r"::|[<>=!]+|\S")
 # A quoted part of a type: an enum value, a type name, or a field name with the space that follows it.
 _QUOTED = re.compile(r"""'[^']*'|(?:"[^"]*")+ ?""")
 
 
 class Reads(NamedTuple):
-    """What a query reads."""
+    """The tables and columns that a query reads."""
 
     tables: list[Name]
-    # The only names of columns whose values it can read, in lower case; `None` if it may read any.
+    # The lowercase names of the columns that the query can read, or `None` if it may read any column.
     columns: frozenset[str] | None
-    # Whether each of `tables` is one. Otherwise they are the names that may be tables.
+    # Whether every entry in `tables` is definitely a table. Otherwise, the entries are only candidates.
     is_exact: bool
-    # The syntax tree of each statement; none unless `is_exact`.
+    # The syntax tree of each statement. Empty unless `is_exact`.
     trees: tuple[dict[str, Any], ...] = ()
 
 
 class Token(NamedTuple):
     """A token of a query."""
 
-    # Its position in bytes.
+    # The byte offset in the query.
     start: int
-    # Whether it is a name or a keyword.
+    # Whether the token is an identifier or keyword.
     is_word: bool
-    # A word without its quotes, or an operator. A constant text is `'`.
+    # The unquoted word, or the operator. For a string literal, this is `'`.
     text: str
 
 
@@ -51,7 +51,7 @@ def tokens(duckdb: Any, query: str) -> Iterator[Token]:
     """Yield the tokens of a query, without its comments."""
     data = query.encode()
     for (start, kind), (end, _) in pairwise([*duckdb.tokenize(query), (len(data), None)]):
-        # Some versions of DuckDB have no tokens for comments, so a comment may follow.
+        # Some DuckDB versions do not tokenize comments, so the token's text may include a trailing comment.
         text = data[start:end].decode()
         if kind.name == "string_const":
             yield Token(start, False, "'")
@@ -74,7 +74,7 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
     """Return what a query reads. Statements other than SELECT, such as PIVOT and COPY, have tokens but no tree."""
     tree = json.loads(connection.execute("SELECT json_serialize_sql(?::VARCHAR)", [query]).fetchall()[0][0])
     if not tree.get("statements"):
-        # This raises the error of a wrong syntax.
+        # This raises if the query has a syntax error.
         connection.extract_statements(query)
         return Reads([*dict.fromkeys(_names(duckdb, query))], None, False)
     statements = [statement["node"] for statement in tree["statements"]]
@@ -85,7 +85,7 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
 
 
 def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
-    """Yield the names of the tables that a syntax tree reads, without those that a WITH defines."""
+    """Yield the names of the tables that a syntax tree reads, excluding common table expressions."""
     if isinstance(node, list):
         for child in node:
             yield from tables(child, defined)
@@ -103,7 +103,7 @@ def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
 
 
 def _names(duckdb: Any, query: str) -> Iterator[Name]:
-    """Yield each name after a token that may come before a table, unless the statements create that table."""
+    """Yield each name that follows a token that can introduce a table, except tables that the statements create."""
     names: list[Name] = []
     is_joined = False
     for token in tokens(duckdb, query):
@@ -119,7 +119,7 @@ def _names(duckdb: Any, query: str) -> Iterator[Name]:
 
 
 def nodes(node: Any) -> Iterator[dict[str, Any]]:
-    """Yield each node of a syntax tree, or of several."""
+    """Yield every node of a syntax tree or a list of trees."""
     if isinstance(node, dict):
         yield node
         node = [*node.values()]
@@ -128,19 +128,19 @@ def nodes(node: Any) -> Iterator[dict[str, Any]]:
 
 
 def table_name(node: dict[str, Any]) -> Name:
-    """Return the name in a reference to a table."""
+    """Return the qualified name in a table reference node."""
     return (*filter(None, (node.get("catalog_name"), node.get("schema_name"))), node["table_name"])
 
 
 def select_sql(connection: Any, **clauses: Any) -> str:
-    """Return the text of a SELECT with these fields of a syntax tree."""
+    """Return the SQL for a SELECT with these syntax tree fields."""
     tree = json.loads(connection.execute("SELECT json_serialize_sql('SELECT 1')").fetchall()[0][0])
     tree["statements"][0]["node"].update(clauses)
     return str(connection.execute("SELECT json_deserialize_sql(?::JSON)", [json.dumps(tree)]).fetchall()[0][0])
 
 
 def expression_sql(connection: Any, expression: Node) -> str:
-    """Return the text of an expression, without its alias."""
+    """Return the SQL for an expression, without its alias."""
     return select_sql(connection, select_list=[{**expression, "alias": ""}]).removeprefix("SELECT ")
 
 
@@ -175,7 +175,7 @@ def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[t
 
 
 def columns(tree: dict[str, Any]) -> frozenset[str] | None:
-    """Return the names in the references to columns, unless a query can read a column without naming it."""
+    """Return the names used in column references, or `None` if the query can read a column without naming it."""
     names, ends, tables = set[str](), set[str](), set[str]()
     for node in nodes(tree):
         is_table = "class" not in node and "alias" in node and "type" in node
@@ -189,7 +189,7 @@ def columns(tree: dict[str, Any]) -> frozenset[str] | None:
         names.update(part.lower() for part in (*node.get("column_names", ()), *node.get("using_columns", ())))
         ends.update(part.lower() for part in node.get("column_names", ())[-1:])
         tables.update([node["alias"].lower(), node.get("table_name", "").lower()] if is_table else ())
-    # The name of a table stands for its whole row, and a name before the dot of a function may be a column.
+    # A bare table name selects the whole row, and the qualifier in a call such as `x.f()` may be a column.
     has_methods = any(
         node.get("class") == "FUNCTION" and node.get("schema", "").lower() not in ("", "main") for node in nodes(tree)
     )

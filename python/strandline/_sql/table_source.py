@@ -102,7 +102,7 @@ class TableSource:
     def __init__(
         self, runner: BaseRunner[Any], source: str, columns: Mapping[str, str] | None, key: Sequence[str]
     ) -> None:
-        """Create it. `columns` maps target columns to source columns, and `key` is the user's optional `key=`."""
+        """Initialize. `columns` maps target columns to source columns, and `key` is the user's optional `key=`."""
         self._runner = runner
         self._source = source
         self._name = parse(source)
@@ -110,7 +110,8 @@ class TableSource:
         self._key = key
         known = runner.client.topics(internal=True)
         self._state_topics = [state_topic_of(job) for job, _ in job_tables.jobs_of(self._name, known)]
-        # The end of the upstream job's state topic before the last lookup. A later record may be a new checkpoint.
+        # The end offsets of the upstream job's state topics before the last lookup. Any later record may be a new
+        # checkpoint.
         self.seen_ends: dict[tuple[str, int], int] = {}
         # The version that the target contains, and when it was last known to be current.
         self._written: tuple[TableVersion, float] | None = None

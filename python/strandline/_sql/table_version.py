@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from strandline._sql.job_tables import Found
     from strandline._strandline import NativeScan
 
-# Numbers stay text, so that no digit is lost.
+# Parse numbers as strings, so that no precision is lost.
 _parse_key = json.JSONDecoder(parse_int=str, parse_float=str, parse_constant=str).decode
 
 
@@ -140,7 +140,7 @@ class TableVersion:
         return latest.select(self.cursor.topic, self._records, None, is_whole=False)
 
     def _records_since(self, bookmark: Bookmark | None) -> NativeScan | None:
-        """Return the records after a bookmark, or `None` if this version does not continue it."""
+        """Return the records after a bookmark, or `None` if this version is not a continuation of the bookmark."""
         if bookmark is None:
             return None
         ranges = []
@@ -152,7 +152,7 @@ class TableVersion:
         return self._log._native.within(ranges) if self._bookmark_at(bookmark.offsets) == bookmark else None
 
     def lag(self, bookmark: Bookmark | None) -> int:
-        """Return how many records a replica must read to reach this version."""
+        """Return the number of records that a replica must read to reach this version."""
         records = self._records_since(bookmark)
         return (self._records if records is None else records).count()
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class NotReady(JobError):
-    """The last state of a job does not have a table in a form that can be read. The message says why."""
+    """A job's last checkpoint does not contain a readable version of the table. The message explains why."""
 
 
 class SortKey(NamedTuple):
@@ -28,18 +28,17 @@ class SortKey(NamedTuple):
 
 
 class JobTable(NamedTuple):
-    """A table as one state of its job describes it."""
+    """A table as described by one checkpoint of its job."""
 
     topic: str
-    # The id that the job has saved for the topic, as `Lineage.saved_id` spells it.
+    # The topic ID that the job saved, in the format of `Lineage.saved_id`.
     saved_id: str | None
-    # The offset after the table's records in each partition. A partition that is not listed has none.
+    # The table's end offset in each partition. Unlisted partitions contain no records for the table.
     ends: Mapping[int, int]
     schema: pyarrow.Schema
-    # Takes the topic, records of it that are no tombstones, and the names of columns. Returns a row with those columns
-    # for each record, in the order of the records.
+    # Given the topic, a scan of non-tombstone records and column names, returns one row per record, in record order.
     rows: Callable[[Topic | DataDirTopic, NativeScan, list[str]], Iterable[pyarrow.RecordBatch]]
-    # DuckDB's type of each column that needs a cast from its type in `schema`.
+    # The DuckDB type of each column that must be cast from its type in `schema`.
     sql_types: Mapping[str, str] = {}
     # The columns that identify a row; `None` if the checkpoint does not list them.
     key: tuple[str, ...] | None = None
@@ -47,11 +46,11 @@ class JobTable(NamedTuple):
     order: tuple[SortKey, ...] = ()
     # For each listed partition, an offset before which every record is superseded or deleted as of `ends`.
     starts: Mapping[int, int] = {}
-    # For a captured table, its values and types as PostgreSQL has them.
+    # For a captured table, access to its original PostgreSQL values and types.
     captured: CapturedColumns | None = None
 
     def columns(self, wanted: Collection[str] | None) -> list[str]:
-        """Return its columns among these names in lower case, but at least one; `None` means all."""
+        """Return the columns whose lowercase names are in `wanted` (all for `None`), but always at least one column."""
         names: list[str] = self.schema.names
         return [name for name in names if wanted is None or name.lower() in wanted] or names[:1]
 
@@ -69,7 +68,7 @@ class JobTable(NamedTuple):
         return ", ".join(terms)
 
     def select_list(self, columns: Iterable[str]) -> str:
-        """Return the expressions that give these columns their types in SQL."""
+        """Return a select list that casts these columns to their SQL types."""
         expressions = []
         for column in columns:
             name = quoted(column)
@@ -79,5 +78,5 @@ class JobTable(NamedTuple):
 
 
 def quoted(*parts: str) -> str:
-    """Return an identifier of SQL with these parts."""
+    """Return a quoted SQL identifier with these dot-separated parts."""
     return ".".join('"' + part.replace('"', '""') + '"' for part in parts)

@@ -1,4 +1,4 @@
-"""The columns that the table behind a topic has, if a capture writes that topic."""
+"""Looks up the columns of the source table of a topic that a capture writes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Upstream(NamedTuple):
-    """A captured table. While it is `reading`, its topic may have columns that `columns` lacks yet."""
+    """A captured table. While `reading` is set, its topic may contain columns that are not in `columns` yet."""
 
     title: str
     columns: list[str]
@@ -27,7 +27,7 @@ class Upstream(NamedTuple):
 
 
 def is_captured(client: Connected, topic: str) -> bool:
-    """Return whether a topic's name begins with that of a capture whose state the client may read."""
+    """Return whether a topic is prefixed with the name of a capture whose state the client can read."""
     capture, dot, _ = topic.partition(".")
     try:
         state = last_record(client.topic(state_topic_of(capture))) if dot else None
@@ -37,14 +37,14 @@ def is_captured(client: Connected, topic: str) -> bool:
 
 
 def upstream_of(client: Connected, topic: str, pause: Callable[[float], object]) -> Upstream | None:
-    """Return the table of a topic, from a state that is at least as new as the records that can be read by now.
+    """Return a topic's source table, from a checkpoint at least as recent as the currently readable records.
 
     Returns `None` if no capture writes the topic, or the client may not read its state.
     """
     capture = topic.partition(".")[0]
     states = client.topic(state_topic_of(capture))
     try:
-        # A commit reaches the topics one after another, so that of the state may be the last.
+        # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
         if capture == topic or not topics.await_markers(states, topics.ends(states), pause, monotonic() + SETTLING):
             return None
         state = last_record(states)

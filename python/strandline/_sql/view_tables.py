@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 class ViewState(State, total=False):
-    """The state of a view. Before its first result it has only the run."""
+    """A view's checkpoint. Before the first result, it contains no view-specific fields."""
 
-    # The id of the topic `NAME`, as `Lineage.saved_id` spells it, and the end of the result in each partition.
+    # The ID of topic `NAME` in the format of `Lineage.saved_id`, and the result's end offset in each partition.
     id: str
     ends: dict[str, int]
     # The offset of the oldest live row, or a lower bound. Without it, readers start at the beginning of the partition.
     starts: dict[str, int]
-    # The name and DuckDB's type of each column.
+    # The name and DuckDB type of each column.
     columns: list[list[str]]
     # The key columns. Checkpoints written by earlier releases lack them.
     key: list[str]
@@ -47,7 +47,7 @@ class ViewState(State, total=False):
     mode: Literal["incremental", "full"]
     mode_reason: str
     value_format: str
-    # The offsets of the inputs that the result includes, by topic and partition. They only show the lag.
+    # The input offsets that the result reflects, by topic and partition. Used only to report lag.
     offsets: dict[str, dict[str, int]]
 
 
@@ -81,7 +81,7 @@ def _types(columns: tuple[tuple[str, str], ...]) -> tuple[pa.Schema, dict[str, s
     """Return the schema of the stored values, and DuckDB's type of each column."""
     with needs("duckdb", "a view").connect() as connection:
         connection.execute("SET TimeZone = 'UTC'")
-        # The texts come from a topic, so they become part of a query only as DuckDB has parsed them.
+        # The type strings come from a topic, so have DuckDB parse them before they are interpolated into a query.
         kinds = {name: connection.sqltype(text) for name, text in columns}
         nulls = [f"CAST(NULL AS {carrier_of(name, kind)}) AS {quoted(name)}" for name, kind in kinds.items()]
         schema = as_table(connection.sql(f"SELECT {', '.join(nulls)} LIMIT 0")).schema

@@ -1,1 +1,1 @@
-"""The workers of `Consumer.process` and `Queue.process`, and the loops over queues."""
+"""Worker pools for `Consumer.process` and `Queue.process`, and iterators over queues."""

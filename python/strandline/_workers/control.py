@@ -1,10 +1,10 @@
-"""How `run` and `process` are stopped: by Ctrl-C, SIGTERM, `stop` and `close`.
+"""Stops `run` and `process` in response to Ctrl-C, SIGTERM, `stop` and `close`.
 
-Python raises `KeyboardInterrupt` in the main thread, between any two steps. So the blocking methods run their loop in a
-thread of their own, where nothing interrupts it. The calling thread only waits, calls the user's callbacks for
-rebalances, and sets the flags of a `Control`.
+Python can raise `KeyboardInterrupt` at any point in the main thread. The blocking methods therefore run their loop in a
+dedicated thread, where it cannot be interrupted. The calling thread only waits, runs the user's rebalance callbacks,
+and sets the flags on a `Control`.
 
-Each loop is written once, as a coroutine. With threads it never suspends, because its calls block: see `complete`.
+Each loop is written once, as a coroutine. In threaded mode its calls block, so it never suspends (see `complete`).
 """
 
 from __future__ import annotations
@@ -29,34 +29,34 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LOG = logging.getLogger("strandline")
-# How long a loop waits at most before it looks at the flags, in seconds.
+# Maximum time that a loop waits before checking the stop flags, in seconds.
 TICK = 0.1
-# How long the last commit may take after a second Ctrl-C, in seconds.
+# Time allowed for the final commit after a second Ctrl-C, in seconds.
 GRACE = 5.0
-# How long a stop by SIGTERM may take in all, in seconds. Supervisors kill a process after 30.
+# Total time allowed for shutdown after SIGTERM, in seconds. Process supervisors typically kill after 30.
 DEADLINE = 25.0
 
-# The control of the loop whose handler or callback is running.
+# The `Control` of the loop whose handler or callback is currently running.
 CURRENT: contextvars.ContextVar[Control | None] = contextvars.ContextVar("strandline_control", default=None)
 
 
 class Control:
-    """The requests to end a loop. It takes no lock, so any thread and any signal handler may use it."""
+    """The stop flags of a loop. Lock-free, so that any thread or signal handler can use it."""
 
     def __init__(self, wake: Callable[[], object] | None = None) -> None:
-        """Create it; `wake` ends the loop's wait for messages."""
+        """Initialize the flags. `wake` interrupts the loop's wait for messages."""
         self._wake = wake
-        # No further try begins.
+        # When set, no new handler attempts start.
         self.is_stopping = False
-        # The loop does not wait for the handlers either.
+        # When set, the loop also stops waiting for running handlers.
         self.is_abandoned = False
-        # The first error that ends the work.
+        # The first fatal error.
         self.error: BaseException | None = None
-        # The thread that waits in `run` or `process`.
+        # The ID of the thread that is blocked in `run` or `process`.
         self.caller: int | None = None
 
     def stop(self, error: BaseException | None = None) -> None:
-        """End the loop after the tries that have begun. The caller gets `error`."""
+        """Stop the loop once the in-flight attempts finish. `error` is raised to the caller."""
         if self.error is None:
             self.error = error
         self.is_stopping = True
@@ -64,29 +64,29 @@ class Control:
             self._wake()
 
     def abandon(self) -> None:
-        """End the loop at once. The messages in work are not done."""
+        """Stop the loop immediately, leaving in-flight messages unfinished."""
         self.is_abandoned = True
         self.stop()
 
     @property
     def is_inside(self) -> bool:
-        """Whether the loop waits for the code that is running, which therefore cannot wait for the loop."""
+        """Whether the loop is waiting for the current code, so that waiting for the loop here would deadlock."""
         return CURRENT.get() is self or self.caller == threading.get_ident()
 
 
-# The loops of other threads than the main one, which cannot set a handler.
+# Loops that cannot install a SIGTERM handler, such as those outside the main thread.
 _IN_THREADS: set[Control] = set()
 
 
 class _Termination:
-    """The handler of SIGTERM while loops run in the main thread. Several event loop tasks may run one each."""
+    """The SIGTERM handler for loops in the main thread. There can be several, one per asyncio task."""
 
     def __init__(self) -> None:
         self.controls: list[Control] = []
         self.has_arrived = False
 
     def _keep_deadline(self, signalled: float) -> None:
-        """Abandon the handlers shortly before the deadline, and end the process at it, whatever it waits for."""
+        """Abandon the handlers shortly before the deadline, and force the process to exit at the deadline."""
         time.sleep(max(signalled + DEADLINE - GRACE - monotonic(), 0))
         if self.controls:
             self(signal.SIGTERM, None)
@@ -98,7 +98,7 @@ class _Termination:
                 os._exit(128 + signal.SIGTERM)
 
     def wait_for_threads(self) -> None:
-        """Wait until the loops that the signal has stopped in other threads have ended."""
+        """Wait for the loops that the signal stopped in other threads to finish."""
         while any(control.is_stopping and not control.is_abandoned for control in _IN_THREADS.copy()):
             time.sleep(TICK / 10)
 
@@ -110,12 +110,12 @@ class _Termination:
                 control.stop()
         if not self.has_arrived:
             self.has_arrived = True
-            # Unlike `threading.Thread`, this takes no lock that the interrupted code may hold.
+            # Unlike `threading.Thread`, this acquires no lock that the interrupted code might hold.
             _thread.start_new_thread(self._keep_deadline, (monotonic(),))
 
 
 def _after_fork() -> None:
-    """Let SIGTERM end a child that a handler has forked, in which no loop runs."""
+    """Restore the default SIGTERM action in a child forked by a handler, because no loop runs in the child."""
     _IN_THREADS.clear()
     if isinstance(signal.getsignal(signal.SIGTERM), _Termination):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -125,7 +125,7 @@ after_fork(_after_fork)
 
 
 def _termination() -> _Termination | None:
-    """Return the handler for SIGTERM; `None` if the program has its own, or this thread cannot set one."""
+    """Return the SIGTERM handler, or `None` if the application has its own or this thread cannot install one."""
     if threading.current_thread() is not threading.main_thread():
         return None
     current: object = signal.getsignal(signal.SIGTERM)
@@ -136,7 +136,7 @@ def _termination() -> _Termination | None:
 
 @contextmanager
 def terminable(control: Control) -> Iterator[None]:
-    """Let SIGTERM stop the loop in the block, if it would end the process. After the block it does."""
+    """Make SIGTERM stop the loop gracefully, deferring the default process termination until the block exits."""
     handler = _termination()
     if handler is None:
         _IN_THREADS.add(control)
@@ -152,7 +152,7 @@ def terminable(control: Control) -> Iterator[None]:
         signal.signal(signal.SIGTERM, handler)
         yield
     finally:
-        # The first call may be interrupted.
+        # Restore twice, because the first call may be interrupted.
         try:
             _restore(handler, control)
         finally:
@@ -179,7 +179,7 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class _Call:
-    """A function that one thread calls for another."""
+    """A function call that one thread performs on behalf of another."""
 
     def __init__(self, function: Callable[[], object]) -> None:
         self.function = function
@@ -190,20 +190,21 @@ class _Call:
 
 
 class Supervisor:
-    """Runs a loop in a thread of its own, and waits for it in the calling thread."""
+    """Runs a loop in a dedicated thread while the calling thread waits for it."""
 
     def __init__(self, control: Control, watch: Callable[[], None]) -> None:
         """Create a supervisor that calls `watch` on every tick. An exception from `watch` acts like Ctrl-C."""
         self._watch = watch
         self._control = control
-        # The new thread takes it before it begins. If an interrupted caller gets it first, the loop never runs.
+        # The loop thread acquires this lock before starting. If an interrupted caller acquires it first, the loop never
+        # runs.
         self._start = threading.Lock()
         self._news: SimpleQueue[None] = SimpleQueue()
         self._call: _Call | None = None
         self._has_ended = False
 
     def run(self, loop: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run the loop to its end, and raise its error. The first Ctrl-C stops it, and the second one abandons it."""
+        """Run the loop to completion and raise its error. The first Ctrl-C stops the loop, and a second abandons it."""
         control = self._control
         thread = threading.Thread(target=self._run, args=(loop,), name="strandline-loop", daemon=True)
         try:
@@ -226,7 +227,7 @@ class Supervisor:
             raise control.error
 
     def relay(self, function: Callable[[], object]) -> None:
-        """Call a function in the calling thread, and raise its error. This is for the loop's thread."""
+        """From the loop's thread, run a function in the waiting caller's thread and propagate its exception."""
         call = self._call = _Call(function)
         self._news.put(None)
         while self._control.caller is not None and not call.has_ended:
@@ -249,7 +250,7 @@ class Supervisor:
             self._news.put(None)
 
     def _serve(self, deadline: float | None) -> None:
-        """Make the calls of the loop until it has ended. After an interrupt, this continues where it was."""
+        """Execute relayed calls until the loop ends. Safe to call again after an interrupt."""
         while not self._has_ended and (deadline is None or monotonic() < deadline):
             if (call := self._call) is not None:
                 if not call.has_begun:

@@ -1,4 +1,4 @@
-"""Writes the messages that were given up to a dead-letter topic."""
+"""Writes permanently failed messages to a dead-letter topic."""
 
 from __future__ import annotations
 
@@ -16,15 +16,18 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger("strandline")
 PREFIX = "__dlq.errors."
-# The longest text of an error in a dead-letter record.
+# Maximum length of the error description in a dead-letter record.
 LONGEST = 1000
 
 
 class DeadLetters:
-    """A dead-letter topic with its producer. With a `Producer` the methods block, and never suspend."""
+    """A dead-letter topic and its producer.
+
+    With a synchronous `Producer`, the coroutines block instead of suspending.
+    """
 
     def __init__(self, topic: str, producer: Producer | AsyncProducer, control: Control, *, is_async: bool) -> None:
-        """Create it for the loop with this control."""
+        """Initialize the writer. It stops retrying once `control` is stopping."""
         self._topic = topic
         self._producer: Any = producer
         self._control = control
@@ -32,13 +35,13 @@ class DeadLetters:
         self._has_reported_loop = False
 
     async def check(self) -> None:
-        """Raise an error if the topic is missing, so that this is noticed before the first message fails."""
+        """Raise if the topic is missing, so that the problem surfaces before the first message fails."""
         found = self._producer.partitions_for(self._topic)
         if self._is_async:
             await found
 
     async def write(self, message: Message, group_id: str, deliveries: int, reason: Exception | str) -> None:
-        """Write a message with its origin and the reason. Parts that make it too large are left out."""
+        """Write a message with its origin and failure reason, omitting parts if the record is too large."""
         place = location(message)
         if message.topic == self._topic and not self._has_reported_loop:
             self._has_reported_loop = True
@@ -58,7 +61,7 @@ class DeadLetters:
         return await self._send(smallest)
 
     async def _send_keyed(self, letter: dict[str, Any], place: str) -> None:
-        """Send a letter. A compacted topic refuses one without a key, which then gets its origin as the key."""
+        """Send a record. If a compacted topic rejects it for having no key, resend it with its origin as the key."""
         try:
             await self._send(letter)
         except InvalidRecordError:
@@ -90,7 +93,7 @@ class DeadLetters:
 
 
 def _letters(message: Message, group_id: str, deliveries: int, reason: Exception | str) -> Iterator[dict[str, Any]]:
-    """Yield the arguments of `Producer.send` for the whole letter, and then for smaller ones."""
+    """Yield `Producer.send` arguments for the full dead-letter record, then for progressively smaller versions."""
     reasons = {
         "topic": message.topic,
         "partition": str(message.partition),
@@ -103,11 +106,11 @@ def _letters(message: Message, group_id: str, deliveries: int, reason: Exception
         (PREFIX + name, text.encode(errors="backslashreplace")) for name, text in reasons.items()
     ]
     headers, omitted = [*message.headers, *added], PREFIX + "omitted"
-    # `redrive` reads the original of a letter that is empty or cut, and recognizes it by this.
+    # For an empty or truncated record, `redrive` reads the original message, and uses this timestamp to verify it.
     stamp = (PREFIX + "timestamp", str(message.timestamp).encode())
     is_empty = message.key is None and message.value is None
     yield {"key": message.key, "value": message.value, "headers": [*headers, stamp] if is_empty else headers}
-    # Without a value it would be a tombstone.
+    # Use an empty value, because a null value would be a tombstone.
     yield {"key": message.key, "value": b"", "headers": [*headers, stamp, (omitted, b"value")]}
     yield {"key": message.key, "value": b"", "headers": [*added, stamp, (omitted, b"value,headers")]}
     yield {"key": b"", "value": b"", "headers": [*added[:-1], stamp, (omitted, b"value,headers,key,message")]}

@@ -1,6 +1,6 @@
-"""Which functions are handlers, and when one has done its work.
+"""Validates message handlers, and waits for any deferred work that they return.
 
-A handler whose call returns before its body has run would let messages count as done that nothing has processed.
+If a handler's call returned before its body ran, messages would be marked done without being processed.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from strandline._strandline import Delivery
 
 
 class WrongHandler(BaseException):
-    """A handler has returned work that it has not done. This ends the work, and is no failure of the message."""
+    """A handler returned work that it did not perform. This stops the loop and does not count as a message failure."""
 
     def __init__(self, sentence: str) -> None:
-        """Create it with the sentence of the `TypeError` that the caller gets."""
+        """Wrap the message in the `TypeError` that is raised to the caller."""
         super().__init__(sentence)
         self.error = TypeError(sentence)
 
@@ -29,7 +29,7 @@ _YIELDS = "its body would never run, so it must return instead of yield"
 
 
 def check(handler: Any, *, is_async: bool) -> None:
-    """Raise a `TypeError` if the handler cannot process a message, as far as that is known before its first call."""
+    """Raise `TypeError` if inspection shows that the handler cannot process a message."""
     if not callable(handler):
         sentence = f"handler is {handler!r}: it must be a function that takes a message"
         raise TypeError(sentence)
@@ -46,7 +46,7 @@ def check(handler: Any, *, is_async: bool) -> None:
     try:
         signature = inspect.signature(handler, follow_wrapped=False)
     except (TypeError, ValueError):
-        # Some built-in functions have none.
+        # Some built-in functions have no signature.
         return
     try:
         signature.bind(None)
@@ -56,7 +56,7 @@ def check(handler: Any, *, is_async: bool) -> None:
 
 
 def wait_for(result: object) -> None:
-    """Wait for the work that a handler has returned in a thread, if any."""
+    """Block until any future that a threaded handler returned has completed."""
     if isinstance(result, Future):
         wait_for(result.result())
     elif inspect.isawaitable(result) and not isinstance(result, Delivery):
@@ -69,9 +69,9 @@ def wait_for(result: object) -> None:
 
 
 async def await_for(result: object) -> None:
-    """Await the work that a handler has returned in an event loop, if any."""
+    """Await any future or awaitable that a handler returned in an event loop."""
     if isinstance(result, Future):
-        # An asyncio future cannot take over a `StopIteration`, so it only learns of the end.
+        # An asyncio future cannot hold a `StopIteration`, so signal only completion through a separate future.
         ended: Future[None] = Future()
         ended.set_running_or_notify_cancel()
         result.add_done_callback(lambda _: ended.set_result(None))
@@ -81,7 +81,7 @@ async def await_for(result: object) -> None:
             result.cancel()
         await await_for(result.result())
     elif inspect.isawaitable(result):
-        # An `async def` may return work too.
+        # An `async def` may itself return an awaitable or a future.
         if (returned := await result) is not None:
             await await_for(returned)
     else:

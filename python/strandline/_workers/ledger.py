@@ -1,15 +1,15 @@
-"""Which messages of a consumer are handed out, and which are done. A state machine without I/O.
+"""Tracks which of a consumer's messages are in flight and which are done. A state machine without I/O.
 
-Each commit of `process`, and each position afterwards, is computed from the ledger alone:
+The ledger alone determines every commit that `process` makes, and the consumer's positions afterwards:
 
 ```text
 the consumer --poll--> inbox --admit--> open --handler returns--> done
 ```
-A message enters the next stage before it leaves the last one, so an interrupt between any two lines loses none.
+A message enters the next stage before it leaves the previous one, so an interrupt at any line loses no message.
 
-A group commits offsets only up to the first message that is not done. The metadata of the commit lists the later ones
-that are done, relative to the offset, so that the next owner of the partition leaves them out: `done:1-4,7`. A list
-that is too long for that is stored as `done64:` and the distances between these numbers, deflated, in Base64.
+The committed offset never passes the first unfinished message. The commit metadata lists the later messages that are
+done, relative to that offset, so that the partition's next owner can skip them: `done:1-4,7`. If the list is too long,
+it is delta-encoded, deflated and stored as Base64 after the prefix `done64:`.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Message
 
-# A partition: its topic and its number.
+# A topic name and partition number.
 Partition: TypeAlias = tuple[str, int]
-# Neighbouring offsets: the first and the last.
+# An inclusive range of consecutive offsets.
 Range: TypeAlias = tuple[int, int]
 
 PLAIN = "done:"
 DEFLATED = "done64:"
-# How long the metadata may be. Brokers accept 4096 bytes.
+# Maximum length of the commit metadata. Brokers accept 4096 bytes.
 MAX_METADATA_LENGTH = 4000
-# The largest size to which a deflated list is expanded.
+# Maximum decompressed size of a deflated list.
 MAX_INFLATED_BYTES = 1 << 20
 
 
 class _Progress:
-    """How far one partition is processed: each offset before `next` is done, unless it is open."""
+    """The progress of one partition: every offset before `next` is done, unless it is in `open`."""
 
     __slots__ = ("epoch", "inherited", "next", "open")
 
@@ -49,11 +49,12 @@ class _Progress:
         self.next = first
         self.epoch: int | None = None
         self.open: set[int] = set()
-        # The messages that were done before this member got the partition, the last range first.
+        # Ranges completed before this member was assigned the partition, in reverse order.
         self.inherited = inherited[::-1]
 
     def commit(self, also_done: int | None = None) -> CommittedOffset:
-        # Other threads admit and finish messages meanwhile. In this order of reads, none seems done too early.
+        # Other threads admit and finish messages concurrently. Reading in this order ensures that no message appears
+        # done early.
         inherited, end, epoch = self.inherited[::-1], self.next, self.epoch
         holes = sorted(offset for offset in self.open.copy() if offset < end and offset != also_done)
         done = [(hole + 1, after - 1) for hole, after in pairwise([*holes, end]) if after > hole + 1]
@@ -63,22 +64,22 @@ class _Progress:
 
 
 class Ledger:
-    """The messages that `process` has got. One thread admits them, and any thread may finish them."""
+    """The messages that `process` has received. One thread admits them, and any thread may finish them."""
 
     def __init__(self) -> None:
-        """Begin without messages."""
-        # The messages that the consumer has returned, and that are not admitted yet.
+        """Create an empty ledger."""
+        # Messages that the consumer has returned but that have not been admitted yet.
         self.inbox: list[Message] = []
         self._partitions: dict[Partition, _Progress] = {}
-        # The partitions whose position the program has set. What was done there before is done again.
+        # Partitions in which the application has seeked. Messages already marked done there are processed again.
         self.sought: set[Partition] = set()
 
     def __contains__(self, partition: Partition) -> bool:
-        """Return whether the partition has begun."""
+        """Return whether the partition is being tracked."""
         return partition in self._partitions
 
     def new_partitions(self) -> dict[TopicPartition, int]:
-        """Return the partitions in the inbox that have not begun, with the offset of the first message of each."""
+        """Return the offset of the first inbox message in each partition that is not tracked yet."""
         first: dict[TopicPartition, int] = {}
         for message in self.inbox:
             if (message.topic, message.partition) not in self._partitions:
@@ -86,25 +87,25 @@ class Ledger:
         return first
 
     def begin(self, partition: Partition, first: int, committed: CommittedOffset | None) -> None:
-        """Begin with a partition at `first`, after the group's last commit unless the consumer has gone back."""
+        """Start tracking a partition at `first`, with the last commit's done ranges unless the consumer rewound."""
         inherited = listed(committed) if committed is not None and committed.offset <= first else []
         self._partitions[partition] = _Progress(first, [] if partition in self.sought else inherited)
 
     def seek(self, partitions: Iterable[Partition]) -> None:
-        """Note that the program has set the position in these partitions, so that no message is left out."""
+        """Record a seek by the application in these partitions, so that no message is skipped as already done."""
         for name in partitions:
             self.sought.add(name)
             if progress := self._partitions.get(name):
                 progress.inherited.clear()
 
     def admit(self) -> list[Message]:
-        """Empty the inbox. Returns the messages that must be processed: the others are done already."""
+        """Drain the inbox, and return the messages that are not already done."""
         admitted = []
         for message in self.inbox:
             progress, offset = self._partitions[message.topic, message.partition], message.offset
             inherited = progress.inherited
             if offset < progress.next:
-                # The consumer has gone back, to process these messages again.
+                # The consumer has rewound to reprocess these messages.
                 inherited.clear()
             while inherited and inherited[-1][1] < offset:
                 inherited.pop()
@@ -116,8 +117,8 @@ class Ledger:
         return admitted
 
     def finish(self, message: Message) -> None:
-        """Note that a message is done."""
-        # Otherwise the partition belongs to another member.
+        """Mark a message as done."""
+        # An untracked partition has been reassigned to another member.
         if progress := self._partitions.get((message.topic, message.partition)):
             progress.open.discard(message.offset)
 
@@ -126,7 +127,7 @@ class Ledger:
         return {TopicPartition(*name): progress.commit() for name, progress in self._partitions.copy().items()}
 
     def offsets_with(self, message: Message) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offset to commit in the partition of a message, if that is done too."""
+        """Return the offset to commit for a message's partition, treating that message as done."""
         name = TopicPartition(message.topic, message.partition)
         progress = self._partitions.get(name)
         return {} if progress is None else {name: progress.commit(message.offset)}
@@ -137,7 +138,7 @@ class Ledger:
         return progress is not None and message.offset in progress.open
 
     def positions(self) -> dict[Partition, int]:
-        """Return where the consumer must continue, for the partitions in which it has returned too much."""
+        """Return the offsets at which to resume, for partitions where the consumer has read past unfinished work."""
         positions = {(message.topic, message.partition): message.offset for message in reversed(self.inbox)}
         for name, progress in self._partitions.items():
             if progress.open or progress.inherited or name in positions:
@@ -146,7 +147,7 @@ class Ledger:
         return positions
 
     def forget(self, partitions: Iterable[Partition]) -> None:
-        """Forget partitions that belong to another member."""
+        """Stop tracking partitions that were reassigned to another member."""
         names = set(partitions)
         self.inbox[:] = [message for message in self.inbox if (message.topic, message.partition) not in names]
         self.sought -= names
@@ -155,7 +156,7 @@ class Ledger:
 
 
 def listing(offset: int, done: list[Range]) -> str:
-    """Return the metadata for a commit of `offset`. Ranges that do not fit are left out, and processed again."""
+    """Encode the done ranges as metadata for a commit of `offset`. Ranges that do not fit will be reprocessed."""
     ranges = [(first - offset, last - offset) for first, last in done]
     text = ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
     text = text and PLAIN + text
@@ -168,7 +169,7 @@ def listing(offset: int, done: list[Range]) -> str:
 
 
 def listed(committed: CommittedOffset) -> list[Range]:
-    """Return the ranges in the metadata of a commit. Another program may have written something else there."""
+    """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata."""
     text, bounds = committed.metadata, []
     if re.fullmatch(rf"{PLAIN}\d{{1,18}}(-\d{{1,18}})?(,\d{{1,18}}(-\d{{1,18}})?)*", text):
         for part in text.removeprefix(PLAIN).split(","):

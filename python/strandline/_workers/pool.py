@@ -1,7 +1,7 @@
-"""The workers that process messages side by side: threads, or tasks of an event loop.
+"""Worker pools that process messages concurrently, using threads or asyncio tasks.
 
-A loop adds messages as long as there is room. A worker calls the handler, and reports the result to an `Outcomes`. The
-first error that does not belong to a message stops the work, before any other try begins.
+A loop adds messages while the pool has capacity. A worker calls the handler and reports the result to an `Outcomes`.
+The first error that is not specific to a message stops the pool before any other attempt starts.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
     from strandline._workers.schedule import Task
 
 LOG = logging.getLogger("strandline")
-# How many failed messages may wait for another try, for each worker.
+# Maximum number of failed messages awaiting a retry, per worker.
 PATIENCE = 10
-# How long tasks whose handlers never suspend may keep the event loop, in seconds.
+# How long a task whose handler never suspends may block the event loop before yielding, in seconds.
 TIME_SLICE = 0.02
 
-# The message of the handler that is running.
+# The message that the current handler is processing.
 IN_WORK: ContextVar[Message | None] = ContextVar("strandline_message", default=None)
 
 
 class Rules(NamedTuple):
-    """How a pool works."""
+    """The settings of a worker pool."""
 
     handler: Callable[[Any], object]
     workers: int
@@ -58,32 +58,32 @@ T = TypeVar("T", contravariant=True)
 
 
 class Outcomes(Protocol[T]):
-    """What becomes of a message after its handler. For threads the coroutines block, and never suspend."""
+    """Callbacks for the result of a handler. In threaded mode, the coroutines block instead of suspending."""
 
     def is_decided(self, message: T) -> bool:
-        """Return whether the handler itself has decided about the message, so that it is not tried again."""
+        """Return whether the handler has already acknowledged the message, in which case it is not retried."""
 
     def counts_as(self, message: T, *, is_done: bool) -> bool | None:
-        """Return whether a message whose last try has ended so is done or has failed; `None` if it is neither."""
+        """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
 
     async def is_committed(self, message: T) -> bool:
-        """Return whether a transaction of its handler has committed the message, so that it is done."""
+        """Return whether the handler's own transaction has committed the message, which makes it done."""
 
     def finish(self, message: T) -> bool:
-        """Handle a message whose handler has returned. Returns `False` if it must be given up nevertheless."""
+        """Handle a message whose handler returned. Return `False` if `give_up` must be called for it anyway."""
 
     async def give_up(self, message: T, error: Exception | None, tries: int) -> None:
-        """Handle a message whose last try has failed."""
+        """Handle a message whose final attempt failed."""
 
     def crashed(self, message: T) -> None:
-        """Handle a message whose handler has ended the work, for example by `sys.exit`."""
+        """Handle a message whose handler terminated the loop, for example with `sys.exit`."""
 
     async def isolate(self) -> None:
-        """Prepare for a message that runs alone, because it may kill the process."""
+        """Prepare to run a message in isolation, because it may crash the process."""
 
 
 class Pool(Generic[M]):
-    """The state of both pools. The lock of the threads, or the event loop, protects it."""
+    """State shared by both pool types. It is protected by a lock (threads) or by the event loop (tasks)."""
 
     is_async: bool
 
@@ -95,10 +95,10 @@ class Pool(Generic[M]):
         self.schedule: Schedule[M] = Schedule(rules.backoff)
         self._failures = FailureLog(rules.retries + 1)
         self.done = self.failed = 0
-        # Called with these two numbers after each message.
+        # Called with the `done` and `failed` counts after each message.
         self.report: Callable[[int, int], object] | None = None
         self._most = rules.workers + ahead
-        # A loop that has waited adds several messages, because each wait costs time.
+        # Low watermark. After waiting, the loop can add several messages at once, which amortizes the cost of the wait.
         self._low = self._most - ahead // 4
 
     def start(self) -> None:
@@ -110,23 +110,23 @@ class Pool(Generic[M]):
         raise NotImplementedError
 
     def drop(self, which: Callable[[M], bool]) -> None:
-        """Forget these messages. Those that are in work end with their current try."""
+        """Drop the matching messages. In-flight messages finish their current attempt."""
         raise NotImplementedError
 
     def count_failed(self) -> None:
-        """Count a message that was given up without a try."""
+        """Count a message that failed without any attempt."""
         raise NotImplementedError
 
     async def wait(self, condition: Callable[[], object]) -> bool:
-        """Wait for a moment, or until the condition holds. Returns whether it does."""
+        """Wait until the condition holds, for at most one `TICK`. Return whether it holds."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """End the workers, without waiting. Tasks are cancelled, and threads end after their current try."""
+        """Stop the workers without waiting. Tasks are cancelled, and threads exit after their current attempt."""
         raise NotImplementedError
 
     async def result(self, returned: Any) -> Any:
-        """Return the result of a client's method, which has blocked for threads and is awaited for tasks."""
+        """Resolve the result of a client call: await it in asyncio mode, or return it unchanged in threaded mode."""
         return await returned if self.is_async else returned
 
     def is_full(self) -> bool:
@@ -134,21 +134,24 @@ class Pool(Generic[M]):
         return self._has(self._most)
 
     def has_room(self) -> bool:
-        """Return whether a loop that has waited may go on."""
+        """Return whether a loop that was waiting for capacity can resume."""
         return not self._has(self._low) or self.control.is_stopping
 
     def is_idle(self) -> bool:
-        """Return whether the work is over: no message is left, or the tries before a stop have ended."""
+        """Return whether the pool is finished: no messages remain, or it is stopping and no attempt is running."""
         control, schedule = self.control, self.schedule
         return not schedule.size or (control.is_stopping and not schedule.running) or control.is_abandoned
 
     def _has(self, messages: int) -> bool:
-        """Return whether this many messages are left, too many wait for another try, or one runs alone."""
+        """Return whether at least this many messages are pending, too many await a retry, or one runs in isolation."""
         schedule, failed = self.schedule, self.schedule.failed
         return schedule.size - failed >= messages or failed >= PATIENCE * self.rules.workers or bool(schedule.alone)
 
     async def _after_failure(self, task: Task[M], error: BaseException) -> bool | None:
-        """Handle the exception of a handler. Returns `None` for another try, and `False` if there is none."""
+        """Handle a handler's exception.
+
+        Return `None` to retry, `False` if the message failed, or `True` if it is done.
+        """
         message = task.message
         if isinstance(error, asyncio.CancelledError):
             cause, error = error, RuntimeError(f"the handler raised {error!r}")
@@ -178,7 +181,7 @@ class Pool(Generic[M]):
         return False
 
     def _end(self, task: Task[M], is_done: bool | None) -> None:
-        """Note the end of a try: the message is done, given up (`False`), or tried again (`None`)."""
+        """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`)."""
         if is_done is None:
             self.schedule.again(task, monotonic())
             return
@@ -207,7 +210,7 @@ class Threads(Pool[M]):
         self._lock = threading.Lock()
         self._idle = threading.Condition(self._lock)
         self._loop = threading.Condition(self._lock)
-        # What the loop waits for. Workers wake it only then.
+        # The condition that the loop is waiting for. Workers wake the loop only when it holds.
         self._awaited: Callable[[], object] | None = None
 
     def start(self) -> None:
@@ -222,17 +225,17 @@ class Threads(Pool[M]):
             self._idle.notify()
 
     def drop(self, which: Callable[[M], bool]) -> None:
-        """Forget these messages."""
+        """Drop the matching messages."""
         with self._lock:
             self.schedule.drop(which)
 
     def count_failed(self) -> None:
-        """Count a message that was given up without a try."""
+        """Count a message that failed without any attempt."""
         with self._lock:
             self._count(is_done=False)
 
     async def wait(self, condition: Callable[[], object]) -> bool:
-        """Block for a moment, or until the condition holds."""
+        """Block until the condition holds, for at most one `TICK`."""
         with self._lock:
             self._awaited = condition
             holds = self._loop.wait_for(condition, TICK)
@@ -240,7 +243,7 @@ class Threads(Pool[M]):
             return bool(holds)
 
     def close(self) -> None:
-        """End the threads after their current try."""
+        """Stop the threads after their current attempt."""
         self.control.stop()
         with self._lock:
             self._idle.notify_all()
@@ -269,14 +272,14 @@ class Threads(Pool[M]):
                 is_done = None
 
     def _next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
-        """Note the end of a try, and return the next task; `None` if the work stops."""
+        """Record the result of the previous attempt, and return the next task, or `None` if the pool is stopping."""
         schedule = self.schedule
         with self._lock:
             if ended is not None:
                 was_alone = ended is schedule.alone
                 self._end(ended, is_done)
                 if is_done is None or was_alone:
-                    # Waiting workers must learn when the next try is due.
+                    # Wake idle workers so that they recompute when the next attempt is due.
                     self._idle.notify_all()
                 if self._awaited is not None and self._awaited():
                     self._loop.notify()
@@ -289,7 +292,7 @@ class Threads(Pool[M]):
 
 
 class _Bell:
-    """Wakes tasks of one event loop."""
+    """A minimal condition variable for tasks in one event loop."""
 
     def __init__(self) -> None:
         self._waiting: deque[asyncio.Future[None]] = deque()
@@ -352,22 +355,22 @@ class Tasks(Pool[M]):
         self._idle.ring()
 
     def drop(self, which: Callable[[M], bool]) -> None:
-        """Forget these messages."""
+        """Drop the matching messages."""
         self.schedule.drop(which)
 
     def count_failed(self) -> None:
-        """Count a message that was given up without a try."""
+        """Count a message that failed without any attempt."""
         self._count(is_done=False)
 
     async def wait(self, condition: Callable[[], object]) -> bool:
-        """Wait for a moment, or until the condition holds."""
+        """Wait until the condition holds, for at most one `TICK`."""
         if not condition():
             self._awaited = condition
             await self._loop.wait(TICK)
         return bool(condition())
 
     def is_idle(self) -> bool:
-        """Return whether the work is over. Cancelled handlers may still clean up."""
+        """Return whether the pool is finished, allowing for cancelled handlers that are still cleaning up."""
         if self._is_closed:
             return all(task.done() for task in self._tasks) or self.control.is_abandoned
         return super().is_idle()
@@ -381,7 +384,8 @@ class Tasks(Pool[M]):
             self._is_closed = True
 
     def _ended(self, worker: asyncio.Task[None]) -> None:
-        # A task may be cancelled before its first step. An interrupt in its last one has left the event loop already.
+        # This also runs for a task that was cancelled before it started. An interrupt in the task's last step has
+        # already propagated out of the event loop, so its exception is only retrieved here.
         if not worker.cancelled():
             worker.exception()
         self.control.stop()
@@ -427,7 +431,7 @@ class Tasks(Pool[M]):
             if isinstance(error, asyncio.CancelledError):
                 await self._after_cancellation()
             if self._is_closed or isinstance(error, GeneratorExit):
-                # The handler was cancelled, whatever it has raised then.
+                # Treat the handler as cancelled, regardless of what it raised.
                 raise asyncio.CancelledError from error
             return await self._after_failure(task, error)
         if not self.outcomes.finish(message):
@@ -435,7 +439,7 @@ class Tasks(Pool[M]):
         return True
 
     async def _after_cancellation(self) -> None:
-        """Let the loop close the pool if it was cancelled too, as all tasks are at the end of `asyncio.run`."""
+        """Yield so that the loop can close the pool if it was cancelled too, as happens when `asyncio.run` ends."""
         for _ in range(3):
             if not self._is_closed:
                 await asyncio.sleep(0)

@@ -1,7 +1,7 @@
-"""`Consumer.process` and `AsyncConsumer.process`: a group's messages side by side, with offsets that are right.
+"""Implements `Consumer.process` and `AsyncConsumer.process`: concurrent processing with safe offset commits.
 
-The loop polls even while it takes no messages, so that the member stays in its group. While it runs, the consumer
-commits nothing but the offsets of the `Ledger`.
+The loop keeps polling even when it cannot accept messages, so that the member stays in its group. While the loop runs,
+the consumer commits only offsets from the `Ledger`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
 
 LOG = logging.getLogger("strandline")
-# How often offsets are committed, in seconds.
+# Offset commit interval, in seconds.
 INTERVAL = 1.0
-# How long the last commit is repeated while the group rebalances, in seconds.
+# How long to retry the final commit while the group is rebalancing, in seconds.
 PATIENCE = 30.0
-# The errors of a commit during a rebalance, or after the group has removed the member.
+# Errors that a commit returns during a rebalance, or after the group has removed the member.
 REBALANCING = (
     errors.RebalanceInProgressError,
     errors.IllegalGenerationError,
@@ -47,9 +47,9 @@ REBALANCING = (
 
 
 class Processor(Runner[Message]):
-    """One call of `process`. The consumer calls the public methods that `Runner` lacks."""
+    """One call of `process`. The public methods that are not inherited from `Runner` are called by the consumer."""
 
-    # There should be work for all workers even if many messages have the same key.
+    # Read far enough ahead to keep all workers busy even when many messages share a key.
     ahead = 1000
 
     def __init__(self, consumer: Consumer | AsyncConsumer, rules: Rules, order: _Order) -> None:
@@ -63,18 +63,18 @@ class Processor(Runner[Message]):
         self.ledger = Ledger()
         self.group_id: str | None = None
         self.committed: dict[TopicPartition, CommittedOffset] = {}
-        # The assigned partitions without a message so far for which the group has a committed offset.
+        # Assigned partitions that have delivered no message yet, but already have a committed offset.
         self.placed: set[TopicPartition] = set()
         self.next_commit = monotonic() + INTERVAL
         self.has_begun = False
         self.closes = False
         # The last message whose handler has sent offsets to a transaction, by partition.
         self.transacted: dict[tuple[str, int], Message] = {}
-        # The offsets that it has sent.
+        # The offsets that those handlers sent to their transactions.
         self.sent: dict[TopicPartition, CommittedOffset] = {}
 
     async def feed(self) -> None:
-        """Give the pool all messages, until the consumer is at its end and they are done."""
+        """Feed messages to the pool until the consumer reaches its end and all messages are done."""
         pool, ledger = self.pool, self.ledger
         self.group_id = self.consumer._begin_processing(self)
         self.has_begun = True
@@ -89,7 +89,7 @@ class Processor(Runner[Message]):
             await self._commit_if_due()
 
     async def drain(self) -> None:
-        """Wait for the tries that have begun, and commit."""
+        """Wait for the in-flight attempts, then commit."""
         if not self.has_begun:
             return
         while not await self.pool.wait(self.pool.is_idle):
@@ -114,16 +114,16 @@ class Processor(Runner[Message]):
         await self._preserve_done_ranges()
 
     def fail(self, error: BaseException) -> None:
-        """Stop because of an error. It is none if `close` has not waited any longer."""
+        """Stop because of an error, ignoring the `ClosedError` that occurs when `close` gives up waiting."""
         if not (self.closes and isinstance(error, errors.ClosedError)):
             super().fail(error)
 
     def detach(self) -> None:
-        """Let the consumer continue with the first message that is not done."""
+        """Rewind the consumer so that it resumes at the first unfinished message."""
         self.consumer._end_processing(self, self.ledger.positions())
 
     async def close(self) -> None:
-        """Close the consumer if that was requested meanwhile."""
+        """Close the consumer if `close` was called during processing."""
         if self.closes:
             await self.pool.result(self.consumer.close())
 
@@ -138,19 +138,19 @@ class Processor(Runner[Message]):
         return self.ledger.offsets()
 
     def transaction_offsets(self) -> dict[TopicPartition, CommittedOffset]:
-        """Return the offsets for `send_offsets(consumer)`. The transaction of a handler has the work of its message."""
+        """Return the offsets for `send_offsets(consumer)`. Inside a handler, its own message counts as done."""
         message = IN_WORK.get()
         if message is None or CURRENT.get() is not self.control:
             return self.ledger.offsets()
         self.transacted[message.topic, message.partition] = message
-        # No commit of the loop begins shortly before the next transaction, which it could overwrite.
+        # Postpone the periodic commit, which could otherwise overwrite the transaction's offsets.
         self.next_commit = monotonic() + INTERVAL
         offsets = self.ledger.offsets_with(message)
         self.sent.update(offsets)
         return offsets
 
     def sought(self, partitions: list[TopicPartition]) -> None:
-        """Note that the program has set the position in these partitions."""
+        """Record that the application has seeked in these partitions."""
         self.ledger.seek(partitions)
 
     def rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> object:
@@ -169,7 +169,8 @@ class Processor(Runner[Message]):
             wait.warn_if_due(pool.schedule)
             if self.control.is_abandoned or pool.is_idle():
                 break
-        # The consumer has these partitions until its next poll, and commits their positions if it is closed before.
+        # The consumer keeps these partitions until its next poll, and would commit their positions if closed before
+        # then.
         self.consumer._rewind({name: offset for name, offset in self.ledger.positions().items() if name in names})
         try:
             if change == "revoked" and (error := await self._commit()):
@@ -183,7 +184,7 @@ class Processor(Runner[Message]):
             self.committed = {name: offset for name, offset in self.committed.items() if name not in names}
 
     async def _call(self, callback: Any, partitions: list[TopicPartition]) -> None:
-        """Call the user's callback, in the thread or the task that has called `process`."""
+        """Run the user's callback in the thread or task that called `process`."""
         if callback is None:
             return
         if self.supervisor is not None:
@@ -201,11 +202,11 @@ class Processor(Runner[Message]):
         await self._keep_alive()
 
     async def _keep_alive(self) -> None:
-        """Poll without taking messages: the group must know that this member is alive, and may rebalance."""
+        """Poll without fetching messages, so that the member stays alive and takes part in rebalances."""
         await self.pool.result(self.consumer._poll(None, 0.0))
 
     async def _admit(self) -> None:
-        """Give the pool the messages of the inbox. They stay there if the group's commits cannot be read now."""
+        """Move the inbox's messages to the pool. They stay in the inbox if the committed offsets cannot be read yet."""
         if new := self.ledger.new_partitions():
             try:
                 known = await self.pool.result(self.consumer.committed(list(new))) if self.group_id else {}
@@ -228,7 +229,7 @@ class Processor(Runner[Message]):
         return None
 
     async def _preserve_done_ranges(self) -> None:
-        """Commit the lists of partitions without a message so far again. Otherwise `close` would erase them."""
+        """Recommit the done ranges of partitions that have delivered no message, because `close` would erase them."""
         unread = [name for name in self.consumer.assignment() if name not in self.ledger] if self.group_id else []
         if unread and not self.control.is_abandoned:
             for name, known in (await self.pool.result(self.consumer.committed(unread))).items():
@@ -246,10 +247,10 @@ class Processor(Runner[Message]):
                 LOG.warning("could not commit for group %s, trying again: %s", self.group_id, error)
 
     async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
-        """Commit the position of each partition without a commit or a message, so that a restart skips nothing."""
+        """Commit the position of each partition that has no commit and no message, so that a restart skips nothing."""
         consumer, result = self.consumer, self.pool.result
         quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.placed]
-        # A partition has a lag after its first fetch. Before that, asking for its position would wait.
+        # Lag is known only after a partition's first fetch. Before that, querying its position would block.
         quiet = [name for name in quiet if consumer.lag(name) is not None]
         if self.group_id is None or self.ledger.inbox or not quiet:
             return None
@@ -265,7 +266,7 @@ class Processor(Runner[Message]):
         return None
 
     async def _commit(self, without: Container[tuple[str, int]] = ()) -> errors.KafkaError | None:
-        """Commit what is done, except in these partitions. Returns the error if a later commit may succeed."""
+        """Commit finished work, except in the `without` partitions. Return the error if it is transient."""
         offsets = {name: new for name, new in self.ledger.offsets().items() if name not in without}
         offsets = {name: new for name, new in offsets.items() if new != self.committed.get(name)}
         if self.group_id is None or not offsets:
@@ -285,13 +286,13 @@ class Processor(Runner[Message]):
         return None
 
     def is_decided(self, _message: Message) -> bool:
-        """Return `False`: only jobs are decided by their handlers."""
+        """Return `False`, because only queue handlers acknowledge messages themselves."""
         return False
 
     async def is_committed(self, message: Message) -> bool:
-        """Return whether the group has the offsets that the message's handler has sent to a transaction."""
+        """Return whether the offsets that the message's handler sent to a transaction were committed."""
         name = TopicPartition(message.topic, message.partition)
-        # After a seek, they may be those of an earlier pass.
+        # After a seek, the committed offsets may come from an earlier pass.
         if self.transacted.get(name) is not message or name not in self.sent or name in self.ledger.sought:
             return False
         try:
@@ -304,12 +305,12 @@ class Processor(Runner[Message]):
         return known.offset > message.offset or any(first <= message.offset <= last for first, last in listed(known))
 
     def finish(self, message: Message) -> bool:
-        """Note that a message is done."""
+        """Mark a message as done."""
         self.ledger.finish(message)
         return True
 
     async def give_up(self, message: Message, error: Exception, tries: int) -> None:
-        """Write the dead-letter record of a message, or raise the error if there is no topic for it."""
+        """Write a message to the dead-letter topic, or raise the error if no such topic is set."""
         if self.dead_letters is None:
             if self.pool.is_async:
                 # The exception of a background task goes unnoticed until the task is awaited.
@@ -320,7 +321,7 @@ class Processor(Runner[Message]):
         self.ledger.finish(message)
 
     def crashed(self, _message: Message) -> None:
-        """Do nothing: the next start begins with the message."""
+        """Do nothing. The message stays uncommitted, so the next run starts with it."""
 
 
 def process(

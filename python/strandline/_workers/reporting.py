@@ -17,7 +17,7 @@ LOG = logging.getLogger("strandline")
 # The maximum number of warnings per exception type in each window, and the window's length in seconds.
 MAX_TRACEBACKS = 10
 WINDOW = 60.0
-# When a wait for handlers is first logged, and how often after that, in seconds.
+# The delay before a wait for handlers is first logged, and the interval between later warnings, in seconds.
 FIRST_WARNING = 2.0
 WARNING_INTERVAL = 10.0
 

@@ -1,4 +1,4 @@
-"""What `run` and `process` have in common: the start and the end of their loop, with threads and with asyncio."""
+"""Loop startup and shutdown shared by `run` and `process`, for both threads and asyncio."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 @contextmanager
 def _closing_clients(control: Control) -> Iterator[None]:
-    """Close all clients if SIGTERM ends the process after the block: producers may have unsent records."""
+    """Close all clients if SIGTERM will terminate the process after the block, so that producers flush."""
     try:
         yield
     finally:
         handler: object = signal.getsignal(signal.SIGTERM)
-        # The signal does not end the first process of a container.
+        # The default SIGTERM action does not terminate PID 1 in a container.
         if (
             isinstance(handler, _Termination)
             and handler.has_arrived
@@ -44,9 +44,9 @@ def _closing_clients(control: Control) -> Iterator[None]:
 
 
 class Runner(Generic[M]):
-    """One call of `run` or `process`. It is also the `Outcomes` of its pool."""
+    """One call of `run` or `process`. Also implements `Outcomes` for its pool."""
 
-    # How many messages may wait for a worker.
+    # Maximum number of messages that may wait for a worker.
     ahead = 0
 
     def __init__(self, rules: Rules, control: Control, *, is_async: bool) -> None:
@@ -61,27 +61,27 @@ class Runner(Generic[M]):
         self.dead_letters: DeadLetters | None = None
 
     async def feed(self) -> None:
-        """Give the pool messages until there are no more and all are done, or until the control stops."""
+        """Feed messages to the pool until all have been processed, or until a stop is requested."""
         raise NotImplementedError
 
     async def drain(self) -> None:
-        """Wait for the tries that have begun, and report what is done. This may be called again."""
+        """Wait for the in-flight attempts, and report the finished messages. Safe to call repeatedly."""
         raise NotImplementedError
 
     def detach(self) -> None:
-        """Give back the messages that are not done, without waiting. This may be called again."""
+        """Release the unfinished messages without waiting. Safe to call repeatedly."""
         raise NotImplementedError
 
     async def close(self) -> None:
-        """Close the queue or the consumer, if it ends with this call. This may be called again."""
+        """Close the queue or consumer if its lifetime ends with this call. Safe to call repeatedly."""
         raise NotImplementedError
 
     def counts_as(self, _message: M, *, is_done: bool) -> bool | None:
-        """Return whether a message whose last try has ended so is done or has failed; `None` if it is neither."""
+        """Classify a message after its final attempt: `True` for done, `False` for failed, `None` for neither."""
         return is_done
 
     def run(self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str) -> Worked:
-        """Run the loop with threads. `names` are those of the progress bar and of its unit."""
+        """Run the loop with threads. `names` are the progress bar's label and unit."""
         supervisor = self.supervisor or Supervisor(self.control, self._watch)
         with terminable(self.control), _closing_clients(self.control):
             try:
@@ -95,7 +95,7 @@ class Runner(Generic[M]):
     async def run_later(
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> Worked:
-        """Run the loop with tasks."""
+        """Run the loop with asyncio tasks."""
         with terminable(self.control), _closing_clients(self.control):
             try:
                 await self._prepare(dead_letter, producer)
@@ -134,10 +134,10 @@ class Runner(Generic[M]):
             await self.dead_letters.check()
 
     async def _loop(self) -> None:
-        """Run the loop. Its errors go to the control.
+        """Run the loop, recording any error on the `Control`.
 
-        In an event loop, `KeyboardInterrupt` may come at any line and a cancellation at any `await`. So each step of
-        the end is attempted twice.
+        In an event loop, `KeyboardInterrupt` can occur at any line and cancellation at any `await`, so each shutdown
+        step is attempted twice.
         """
         try:
             try:
@@ -162,9 +162,9 @@ class Runner(Generic[M]):
                 self._end()
 
     def fail(self, error: BaseException) -> None:
-        """Stop because of an error of the loop. An interrupt or a cancellation cancels the tasks."""
+        """Stop because of an error in the loop. An interrupt or cancellation also cancels the worker tasks."""
         if isinstance(self.control.error, KeyboardInterrupt) and isinstance(error, Exception):
-            # With threads Ctrl-C is not raised, so it must not hide that the last commit has failed.
+            # In threaded mode, Ctrl-C is not re-raised, so it must not mask a failure of the final commit.
             self.control.error = error
         self.control.stop(error)
         if not isinstance(error, Exception):

@@ -1,7 +1,7 @@
-"""The order of work on many messages: what may begin, and what is tried again. A state machine without I/O.
+"""Decides which message runs next, and when failed messages are retried. A state machine without I/O.
 
-Messages of one lane are processed one after the other, and lanes side by side. A failed message waits until it is tried
-again, and so does its lane.
+Messages with the same ordering key are processed sequentially, and different keys concurrently. A failed message blocks
+its key until its retries have finished.
 """
 
 from __future__ import annotations
@@ -17,43 +17,46 @@ if TYPE_CHECKING:
 
 M = TypeVar("M", bound="Message")
 
-# The longest wait before another try, in seconds.
+# Maximum retry backoff, in seconds.
 LONGEST = 60.0
-# How often the wait doubles at most. A larger power of two is no float.
+# Cap on the backoff exponent, which keeps the power of two from overflowing a float.
 MAX_DOUBLINGS = 1000
 
 
 class Task(Generic[M]):
-    """A message that was not processed yet."""
+    """A message that has not finished processing."""
 
     def __init__(self, message: M, lane: Hashable) -> None:
-        """Create the task of a message before its first try."""
+        """Create a task with no attempts yet."""
         self.message = message
         self.lane = lane
         self.failures = 0
-        # Set if it was dropped during a try. It gets no further one.
+        # Set if the task was dropped during an attempt, in which case it is not retried.
         self.is_dropped = False
 
 
 class Schedule(Generic[M]):
-    """Which message is next. One thread at a time may use it."""
+    """Chooses the next message to process. Not thread-safe."""
 
     def __init__(self, backoff: float) -> None:
-        """Create a schedule whose failed messages wait for `backoff` seconds the first time."""
+        """Create a schedule with an initial retry backoff of `backoff` seconds."""
         self._backoff = backoff
         self._lanes: dict[Hashable, deque[Task[M]]] = {}
         self._ready: deque[Hashable] = deque()
-        # When a failed message is tried again: the time, a number that makes the entry unique, its lane.
+        # A min-heap of pending retries: the due time, a unique tiebreaker and the ordering key.
         self._later: list[tuple[float, int, Hashable]] = []
         self._count = 0
-        # The number of messages that are left.
+        # The number of unfinished messages.
         self.size = 0
         self.running: set[Task[M]] = set()
-        # The task whose first try runs while no other does, until that try has ended.
+        # The task whose first attempt must run in isolation. Cleared when that attempt ends.
         self.alone: Task[M] | None = None
 
     def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
-        """Add a message to a lane; without one, it waits for no other message. One that runs `alone` has no lane."""
+        """Add a message.
+
+        Without an ordering key, it waits for no other message. An `alone` message must have no key.
+        """
         self._count += 1
         self.size += 1
         lane = self._count if lane is None else lane
@@ -68,7 +71,7 @@ class Schedule(Generic[M]):
             self._ready.append(lane)
 
     def next(self, now: float) -> Task[M] | None:
-        """Return the next task that may begin."""
+        """Return the next task that is ready to run."""
         if self._later and self._later[0][0] <= now and self.alone is None:
             task = self._lanes[heapq.heappop(self._later)[2]][0]
         elif self._ready:
@@ -94,7 +97,7 @@ class Schedule(Generic[M]):
             del self._lanes[task.lane]
 
     def again(self, task: Task[M], now: float) -> None:
-        """Try a failed task later."""
+        """Schedule a retry of a failed task."""
         if task.is_dropped:
             self.end(task)
             return
@@ -107,11 +110,11 @@ class Schedule(Generic[M]):
         heapq.heappush(self._later, (now + rest, self._count, task.lane))
 
     def rest(self, now: float) -> float | None:
-        """Return the seconds until a failed task is tried again; `None` if none is, or another one runs alone."""
+        """Return the seconds until the next retry, or `None` if no retry is pending or a task runs in isolation."""
         return max(self._later[0][0] - now, 0.0) if self._later and self.alone is None else None
 
     def drop(self, which: Callable[[M], bool]) -> None:
-        """Forget the tasks of these messages. Those that are running end with their current try."""
+        """Drop the tasks of the matching messages. Running tasks finish their current attempt."""
         for task in self.running:
             task.is_dropped = task.is_dropped or which(task.message)
         for lane, tasks in list(self._lanes.items()):
@@ -126,5 +129,5 @@ class Schedule(Generic[M]):
 
     @property
     def failed(self) -> int:
-        """The number of messages that wait for another try."""
+        """The number of messages awaiting a retry."""
         return len(self._later)

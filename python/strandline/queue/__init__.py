@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncQueue", "Queue"]
 
-# How long `close` waits for the jobs that `process` has in work, in seconds.
+# How long `close` waits for the in-flight jobs of `process`, in seconds.
 _CLOSE_TIMEOUT = 30.0
 
 
@@ -63,7 +63,7 @@ class Counts(NamedTuple):
 
 
 class _Base:
-    """What both kinds of queues have."""
+    """The base class of `Queue` and `AsyncQueue`."""
 
     __slots__ = ("_native", "_runner")
 
@@ -94,8 +94,8 @@ class _Base:
             self._runner.control.stop()
 
     def _begin(self, handler: Callable[[Job], object], *numbers: Any, is_async: bool) -> JobRunner:
-        """Return the runner for a call of `process`, with the numbers of workers and retries and the backoff."""
-        # Workers need modules that take longer to import than the rest of the package.
+        """Create the runner for a `process` call. `numbers` are the worker count, retry count and backoff."""
+        # Import lazily, because the worker modules take longer to load than the rest of the package.
         from strandline._workers.pool import Rules
         from strandline.queue._runner import JobRunner
 
@@ -106,7 +106,10 @@ class _Base:
         return self._runner
 
     def _hand_back(self) -> None:
-        """Hand the undecided jobs back before `close`, unless an error is the reason: it may belong to one of them."""
+        """Return unacknowledged jobs to the group before `close`.
+
+        Skip this while an `Exception` is being handled, because one of the jobs may have caused it.
+        """
         error = sys.exc_info()[1]
         if error is None:
             self._native.release_unfinished()

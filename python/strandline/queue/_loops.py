@@ -1,7 +1,7 @@
-"""Finds out whether an implicit loop over a queue has finished its last job. The iterators of queues call this.
+"""Detects whether an implicitly acknowledging loop finished its last job. Called by queue iterators.
 
-Python does not report to an iterator why its loop has ended, but the instruction that drops the iterator shows it. Any
-other instruction proves nothing, and neither does any on a Python that was not tested: the job is released then.
+Python does not tell an iterator why its loop ended, but the bytecode instruction that drops the iterator reveals the
+reason. If that instruction is unrecognized, or the Python version is untested, the job is released.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from strandline._strandline import Job
 
 LOG = logging.getLogger("strandline")
-# Add a version only after the tests of loops have passed on it, because each has other instructions.
+# Bytecode differs between versions, so add a version only after the loop tests have passed on it.
 IS_TESTED = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
-# `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`. That module takes long to import.
+# `inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR`, inlined because `inspect` is slow to import.
 _GENERATORS = 0x20 | 0x200
 _YIELDS = frozenset({"YIELD_VALUE", "YIELD_FROM", "RESUME", "CLEANUP_THROW"})
 _ADVICE = 'create the queue with acknowledgement="explicit", and process each job inside `with job:`'
@@ -32,7 +32,7 @@ _advised: set[str] = set()
 
 
 def advise(group_id: str) -> None:
-    """Log how to be explicit, once for each group."""
+    """Recommend explicit acknowledgement, once per group."""
     if group_id not in _advised:
         _advised.add(group_id)
         LOG.warning(
@@ -51,19 +51,22 @@ def warn(job: Job) -> None:
 
 
 class _Caller(NamedTuple):
-    """An instruction that has asked for a job. It has no frame, which would keep the iterator."""
+    """A bytecode instruction that requested a job.
+
+    It stores no frame, because a frame would keep the iterator alive.
+    """
 
     code: CodeType
     offset: int
-    # Whether it gets the job through a generator, which hides its exceptions from the queue.
+    # Whether the caller receives the job through a generator, which hides the caller's exceptions from the queue.
     is_hidden: bool
 
 
 class Loop:
-    """The code that asks a queue's iterator for jobs."""
+    """The code that is requesting jobs from a queue's iterator."""
 
     def __init__(self) -> None:
-        """Note the instructions that wait for the job."""
+        """Record the instructions that are waiting for the job."""
         self._callers: list[_Caller] = []
         is_hidden = False
         for frame in _chain(sys._getframe().f_back) if IS_TESTED else ():
@@ -71,16 +74,16 @@ class Loop:
             is_hidden = is_hidden or bool(frame.f_code.co_flags & _GENERATORS)
 
     def has_finished(self, job: Job) -> bool:
-        """Return whether the iterator is being dropped by a `break`, a `return`, or the turn after this job."""
+        """Return whether the iterator is being dropped by a `break`, a `return`, or the iteration after this job."""
         for frame in _chain(sys._getframe().f_back) if self._callers else ():
             instructions, current = _at(frame.f_code, frame.f_lasti)
-            # If a generator is being closed, its caller knows why.
+            # If a generator is being closed, the reason is found in its caller's frame.
             if not frame.f_code.co_flags & _GENERATORS or instructions[current].opname not in _YIELDS:
                 return any(_has_finished(caller, frame, job) for caller in self._callers if caller.code is frame.f_code)
         return False
 
     def is_in_call(self) -> bool:
-        """Return whether the call that has asked for the job drops the iterator, as `next(iter(queue))` does."""
+        """Return whether the call that requested the job is also dropping the iterator, as in `next(iter(queue))`."""
         frame = sys._getframe().f_back
         if frame is None or not self._callers or self._callers[0].code is not frame.f_code:
             return False
@@ -89,7 +92,7 @@ class Loop:
 
 
 def _chain(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield a frame, and its callers as long as they get their items from it."""
+    """Yield a frame, then each caller that consumes it as a generator or iterator."""
     while frame is not None:
         yield frame
         if not frame.f_code.co_flags & _GENERATORS and frame.f_code.co_name not in ("__next__", "__anext__"):
@@ -98,30 +101,31 @@ def _chain(frame: FrameType | None) -> Iterator[FrameType]:
 
 
 def _has_finished(caller: _Caller, frame: FrameType, job: Job) -> bool:
-    """Return whether the frame is at a `break` or a `return` of the caller's loop, or at its turn after this job."""
+    """Return whether the frame is at a `break` or `return` in the caller's loop, or at its next iteration."""
     (steps, asked), (_, now) = _at(caller.code, caller.offset), _at(caller.code, frame.f_lasti)
     if steps[asked].opname == "FOR_ITER":
-        # From Python 3.12 on, a loop without more items jumps to an `END_FOR`, and may drop its iterator after that.
+        # Since Python 3.12, an exhausted loop jumps to an `END_FOR`, and may drop its iterator after that.
         ends = [step.offset for step in steps[now - 1 : now + 1] if step.opname == "END_FOR"]
         if now == asked or steps[asked].argval in ends:
-            # A wrapper has ended the loop: `islice` at the turn after the job, `takewhile` before the body has got it.
+            # A wrapper ended the loop. `islice` does so after the job was processed, but `takewhile` does so before the
+            # body receives the job.
             return not caller.is_hidden and _has_variable(frame, job) and not _is_collecting()
     elif not any(step.opname == "GET_ANEXT" for step in steps[max(asked - 3, 0) : asked]):
         return False
-    # The result of a call, or a `with` around the loop, may be the last owner of a traceback.
+    # Dropping a call's result, or leaving a `with` around the loop, may free a traceback that owns the iterator.
     if steps[now].opname not in ("POP_TOP", "POP_ITER") or steps[now - 1].opname.startswith(("CALL", "YIELD_FROM")):
         return False
     return _line(caller.code, frame.f_lasti) >= _line(caller.code, caller.offset)
 
 
 def _has_variable(frame: FrameType, job: Job) -> bool:
-    """Return whether a variable of the frame is the job, or a tuple with it."""
+    """Return whether a local variable of the frame holds the job, directly or in a tuple."""
     values = list(frame.f_locals.values())
     return any(item is job for value in values for item in (value if type(value) is tuple else (value,)))
 
 
 def _is_collecting() -> bool:
-    """Return whether the garbage collector runs. It drops the iterators of failed loops at any instruction."""
+    """Return whether the garbage collector is running. It can drop a failed loop's iterator at any instruction."""
     before = gc.get_stats()
     gc.collect(0)
     return gc.get_stats() == before
@@ -133,7 +137,7 @@ def _steps(code: CodeType) -> list[dis.Instruction]:
 
 
 def _at(code: CodeType, offset: int) -> tuple[list[dis.Instruction], int]:
-    """Return the instructions of the code, and the index of the one that has this offset in it or in its cache."""
+    """Return the code's instructions, and the index of the one whose bytes or inline cache contain this offset."""
     steps = _steps(code)
     while code.co_code[offset] == dis.EXTENDED_ARG:
         offset += 2

@@ -1,10 +1,11 @@
-"""`Queue.process` and `AsyncQueue.process`: the workers of a queue, and what becomes of a job after its handler.
+"""Implements `Queue.process` and `AsyncQueue.process`: runs handlers, and acknowledges each job by its outcome.
 
-The native queue has the lock of each job until it is decided, and hands all others back at the end.
+The native queue holds each job's lock until the job is acknowledged, and returns all remaining jobs on shutdown.
 
-A job that kills the process cannot be noticed, but it loses a delivery each time. With half of its deliveries gone it
-runs alone, with all its retries, so that it and other jobs lose none by each other. With its last delivery it goes to
-the dead-letter topic without a try, because the group would give it up after another crash.
+A job that crashes the process cannot be detected directly, but each crash uses up one of its delivery attempts. Once
+half of them are used, the job runs in isolation, including all its retries, so that neither it nor other jobs lose
+deliveries to each other's crashes. On its last delivery, the job is dead-lettered without running, because the group
+would discard it after another crash.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ LOG = logging.getLogger("strandline")
 
 
 class JobRunner(Runner[Job]):
-    """One call of `run`."""
+    """One call of `process` on a queue."""
 
     def __init__(self, native: NativeQueue, rules: Rules, *, is_async: bool) -> None:
         """Check the arguments."""
@@ -37,13 +38,14 @@ class JobRunner(Runner[Job]):
         self.native = native
         self.group_id = native.names[1]
         self.has_begun = False
-        # The ids of the jobs that their handlers have released or rejected, and how they count, until they are counted.
+        # Outcomes of jobs that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until they
+        # are counted.
         self._declined: dict[int, bool | None] = {}
-        # Set when no job is in work any more.
+        # Set when no jobs are in flight anymore.
         self.ended = threading.Event()
 
     async def feed(self) -> None:
-        """Give the pool jobs until the queue is idle, and they are done."""
+        """Feed jobs to the pool until the queue is idle and all jobs are done."""
         native, pool, control = self.native, self.pool, self.control
         self.has_begun = True
         native.begin_run(self.dead_letters is not None)
@@ -56,7 +58,7 @@ class JobRunner(Runner[Job]):
             elif (job := await native.next_later(None) if pool.is_async else native.next(None)) is None:
                 if native.ended or pool.is_idle():
                     break
-                # The broker locks no job far after a slow one, so more may follow when that has ended.
+                # The broker does not lock jobs far beyond a slow job, so more may arrive once that job finishes.
                 while not native.ended and not await pool.wait(pool.is_idle):
                     await self._rescue()
             elif job._is_last and self.dead_letters is not None:
@@ -69,13 +71,13 @@ class JobRunner(Runner[Job]):
             await self._rescue()
 
     async def drain(self) -> None:
-        """Wait for the tries that have begun."""
+        """Wait for the in-flight attempts."""
         while not await self.pool.wait(self.pool.is_idle):
             await self._rescue()
         await self._rescue()
 
     def detach(self) -> None:
-        """Hand the jobs back that are not decided."""
+        """Return the unacknowledged jobs to the group."""
         self.native.hand_back()
         self.ended.set()
 
@@ -88,18 +90,18 @@ class JobRunner(Runner[Job]):
             self.native.close()
 
     async def wait_later(self, seconds: float) -> None:
-        """Wait until no job is in work any more, in any event loop."""
+        """Wait until no jobs are in flight. Can be awaited from any event loop."""
         deadline = monotonic() + seconds
         while not self.ended.is_set() and monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
 
     async def _wait_for(self, job: Job) -> None:
-        """Take no job until this one is decided. A crash while it waits for a retry would cost it a delivery."""
+        """Fetch no other job until this one is acknowledged. A crash during its backoff would cost it a delivery."""
         while not self.native.ended and not await self.pool.wait(lambda: job.decided or self.control.is_stopping):
             await self._rescue()
 
     async def _rescue(self) -> None:
-        """Write the dead-letter records of jobs that were locked ahead with their last delivery."""
+        """Dead-letter any prefetched jobs that are on their last delivery."""
         while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
             await self._give_up_untried(job)
 
@@ -119,11 +121,11 @@ class JobRunner(Runner[Job]):
         return job.decided
 
     def counts_as(self, job: Job, *, is_done: bool) -> bool | None:
-        """Return whether a job is done or has failed; `None` if its handler has released it."""
+        """Classify a job: `True` for done, `False` for failed, `None` if its handler released it."""
         return self._declined.pop(id(job), is_done)
 
     def _note_decision(self, job: Job) -> None:
-        """Note how a job counts that its handler has decided. A job allows only the same decision again."""
+        """Record how the handler acknowledged a job, by probing: a job only allows the same acknowledgement again."""
         with suppress(InvalidRequestError):
             job.accept()
             return
@@ -135,11 +137,11 @@ class JobRunner(Runner[Job]):
             self._declined[id(job)] = False
 
     async def is_committed(self, _job: Job) -> bool:
-        """Return `False`: no transaction includes a job."""
+        """Return `False`, because jobs are never acknowledged in a transaction."""
         return False
 
     def finish(self, job: Job) -> bool:
-        """Accept a job, unless its handler has decided. Returns `False` if a rejected job must be dead-lettered."""
+        """Accept a job unless its handler acknowledged it. Return `False` if a rejected job must be dead-lettered."""
         if job.decided:
             self._note_decision(job)
             return not job._awaits_letter
@@ -147,12 +149,13 @@ class JobRunner(Runner[Job]):
         return True
 
     async def give_up(self, job: Job, error: Exception | None, _tries: int) -> None:
-        """Write the dead-letter record of a job, or reject it if there is no topic for that."""
+        """Write a job to the dead-letter topic, or reject it if no such topic is set."""
         if job.decided and not job._awaits_letter:
             self._note_decision(job)
             return
         if isinstance(error, ClosedError) and self.native.ended:
-            # The client was closed with the handler's producer. That is no failure of the job, so it is handed back.
+            # The client was closed, along with the handler's producer. The job is not at fault, so return it to the
+            # group.
             raise error
         if self.dead_letters is not None:
             await self._write_letter(job, "rejected by its handler" if error is None else error)
@@ -162,12 +165,12 @@ class JobRunner(Runner[Job]):
         LOG.warning("%s was rejected because its last attempt failed", place, exc_info=error)
 
     def crashed(self, job: Job) -> None:
-        """Release a job whose handler has ended the work, so that it loses a delivery as with a crash."""
+        """Release a job whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""
         if not job.decided:
             job.release()
 
     async def isolate(self) -> None:
-        """Wait until the brokers know which jobs are done."""
+        """Flush pending acknowledgements to the brokers."""
         if self.pool.is_async:
             await self.native.flush_later()
         else:

@@ -126,7 +126,7 @@ class Clusters:
         """Create an empty set of clusters."""
         self._running: list[tuple[ClusterSpec, Cluster]] = []
         self._shared = shared
-        # A cluster that is healed with the others, and that its owner closes.
+        # An externally owned cluster that is healed with the others, but not closed by this pool.
         self._watched: list[Cluster] = []
 
     def _watch(self, cluster: Cluster) -> None:
@@ -194,7 +194,7 @@ class Clusters:
                 cluster.close()
                 raise
             return cluster
-        # The first process fills a cluster, and the others wait for its snapshot.
+        # The first process seeds a cluster, and the others wait for its snapshot.
         text = f"{name} {replace(spec, seed=None)}"
         snapshot = self._shared / hashlib.sha256(text.encode()).hexdigest()[:16]
         self._shared.mkdir(parents=True, exist_ok=True)

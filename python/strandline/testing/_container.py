@@ -1,4 +1,4 @@
-"""A broker with the methods of `KafkaContainer` and `RedpandaContainer` in testcontainers."""
+"""Embedded replacements for the `KafkaContainer` and `RedpandaContainer` classes of testcontainers."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 _HOST = "127.0.0.1"
-# These keys describe the inside of a container: its addresses, its folders and its place in a quorum.
+# Prefixes of configs that apply only inside a container (addresses, directories and quorum roles), which are ignored.
 _CONTAINER_ONLY_PREFIXES = (
     "advertised.listeners",
     "broker.id",
@@ -72,7 +72,7 @@ class KafkaContainer:
         security_protocol: str = "PLAINTEXT",
         **docker: Any,
     ) -> None:
-        """Describe the broker; `start` starts it."""
+        """Configure the broker without starting it."""
         self.image = image
         self.port = port
         self.kraft_enabled = False
@@ -241,7 +241,7 @@ class KafkaContainer:
         return self
 
     def _data_dir(self) -> Path | None:
-        """Return a temporary data dir that is formatted with `cluster_id`, if that is set."""
+        """Return a temporary data directory formatted with `cluster_id`, or `None` if no ID is set."""
         if self.cluster_id is None:
             return None
         directory = Path(self._closing.enter_context(TemporaryDirectory(prefix="strandline-")))
@@ -325,5 +325,5 @@ class RedpandaContainer(KafkaContainer):
     """The schema registry's container-side port."""
 
     def __init__(self, image: str | None = None, **docker: Any) -> None:
-        """Describe the broker; `start` starts it."""
+        """Configure the broker without starting it."""
         super().__init__(image, self.redpanda_port, **docker)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from strandline._strandline import Client, Cluster
 from strandline.errors import ClosedError
 
-# How long one health check may take, in seconds. A wait can be cancelled only between checks.
+# Timeout for one health check, in seconds. A wait can be cancelled only between checks.
 _HEALTH_CHECK = 1.0
 
 
@@ -19,7 +19,7 @@ def is_open(cluster: Cluster) -> bool:
 
 
 def is_down(cluster: Cluster | Client) -> bool:
-    """Return whether no broker runs. Only a cluster in this process can know that without waiting."""
+    """Return whether all brokers are down. This is known without blocking only for an in-process cluster."""
     return isinstance(cluster, Cluster) and all(broker.state != "running" for broker in cluster.brokers)
 
 

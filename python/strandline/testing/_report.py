@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Cluster, Message
 
-# How long a report may read, in seconds, and how much of it is shown.
+# The timeout for reading a topic in seconds, followed by limits on the records, topics and width of a report.
 _READ_TIMEOUT = 5.0
 SHOWN_RECORDS = 20
 _TOPICS = 10
@@ -22,7 +22,7 @@ _WIDTH = 80
 def last_messages(
     cluster: Cluster, topic: str, limit: int | None = None, timeout: float | None = None
 ) -> list[Message]:
-    """Read the last records of each partition, or all of them, as a consumer sees them."""
+    """Consume the last `limit` records of each partition, or all records if there is no limit."""
     topic_handle = cluster.topic(topic)
     ends = topic_handle.latest_offsets()
     ranges = {
@@ -101,7 +101,7 @@ def format_message(message: Message) -> str:
 
 
 def _short(value: bytes | None) -> str:
-    """Return bytes as text if they are valid text."""
+    """Format bytes for display, as text if they are printable UTF-8."""
     if value is None:
         return "None"
     cut = value[: 4 * _WIDTH]

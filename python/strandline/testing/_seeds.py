@@ -1,4 +1,4 @@
-"""Calls the function that fills a cluster for a test or an exploration."""
+"""Runs the seed function that populates a cluster for a test or an exploration."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def fill(cluster: Cluster, seed: Callable[[Cluster], object]) -> None:
-    """Call a seed. A coroutine runs in a thread of its own, because this thread may have an event loop."""
+    """Call a seed function. A coroutine runs in its own thread, because this thread may have an event loop."""
     if inspect.iscoroutine(result := seed(cluster)):
         with ThreadPoolExecutor(1) as thread:
             thread.submit(asyncio.run, result).result()

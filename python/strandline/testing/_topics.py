@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Cluster, Message, Topic
     from strandline.typing import Duration
 
-# Kafka allows topic names of up to 249 characters; the rest is for the suffixes that make them unique.
+# Maximum base name length. Kafka allows 249 characters, which leaves room for suffixes that make names unique.
 _MAX_BASE_NAME_LENGTH = 200
 
 
@@ -44,7 +44,7 @@ class KafkaTopic(str):
     _cluster: Cluster
 
     def __new__(cls, name: str, cluster: Cluster) -> Self:
-        """Create the object for an existing topic of a cluster."""
+        """Create a handle for a topic in a cluster."""
         topic = super().__new__(cls, name)
         topic._cluster = cluster
         return topic
@@ -230,7 +230,7 @@ class KafkaTopic(str):
             raise wait.failure(f"group {group_id!r} did not catch up with {self.name} within {wait.timeout} s{lines}")
 
     def _lag(self, group_id: str, ends: list[int]) -> dict[int, int]:
-        """Count the records before `ends` that a group has not committed, in the partitions that have any."""
+        """Count the records before `ends` that a group has not committed, omitting partitions with no lag."""
         progress = self.cluster.group(group_id).lag()
         committed = {name.partition: lag.committed for name, lag in progress.items() if name.topic == self.name}
         starts = self.topic.earliest_offsets()
@@ -279,7 +279,7 @@ class KafkaTopic(str):
         if isolation_level in (None, "read_uncommitted"):
             return last_messages(self.cluster, self.name)
         config = {"auto.offset.reset": "earliest", "isolation.level": isolation_level, "fetch.max.wait.ms": 10}
-        # An existing topic may well be empty, which needs no warning about its name.
+        # If the topic exists, disable auto-creation, so that an empty topic does not trigger a warning about its name.
         config["allow.auto.create.topics"] = self.name not in self.cluster.topics()
         with self.cluster.consumer(self.name, stop_at_end=True, config=config) as consumer:
             return sorted(consumer, key=lambda message: (message.partition, message.offset))

@@ -40,7 +40,7 @@ class Wait:
     """A wait that ends at its timeout, or when the task that awaits it is cancelled."""
 
     def __init__(self, method: str, timeout: Duration) -> None:
-        """Start the timeout. `method` is the name of the blocking form of the call."""
+        """Start the timeout. `method` is the name of the blocking method, for use in error messages."""
         self.timeout = convert.seconds("timeout", timeout)
         self._method = method
         self._deadline = monotonic() + self.timeout
@@ -52,7 +52,7 @@ class Wait:
         return self._cancelled.is_set() or monotonic() >= self._deadline
 
     def until(self, condition: Callable[[], bool]) -> bool:
-        """Poll a condition, and return whether it held in time."""
+        """Poll a condition, and return whether it became true before the timeout."""
         while not condition():
             if self.is_over:
                 return False
@@ -60,7 +60,7 @@ class Wait:
         return True
 
     def failure(self, message: str) -> AssertionError:
-        """Return the error for a timeout, which says so if the wait kept other tasks from running."""
+        """Return the timeout error, with a hint if the wait blocked a running event loop."""
         if _running_library() is not None:
             message += (
                 f"\n{self._method}() blocked the running event loop, so no other task could run: "

@@ -26,7 +26,7 @@ class BrokerInfo(NamedTuple):
     rack: str | None = None
 
     def __repr__(self) -> str:
-        """Show the fields, under the name that programs may compare or evaluate."""
+        """Show the fields under the alias `Broker`, because applications may compare or evaluate the `repr`."""
         return f"Broker(id={self.id!r}, host={self.host!r}, port={self.port!r}, rack={self.rack!r})"
 
 
@@ -120,7 +120,7 @@ class PartitionStatus(NamedTuple):
         """The number of offsets by which each replica trails the leader, or `None` if unknown."""
         end = None if self.leader is None else self.log_ends.get(self.leader)
         return {
-            # The brokers answer at different times.
+            # Brokers respond at different times, so a follower may appear to be ahead of the leader.
             broker: None if end is None or log_end is None else max(0, end - log_end)
             for broker, log_end in self.log_ends.items()
         }
