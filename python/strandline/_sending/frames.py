@@ -195,23 +195,23 @@ def exported(
     Parameters
     ----------
     data : object
-    The table that the user passed.
+        The table that the user passed.
     whole : list of str
         The columns whose cells are keys, values, partitions or headers, rather than fields of a JSON object.
     timestamp : str, optional
         The column of timestamps.
     keys, values : list of str
-    The columns selected for the key and for the value.
+        The columns selected for the key and for the value.
     is_json : bool
         Whether the value is JSON, rather than Avro or Protobuf.
     value_format : str, optional
-    The serialization format, if the table is being sent.
+        The serialization format, if the table is being sent.
     allow_nan : bool
-    Whether NaN and infinity are allowed in JSON.
+        Whether NaN and infinity are allowed in JSON.
     headers : str, optional
         The column of headers.
     is_for_query : bool
-    Whether to give each object column a single type, unless that would change the keys of the dicts being sent.
+        Whether to give each object column a single type, unless that would change the keys of the dicts being sent.
     """
     columns = _Columns(whole, timestamp, keys, is_json, value_format, allow_nan, headers, is_for_query)
     table: object
@@ -235,7 +235,7 @@ def written(value: object) -> str:
     Raises
     ------
     TypeError
-    If the value is not JSON-serializable.
+        If the value is not JSON-serializable.
     """
     return _json_texts([value], "key", False)[0] or "null"
 

@@ -20,13 +20,13 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
     Returns
     -------
     tuple
-    A tag and a payload: "value" (a simpler object), "json" (serialized JSON), "time" (an ISO 8601 string),
-    "nanoseconds" (a duration) or "floats" (packed float32 bytes).
+        A tag and a payload: "value" (a simpler object), "json" (serialized JSON), "time" (an ISO 8601 string),
+        "nanoseconds" (a duration) or "floats" (packed float32 bytes).
 
     Raises
     ------
     TypeError
-    If the value is not JSON-serializable.
+        If the value is not JSON-serializable.
     """
     kind = type(value)
     match value:

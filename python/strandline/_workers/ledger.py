@@ -71,7 +71,7 @@ class Ledger:
         # Messages that the consumer has returned but that have not been admitted yet.
         self.inbox: list[Message] = []
         self._partitions: dict[Partition, _Progress] = {}
-        # Partitions in which the application has seeked. Messages already marked done there are processed again.
+        # Partitions that the application has repositioned with a seek. Messages already done there are reprocessed.
         self.sought: set[Partition] = set()
 
     def __contains__(self, partition: Partition) -> bool:

@@ -105,7 +105,7 @@ class Pool(Generic[M]):
         """Start the workers."""
         raise NotImplementedError
 
-    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
         """Add a message."""
         raise NotImplementedError
 
@@ -218,10 +218,10 @@ class Threads(Pool[M]):
         for number in range(self.rules.workers):
             threading.Thread(target=self._work, name=f"strandline-worker-{number}", daemon=True).start()
 
-    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
         """Add a message."""
         with self._lock:
-            self.schedule.add(message, lane, alone=alone)
+            self.schedule.add(message, ordering_key, alone=alone)
             self._idle.notify()
 
     def drop(self, which: Callable[[M], bool]) -> None:
@@ -349,9 +349,9 @@ class Tasks(Pool[M]):
             self._tasks.append(asyncio.create_task(self._work()))
             self._tasks[-1].add_done_callback(self._ended)
 
-    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
         """Add a message."""
-        self.schedule.add(message, lane, alone=alone)
+        self.schedule.add(message, ordering_key, alone=alone)
         self._idle.ring()
 
     def drop(self, which: Callable[[M], bool]) -> None:

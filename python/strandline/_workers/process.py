@@ -150,7 +150,7 @@ class Processor(Runner[Message]):
         return offsets
 
     def sought(self, partitions: list[TopicPartition]) -> None:
-        """Record that the application has seeked in these partitions."""
+        """Record a seek by the application in these partitions."""
         self.ledger.seek(partitions)
 
     def rebalanced(self, change: _Change, partitions: list[TopicPartition], callback: Any) -> object:

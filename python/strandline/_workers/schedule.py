@@ -26,10 +26,10 @@ MAX_DOUBLINGS = 1000
 class Task(Generic[M]):
     """A message that has not finished processing."""
 
-    def __init__(self, message: M, lane: Hashable) -> None:
+    def __init__(self, message: M, ordering_key: Hashable) -> None:
         """Create a task with no attempts yet."""
         self.message = message
-        self.lane = lane
+        self.ordering_key = ordering_key
         self.failures = 0
         # Set if the task was dropped during an attempt, in which case it is not retried.
         self.is_dropped = False
@@ -41,7 +41,7 @@ class Schedule(Generic[M]):
     def __init__(self, backoff: float) -> None:
         """Create a schedule with an initial retry backoff of `backoff` seconds."""
         self._backoff = backoff
-        self._lanes: dict[Hashable, deque[Task[M]]] = {}
+        self._tasks_by_key: dict[Hashable, deque[Task[M]]] = {}
         self._ready: deque[Hashable] = deque()
         # A min-heap of pending retries: the due time, a unique tiebreaker and the ordering key.
         self._later: list[tuple[float, int, Hashable]] = []
@@ -52,30 +52,30 @@ class Schedule(Generic[M]):
         # The task whose first attempt must run in isolation. Cleared when that attempt ends.
         self.alone: Task[M] | None = None
 
-    def add(self, message: M, lane: Hashable = None, *, alone: bool = False) -> None:
+    def add(self, message: M, ordering_key: Hashable = None, *, alone: bool = False) -> None:
         """Add a message.
 
         Without an ordering key, it waits for no other message. An `alone` message must have no key.
         """
         self._count += 1
         self.size += 1
-        lane = self._count if lane is None else lane
-        task = Task(message, lane)
-        if tasks := self._lanes.get(lane):
+        ordering_key = self._count if ordering_key is None else ordering_key
+        task = Task(message, ordering_key)
+        if tasks := self._tasks_by_key.get(ordering_key):
             tasks.append(task)
             return
-        self._lanes[lane] = deque((task,))
+        self._tasks_by_key[ordering_key] = deque((task,))
         if alone:
             self.alone = task
         else:
-            self._ready.append(lane)
+            self._ready.append(ordering_key)
 
     def next(self, now: float) -> Task[M] | None:
         """Return the next task that is ready to run."""
         if self._later and self._later[0][0] <= now and self.alone is None:
-            task = self._lanes[heapq.heappop(self._later)[2]][0]
+            task = self._tasks_by_key[heapq.heappop(self._later)[2]][0]
         elif self._ready:
-            task = self._lanes[self._ready.popleft()][0]
+            task = self._tasks_by_key[self._ready.popleft()][0]
         elif self.alone is not None and not self.running:
             task = self.alone
         else:
@@ -89,12 +89,12 @@ class Schedule(Generic[M]):
         if task is self.alone:
             self.alone = None
         self.size -= 1
-        tasks = self._lanes[task.lane]
+        tasks = self._tasks_by_key[task.ordering_key]
         tasks.popleft()
         if tasks:
-            self._ready.append(task.lane)
+            self._ready.append(task.ordering_key)
         else:
-            del self._lanes[task.lane]
+            del self._tasks_by_key[task.ordering_key]
 
     def again(self, task: Task[M], now: float) -> None:
         """Schedule a retry of a failed task."""
@@ -107,7 +107,7 @@ class Schedule(Generic[M]):
         self._count += 1
         rest = min(self._backoff * 2.0 ** min(task.failures, MAX_DOUBLINGS), LONGEST)
         task.failures += 1
-        heapq.heappush(self._later, (now + rest, self._count, task.lane))
+        heapq.heappush(self._later, (now + rest, self._count, task.ordering_key))
 
     def rest(self, now: float) -> float | None:
         """Return the seconds until the next retry, or `None` if no retry is pending or a task runs in isolation."""
@@ -117,14 +117,14 @@ class Schedule(Generic[M]):
         """Drop the tasks of the matching messages. Running tasks finish their current attempt."""
         for task in self.running:
             task.is_dropped = task.is_dropped or which(task.message)
-        for lane, tasks in list(self._lanes.items()):
+        for ordering_key, tasks in list(self._tasks_by_key.items()):
             kept = deque(task for task in tasks if task in self.running or not which(task.message))
             self.size -= len(tasks) - len(kept)
-            self._lanes[lane] = kept
+            self._tasks_by_key[ordering_key] = kept
             if not kept:
-                del self._lanes[lane]
-        self._ready = deque(lane for lane in self._ready if lane in self._lanes)
-        self._later = [entry for entry in self._later if entry[2] in self._lanes]
+                del self._tasks_by_key[ordering_key]
+        self._ready = deque(ordering_key for ordering_key in self._ready if ordering_key in self._tasks_by_key)
+        self._later = [entry for entry in self._later if entry[2] in self._tasks_by_key]
         heapq.heapify(self._later)
 
     @property
