@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from strandline._base.clock import monotonic
@@ -57,19 +57,41 @@ def _is_interactive() -> bool:
         return False
 
 
+class _ProgressBar:
+    """A tqdm bar that appears at its first update. Failing to draw it never fails the work that it shows."""
+
+    def __init__(self, **options: object) -> None:
+        # `tqdm.auto` renders a widget in notebooks and a text bar in terminals.
+        self._tqdm = needs("tqdm.auto", "progress=True (but not a progress callback)").tqdm
+        self._options = options
+        self._bar: Any = None
+
+    def update(self, done: int, total: int | None = None, *, failed: int = 0, refresh: bool = False) -> None:
+        with suppress(OSError):
+            if self._bar is None:
+                self._bar = self._tqdm(total=total, **self._options)
+            self._bar.total = total
+            if failed:
+                self._bar.set_postfix(failed=failed, refresh=False)
+            self._bar.update(done - self._bar.n)
+            if refresh:
+                self._bar.refresh()
+
+    def close(self) -> None:
+        if self._bar is not None:
+            with suppress(OSError):
+                self._bar.close()
+
+
 def _bar(name: str) -> Iterator[Callable[[int, int], object]]:
-    # `tqdm.auto` renders a widget in notebooks and a text bar in terminals.
-    bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
-    bar = None
-    with ExitStack() as cleanup:
+    with closing(_ProgressBar(desc=name, unit=" offsets", unit_scale=True)) as bar:
+        yield bar.update
 
-        def move(done: int, total: int) -> None:
-            nonlocal bar
-            if bar is None:
-                bar = cleanup.enter_context(bars.tqdm(total=total, desc=name, unit=" offsets", unit_scale=True))
-            _advance_bar(bar, done)
 
-        yield move
+def _draw(text: str) -> None:
+    # The terminal or stderr may have been closed, which must not fail the work.
+    with suppress(OSError, ValueError):
+        print(text, end="", file=sys.stderr, flush=True)
 
 
 class StatusLine:
@@ -87,12 +109,12 @@ class StatusLine:
         self._due = monotonic() + _UPDATE
         if _is_interactive():
             self._width = max(self._width, len(text))
-            print(f"\r{text.ljust(self._width)}", end="", file=sys.stderr, flush=True)
+            _draw(f"\r{text.ljust(self._width)}")
 
     def clear(self) -> None:
         """Erase the line."""
         if self._width:
-            print(f"\r{' ' * self._width}\r", end="", file=sys.stderr, flush=True)
+            _draw(f"\r{' ' * self._width}\r")
 
 
 def _status_line(verb: str) -> Iterator[Callable[[int, int], object]]:
@@ -109,29 +131,18 @@ def counted(progress: Progress, what: str, unit: str) -> Iterator[Callable[[int,
     if callable(progress):
         yield progress
     elif progress:
-        bars = needs("tqdm.auto", "progress=True (but not a progress callback)")
-        with bars.tqdm(desc=what, unit=f" {unit}") as bar:
-            yield lambda done, failed: _update_counts(bar, done, failed)
+        with closing(_ProgressBar(desc=what, unit=f" {unit}")) as bar:
+            bar.update(0)
+            yield lambda done, failed: bar.update(done + failed, failed=failed)
     else:
         yield None
 
 
 def of_moves() -> Callable[[MoveProgress], None]:
     """Return a callback that shows partition reassignment progress. The bar closes when the callback is freed."""
-    bar = needs("tqdm.auto", "progress=True (but not a progress callback)").tqdm(desc="moves", unit=" partitions")
-
-    def show(progress: MoveProgress) -> None:
-        bar.total = progress.partitions
-        _advance_bar(bar, progress.partitions_done)
-        bar.refresh()
-
-    return show
-
-
-def _update_counts(bar: Any, done: int, failed: int) -> None:
-    if failed:
-        bar.set_postfix(failed=failed, refresh=False)
-    bar.update(done + failed - bar.n)
+    bar = _ProgressBar(desc="moves", unit=" partitions")
+    bar.update(0)
+    return lambda progress: bar.update(progress.partitions_done, progress.partitions, refresh=True)
 
 
 def _with_progress(batches: NativeBatches, progress: Callable[[int, int], object]) -> Iterator[NativeBatch]:
@@ -144,7 +155,3 @@ def _with_progress(batches: NativeBatches, progress: Callable[[int, int], object
     # The last offsets may have no records, because compaction removed them.
     if read != last_reported:
         progress(read, total)
-
-
-def _advance_bar(bar: Any, read: int) -> None:
-    bar.update(read - bar.n)
