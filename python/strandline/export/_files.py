@@ -7,6 +7,8 @@ other systems it has a hidden name until then, which a kill leaves behind and th
 from __future__ import annotations
 
 import os
+import re
+import unicodedata
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -41,6 +43,8 @@ class LocalFiles:
     def __init__(self, root: Path) -> None:
         """Create it; the folder itself is created with its first file."""
         self._root = root
+        # The paths that are known to exist with exactly this spelling.
+        self._spelled_exactly: set[Path] = set()
 
     def names(self) -> list[str]:
         """Return the names of the files in the folder and below it."""
@@ -58,10 +62,41 @@ class LocalFiles:
     def put(self, name: str, content: bytes) -> None:
         """Store a file, and sync it and its name."""
         path = self._root / name
+        self._check_spelling(name)
+        if os.path.lexists(path) and not self.is_parquet(name):
+            raise ValueError(f"the export needs the name {path}, but did not create that file: move it elsewhere")
+
         _create_folder(path.parent)
         if not _has_linked(path, content):
             _write_hidden(path, content)
         _sync_folder(path.parent)
+
+    def is_parquet(self, name: str) -> bool:
+        """Return whether `name` is a regular file that starts like a Parquet file. An export writes nothing else."""
+        path = self._root / name
+        if path.is_symlink() or not path.is_file():
+            return False
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            return file.read(4) == b"PAR1"
+        return False
+
+    def _check_spelling(self, name: str) -> None:
+        """Raise if the volume would resolve `name` to an existing path that is spelled differently."""
+        path = self._root
+        for part in name.split("/"):
+            path /= part
+            if not path.exists():
+                return
+            if path not in self._spelled_exactly:
+                self._spelled_exactly.update(path.parent / entry for entry in os.listdir(path.parent))
+
+            # HFS+ lists every name in its decomposed form.
+            decomposed = path.with_name(unicodedata.normalize("NFD", part))
+            if self._spelled_exactly.isdisjoint((path, decomposed)):
+                raise ValueError(
+                    f"{path} would be merged with a name that differs only in case, because this volume ignores case: "
+                    "export to a case-sensitive volume, or partition by another column"
+                )
 
     def delete(self, name: str) -> None:
         """Delete a file, and the folders that it leaves empty."""
@@ -117,4 +152,5 @@ def _write_hidden(path: Path, content: bytes) -> None:
         hidden.replace(path)
     finally:
         for leftover in path.parent.glob(f".{path.name}.*.part"):
-            leftover.unlink(missing_ok=True)
+            if re.fullmatch(r"\.\d+", leftover.suffixes[-2]):
+                leftover.unlink(missing_ok=True)

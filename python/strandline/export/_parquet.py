@@ -21,7 +21,7 @@ from pyarrow import parquet
 
 from strandline._jobs.cursor import from_saved
 from strandline.export import _columns as columns, _folders as folders
-from strandline.export._files import files_of
+from strandline.export._files import LocalFiles, files_of
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
 from strandline.export._target import REBUILD, Target, visible
 
@@ -32,6 +32,9 @@ if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec, ExportState
     from strandline.export._target import Startup
 
+# The leading zeros exclude a user's file that is named after a date or a Unix time, such as `sales-1700000000.parquet`.
+_MICRO_BATCH_NUMBER = r"0\d{9}|[1-9]\d?00\d{8}"
+
 
 class ParquetTarget(Target):
     """A folder of Parquet files."""
@@ -40,12 +43,17 @@ class ParquetTarget(Target):
         """Create it; sends no request."""
         super().__init__(spec, runner)
         self._files = files_of(spec)
-        self._own_name = re.compile(rf"(?:.*/)?{re.escape(spec.name)}-(\d{{10,}})(?:-[0-9a-f]{{8}})?\.parquet")
+        stem = rf"{re.escape(spec.name)}-(?P<number>{_MICRO_BATCH_NUMBER})"
+        self._own_name = re.compile(rf"(?P<path>(?:[^/=]+=[^/]*/)+)?{stem}(?(path)-[0-9a-f]{{8}})\.parquet")
 
     def _micro_batches_of_files(self, names: list[str]) -> dict[str, int]:
         """Return the step of each file that has the name of the export."""
         matches = map(self._own_name.fullmatch, names)
-        return {match[0]: int(match[1]) for match in matches if match}
+        return {match[0]: int(match["number"]) for match in matches if match and self._is_parquet(match[0])}
+
+    def _is_parquet(self, name: str) -> bool:
+        """Check the contents of a local file. In an object store, that would cost a request for each file."""
+        return not isinstance(self._files, LocalFiles) or self._files.is_parquet(name)
 
     def positions(self, state: ExportState, lineage: Lineage, partitions: list[int]) -> dict[int, int]:
         """Return the offsets after the last step that is finished."""
