@@ -279,7 +279,9 @@ impl CachedFile {
         let mode = if write { OpenMode::Create } else { OpenMode::Read };
         let file = self.pool.fs.open(path, mode)?;
         if let Some(open) = open {
-            (open.file, open.writable) = (file, true);
+            // On overlayfs, opening for writing copies the file to the upper layer. The old map still refers to the
+            // lower file, where reading appended bytes would raise SIGBUS.
+            *open = CachedFileHandle { file, writable: true, map: None };
             return f(open, maps);
         }
         let result = f(open.insert(CachedFileHandle { file, writable: write, map: None }), maps);
