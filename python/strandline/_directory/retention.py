@@ -55,7 +55,7 @@ def _with_old_segments(data_dir: Path, cutoff: int) -> set[str]:
     for partition in (*data_dir.glob("*-*"), *data_dir.glob("broker-*/*-*")):
         # Ignore unreadable files, which the broker reports, and empty segments.
         with suppress(OSError, struct.error):
-            segment = min(partition.glob("*.log"), default=None)
+            segment = min(partition.glob(f"{'[0-9]' * 20}.log"), default=None)
             if segment is None or partition.name.startswith("__"):
                 continue
             with segment.open("rb") as file:

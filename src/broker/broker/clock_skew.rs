@@ -37,6 +37,37 @@ impl NodeWallClockSample {
     }
 }
 
+/// The cluster's median time, as one node knows it.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterTime {
+    reading: Option<NodeWallClockSample>,
+    /// When the current run of skewed readings started, on the monotonic clock.
+    skewed_since: Option<Duration>,
+    is_skew_confirmed: bool,
+}
+
+impl ClusterTime {
+    /// Stores the latest reading. `wall_time` is this node's time when the reading arrived.
+    pub(crate) fn update(&mut self, reading: Option<NodeWallClockSample>, wall_time: Timestamp, interval: Duration) {
+        self.reading = reading;
+        let skewed = reading.filter(|reading| wall_time.abs_diff(reading.time) > MAX_SKEW_MS.unsigned_abs());
+        self.skewed_since = skewed.map(|reading| self.skewed_since.unwrap_or(reading.received_at));
+        self.is_skew_confirmed =
+            skewed.zip(self.skewed_since).is_some_and(|(reading, since)| reading.received_at >= since + 2 * interval);
+    }
+
+    /// Returns how far `wall_time` is ahead of the cluster's time, in milliseconds, or 0 if that is unknown.
+    pub(crate) fn skew_ms(&self, wall_time: Timestamp, now: Duration) -> i64 {
+        self.reading.map_or(0, |reading| wall_time.saturating_sub(reading.at(now)))
+    }
+
+    /// Returns whether the skew has outlasted two heartbeat intervals, so that every peer has reported its time since.
+    /// When all clocks jump together, as on a laptop that wakes up, each node looks skewed until then.
+    pub(crate) fn is_skew_confirmed(&self) -> bool {
+        self.is_skew_confirmed
+    }
+}
+
 /// The clocks of the nodes, as the active controller knows them.
 #[derive(Debug, Default)]
 pub(crate) struct ClockSkewTracker {
@@ -54,5 +85,43 @@ impl ClockSkewTracker {
         let mut times: Vec<Timestamp> = self.readings.values().map(|reading| reading.at(now)).collect();
         times.sort_unstable();
         (times.len() > 1).then(|| times[(times.len() - 1) / 2])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(2);
+    const JUMP_MS: Timestamp = 14 * 3_600_000;
+
+    /// Runs ten rounds of heartbeats of three nodes, of which the first `jumping` jump in the third round. Returns which
+    /// nodes have confirmed a skew at any time.
+    fn confirmed_skews(jumping: usize) -> [bool; 3] {
+        let mut controller = ClockSkewTracker::default();
+        let mut nodes: [ClusterTime; 3] = Default::default();
+        let mut confirmed = [false; 3];
+
+        for round in 1..=10 {
+            let now = round * INTERVAL;
+            for (index, node) in nodes.iter_mut().enumerate() {
+                let has_jumped = round >= 3 && index < jumping;
+                let wall_time = i64::from(round) * 2000 + if has_jumped { JUMP_MS } else { 0 };
+                controller.report(index as NodeId, wall_time, now);
+                node.update(NodeWallClockSample::new(controller.median(now).unwrap_or(0), now), wall_time, INTERVAL);
+                confirmed[index] |= node.is_skew_confirmed();
+            }
+        }
+        confirmed
+    }
+
+    #[test]
+    fn a_jump_of_a_shared_clock_is_not_reported_as_skew() {
+        assert_eq!(confirmed_skews(3), [false; 3]);
+    }
+
+    #[test]
+    fn a_jump_of_one_clock_is_reported_by_its_node() {
+        assert_eq!(confirmed_skews(1), [true, false, false]);
     }
 }

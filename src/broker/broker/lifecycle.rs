@@ -33,7 +33,6 @@ use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
-use super::clock_skew::NodeWallClockSample;
 use super::disk::{self, HANGING};
 use super::leadership::LeaderRedirects;
 use super::metadata::ClusterMetadata;
@@ -343,11 +342,10 @@ impl BrokerLifecycle {
     }
 
     fn update_cluster_time(&self, response: &BrokerHeartbeatResponse) {
-        let reading = NodeWallClockSample::new(response.cluster_time_ms, self.node.socket_clock.monotonic());
         // The last reading stays in use while the peers are down, or a new controller has not heard from them.
         let has_peers = self.metadata.read(|image| image.brokers().any(|broker| broker.id != self.node.id));
-        if reading.is_some() || !has_peers {
-            *self.node.cluster_time.lock() = reading;
+        if response.cluster_time_ms != 0 || !has_peers {
+            self.node.update_cluster_time(response.cluster_time_ms);
         }
     }
 

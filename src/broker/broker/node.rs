@@ -2,6 +2,7 @@
 //!
 //! Every part of a broker uses some of these. Nothing here depends on the cluster's metadata.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -9,16 +10,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_bucket::ObjectStoreFs;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key};
+use strandline_log::fs::SharedFs;
 use strandline_log::fs::names::FileNameRules;
 use strandline_metadata::records::BrokerEndpoint;
 use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use tokio::sync::watch;
 
-use super::clock_skew::NodeWallClockSample;
+use super::clock_skew::{ClusterTime, NodeWallClockSample};
 use super::leadership::{LeaderLease, LeaderRedirects};
 use super::{IcebergSinkServiceFactory, Listener};
 
@@ -33,6 +35,8 @@ pub struct LocalNode {
     pub directory_id: Uuid,
     /// How the volume of the data dir treats the names of folders.
     pub(super) name_rules: FileNameRules,
+    /// The file system and path of the data directory.
+    pub(super) data_dir: (SharedFs, PathBuf),
     /// `broker.rack`.
     pub rack: Option<Str>,
     /// The epoch of this broker's registration; -1 before it is registered.
@@ -42,7 +46,7 @@ pub struct LocalNode {
     pub(super) lease: LeaderLease,
     pub(super) referrals: Mutex<LeaderRedirects>,
     /// The median time of the cluster's nodes, from the last heartbeat that returned one.
-    pub(super) cluster_time: Mutex<Option<NodeWallClockSample>>,
+    pub(super) cluster_time: Mutex<ClusterTime>,
     /// The endpoints of this broker, once it has joined.
     pub(super) endpoints: OnceLock<Vec<BrokerEndpoint>>,
     /// The listener for connections between brokers.
@@ -98,7 +102,16 @@ impl LocalNode {
     /// Returns how far this node's clock is ahead of the cluster's, in milliseconds; 0 if unknown.
     pub(super) fn clock_skew_ms(&self) -> i64 {
         let clock = &self.socket_clock;
-        self.cluster_time.lock().map_or(0, |reading| clock.now().saturating_sub(reading.at(clock.monotonic())))
+        self.cluster_time.lock().skew_ms(clock.now(), clock.monotonic())
+    }
+
+    /// Stores the cluster's time from a heartbeat response, in which 0 means unknown.
+    pub(super) fn update_cluster_time(&self, cluster_time_ms: Timestamp) {
+        let clock = &self.socket_clock;
+        let reading = NodeWallClockSample::new(cluster_time_ms, clock.monotonic());
+        let interval_ms = self.values().get(strandline_config::broker::BROKER_HEARTBEAT_INTERVAL_MS);
+        let interval = Duration::from_millis(u64::try_from(interval_ms).unwrap_or(0));
+        self.cluster_time.lock().update(reading, clock.now(), interval);
     }
 
     /// Returns whether clients use a listener: not only other nodes, for which there may be a listener of their own.

@@ -20,7 +20,7 @@ use strandline_log::disk_space::DiskSpace;
 use strandline_log::fs::pinned::DirectoryLost;
 use strandline_log::fs::{FileSystem, file_cache};
 use strandline_log::meta_properties::{self, MetaProperties};
-use strandline_log::{FileCache, LogDir, StorageError};
+use strandline_log::{FileCache, LogDir, StorageError, ownership};
 use strandline_metadata::plan;
 use strandline_metrics::Metrics;
 use strandline_protocol::Str;
@@ -251,6 +251,7 @@ impl Broker {
                 cluster_id: Str::from(meta.cluster_id),
                 directory_id: meta.directory_id,
                 name_rules: dir.name_rules(),
+                data_dir: (dir.file_cache().fs().clone(), dir.root().to_owned()),
                 rack: values.get(key::BROKER_RACK).map(Str::from),
                 epoch: AtomicI64::new(-1),
                 disk_hangs: watch::Sender::new(false),
@@ -528,6 +529,7 @@ impl DataDirOpenParams {
             );
             return Err(BrokerStartError::Unsupported(sentence));
         }
+        ownership::check_unformatted(file_cache.fs().as_ref(), &root)?;
         let dir = LogDir::open(file_cache, &root, &std::process::id().to_string())?;
         if let Some((host, port)) = itself.filter(|_| is_new) {
             // There is no other node to find, so the dir is formatted for a single node.

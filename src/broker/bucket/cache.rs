@@ -88,6 +88,10 @@ impl CacheDirectory {
     }
 }
 
+fn is_cache_name(name: &str) -> bool {
+    name.strip_prefix(PREFIX).is_some_and(|id| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
 /// Returns the folders in `parent` whose processes were killed.
 fn abandoned_folders(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathBuf>> {
     let is_abandoned = |folder: &PathBuf| {
@@ -96,7 +100,7 @@ fn abandoned_folders(fs: &dyn FileSystem, parent: &Path) -> io::Result<Vec<PathB
         let was_locked = fs.stat(&lock).is_ok_and(|stat| stat.is_some_and(|stat| stat.len > 0));
         was_locked && matches!(fs.lock_holder(&lock), Ok(None))
     };
-    let caches = fs.list(parent)?.into_iter().filter(|entry| entry.is_dir && entry.name.starts_with(PREFIX));
+    let caches = fs.list(parent)?.into_iter().filter(|entry| entry.is_dir && is_cache_name(&entry.name));
     Ok(caches.map(|entry| parent.join(entry.name)).filter(is_abandoned).collect())
 }
 

@@ -48,9 +48,9 @@ pub enum BucketErrorKind {
     /// There are objects, but no claim.
     #[error(
         "is not empty and is not a data directory: use an empty prefix. A URL with remote segments and tables belongs \
-         in object.store.url"
+         in object.store.url. This prefix contains {0}"
     )]
-    Foreign,
+    Foreign(String),
     /// An object is missing or has wrong bytes.
     #[error("is damaged, because {0}: check that no lifecycle rule expires objects here")]
     Damaged(String),

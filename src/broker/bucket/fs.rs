@@ -114,7 +114,11 @@ impl FileSystem for ObjectStoreFs {
         }
         let children = files.below(&name).filter(|(rest, _)| !rest.contains('/'));
         Ok(children
-            .map(|(rest, node)| DirEntry { name: rest.to_owned(), is_dir: matches!(node, DataDirEntry::Folder) })
+            .map(|(rest, node)| DirEntry {
+                name: rest.to_owned(),
+                is_dir: matches!(node, DataDirEntry::Folder),
+                is_link: false,
+            })
             .collect())
     }
 

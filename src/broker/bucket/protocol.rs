@@ -47,8 +47,8 @@ pub(crate) trait ObjectStoreOperations: Send + Sync {
     /// Returns the objects in a folder with their lengths, without names of another form.
     fn list(&self, folder: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
 
-    /// Returns whether there is no object with any name.
-    fn is_empty(&self) -> ObjectStoreFuture<'_, bool>;
+    /// Returns the name of any one object. Ignores the files that a desktop or Jupyter creates.
+    fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>>;
 
     /// Deletes objects, in any order. Absent ones are no error.
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()>;
@@ -70,8 +70,11 @@ impl WriterEpochClaim {
         let journal = objects.list(JOURNAL).await?;
         let newest = journal.iter().map(|(object, _)| object.epoch()).max();
         // The first claim is read last, because another start may have created it meanwhile.
-        if newest.is_none() && !objects.is_empty().await? && read_claim(objects, 1).await?.is_none() {
-            return Err(BucketErrorKind::Foreign);
+        if newest.is_none()
+            && let Some(name) = objects.any_object().await?
+            && read_claim(objects, 1).await?.is_none()
+        {
+            return Err(BucketErrorKind::Foreign(name));
         }
         let mut epoch = newest.unwrap_or(0).saturating_add(1);
         let mut conflicts = 0;

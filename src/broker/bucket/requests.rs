@@ -268,16 +268,17 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
+    fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {
         let list = || async {
             let mut listed = self.store().objects().list(Some(&self.root));
             while let Some(object) = listed.try_next().await? {
                 // The consoles of clouds create a folder as an empty object with its name.
-                if object.location != self.root {
-                    return Ok(false);
+                let name = self.name(&object.location);
+                if object.location != self.root && !name.split('/').any(strandline_log::ownership::is_system_entry) {
+                    return Ok(Some(name));
                 }
             }
-            Ok(true)
+            Ok(None)
         };
         Box::pin(self.repeat(None, 0, list))
     }

@@ -21,6 +21,7 @@ use std::time::Duration;
 use strandline_common::ids::{NodeId, Timestamp, TopicPartition};
 use strandline_log::dir::make_root;
 use strandline_log::fs::{FileSystem, FsyncMode, replace_file};
+use strandline_log::ownership::{self, LogDirContents, LogDirSuffix};
 use strandline_log::{StorageError, checkpoint};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, MetadataRecord};
@@ -104,7 +105,8 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
         entries => entries.map_err(StorageError::io("listing", dir)),
     };
     let dir = root.join(&folder);
-    let files = list(&dir)?;
+    let mut files = list(&dir)?;
+    files.retain(|entry| ownership::is_log_entry(&dir, entry));
     for file in &files {
         let path = dir.join(&file.name);
         let size = || fs.stat(&path).map(|stat| stat.map_or(0, |stat| stat.len));
@@ -120,12 +122,15 @@ pub fn has_lost_metadata(fs: &dyn FileSystem, root: &Path) -> Result<bool, Stora
         return Ok(false);
     }
     let entries = list(root)?;
-    if entries.iter().any(|entry| entry.name.starts_with(&folder) && entry.name.ends_with("-stray")) {
+    if entries.iter().any(|entry| ownership::split_suffix(&entry.name) == Some((&folder, LogDirSuffix::Stray))) {
         return Ok(true);
     }
     // A node gets partitions only through the metadata. It also writes checkpoints if it never got an entry, but then
     // the folder has other files.
-    let is_partition = |name: &str| name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
+    let is_partition = |name: &str| {
+        ownership::parse_partition(name).is_some()
+            && matches!(ownership::inspect(fs, &root.join(name)), Ok(LogDirContents::Log))
+    };
     let has_partitions = entries.iter().any(|entry| entry.is_dir && entry.name != folder && is_partition(&entry.name));
     Ok(has_partitions || files.is_empty() && entries.iter().any(|entry| entry.name == checkpoint::RECOVERY_POINT))
 }

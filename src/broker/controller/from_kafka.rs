@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use strandline_common::ids::{Offset, ProducerId, Timestamp};
 use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_suffix};
-use strandline_log::{Log, LogDir, StorageError};
+use strandline_log::{Log, LogDir, StorageError, ownership};
 
 /// The folder of this node's log, in that of Kafka's.
 const OWN: &str = "strandline";
@@ -40,7 +40,7 @@ pub(super) fn own_log(dir: &LogDir, found: Log, now: Timestamp) -> Result<Log, S
         return open(dir, &found, now);
     }
     let earlier = with_suffix(&own, &format!("-{end}"));
-    fs.rename(&own, &earlier).map_err(StorageError::io("renaming", &own))?;
+    ownership::move_log(fs.as_ref(), &own, &earlier).map_err(StorageError::io("renaming", &own))?;
     tracing::warn!(kept = %earlier.display(), "Apache Kafka has run on this data dir again: continuing from its metadata");
     Ok(found)
 }
@@ -55,7 +55,7 @@ pub(super) fn continue_beside(
     let (fs, own) = (dir.file_cache().fs(), kafkas.dir().join(OWN));
     kafkas.close(now)?;
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
-        fs.remove_dir_all(&own).map_err(StorageError::io("removing", &own))?;
+        ownership::remove_log(fs.as_ref(), &own).map_err(StorageError::io("removing", &own))?;
     }
     let mut log = open(dir, kafkas, now)?;
     log.truncate_fully_and_start_at(end, now)?;

@@ -15,7 +15,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::Uuid;
 use strandline_log::dir::{CLEAN_SHUTDOWN, make_root};
 use strandline_log::fs::{FileSystem, FsyncMode, remove_if_exists, with_suffix};
-use strandline_log::{LogDir, StorageError};
+use strandline_log::{LogDir, StorageError, ownership};
 
 use super::bootstrap::metadata_dir;
 use super::committed::RaftCommitPosition;
@@ -124,7 +124,7 @@ fn set_aside(fs: &dyn FileSystem, root: &Path, own_dir: &Path, us: &QuorumNode) 
 
     let dir = metadata_dir(root);
     let kept = with_suffix(&dir, &format!(".{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
-    fs.rename(&dir, &kept).map_err(StorageError::io("renaming", &dir))?;
+    ownership::move_log(fs, &dir, &kept).map_err(StorageError::io("renaming", &dir))?;
     make_root(fs, &dir).map_err(StorageError::io("creating", &dir))?;
 
     generations.write(fs, &dir, FsyncMode::Synced)?;

@@ -21,6 +21,7 @@ use std::path::Path;
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_log::fs::{FileSystem, OpenMode, read_file, remove_if_exists, with_suffix};
+use strandline_log::ownership::is_log_file;
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_record::{BatchBuilder, BatchOptions, ControlRecordType, batches};
 
@@ -51,7 +52,7 @@ impl SnapshotId {
 
     pub(super) fn of(name: &str) -> Option<SnapshotId> {
         let (offset, epoch) = name.strip_suffix(EXTENSION)?.split_once('-')?;
-        Some(SnapshotId { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? })
+        Some(SnapshotId { offset: offset.parse().ok()?, epoch: epoch.parse().ok()? }).filter(|id| id.name() == name)
     }
 }
 
@@ -207,15 +208,7 @@ pub(super) fn write(fs: &dyn FileSystem, dir: &Path, id: SnapshotId, bytes: &[u8
 /// Returns the newest snapshot, if there is one. Removes unfinished ones.
 pub(super) fn newest(fs: &dyn FileSystem, dir: &Path) -> Result<Option<(SnapshotId, Bytes)>, ControllerError> {
     let mut newest = None;
-    for entry in fs
-        .list(dir)
-        .map_err(failed(
-            "the metadata \
-                                              log directory",
-        ))?
-        .into_iter()
-        .filter(|entry| !entry.is_dir)
-    {
+    for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {
         if entry.name.ends_with(PART) {
             remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }
@@ -253,7 +246,7 @@ fn verify(bytes: &[u8]) -> Result<(), String> {
 
 /// Removes the snapshots that are older than `id`.
 pub(super) fn remove_older(fs: &dyn FileSystem, dir: &Path, id: SnapshotId) -> Result<(), ControllerError> {
-    for entry in fs.list(dir).map_err(failed("the metadata log directory"))? {
+    for entry in fs.list(dir).map_err(failed("the metadata log directory"))?.into_iter().filter(is_log_file) {
         if SnapshotId::of(&entry.name).is_some_and(|other| other < id) {
             remove_if_exists(fs, &dir.join(&entry.name)).map_err(failed(&entry.name))?;
         }

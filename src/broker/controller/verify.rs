@@ -40,7 +40,7 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
     }
     let snapshot_end = snapshot_id.map_or(0, |id| id.offset);
 
-    let segment_of = |name: &str| Some((name.strip_suffix(".log")?.parse().ok()?, dir.join(name)));
+    let segment_of = |name: &str| Some((strandline_log::ownership::segment_base(name)?, dir.join(name)));
     let mut segments: Vec<(Offset, PathBuf)> = files.iter().filter_map(|file| segment_of(&file.name)).collect();
     segments.sort_unstable();
     let log_start = segments.first().map_or(0, |(base, _)| *base);

@@ -8,7 +8,9 @@
 //!   *-offset-checkpoint                    an offset for each partition
 //!   flights-0/                             a partition
 //!   flights-1.3f2a...-delete/              a partition that is being deleted
-//!   flights-2-future/  flights-3-stray/    Kafka's: a replica that is being moved, an unassigned replica; left alone
+//!   flights-2.3f2a...-future/              a replica that Kafka was moving between disks; ignored
+//!   flights-3.3f2a...-stray/               a replica that was set aside; ignored
+//!   sales-2024/  notes.txt                 the user's files, which are never touched (`ownership.rs`)
 //! ```
 //! Opening a log dir locks it, reads the small files and lists the partitions. A log is opened on request.
 //!
@@ -26,12 +28,14 @@ use super::config::LogConfig;
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::names::FileNameRules;
-use super::fs::{FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file};
+use super::fs::{
+    DirEntry, FileLock, FileSystem, FsyncMode, read_file, read_lock_holder, remove_if_exists, replace_file,
+};
 use super::log::{Log, LogOptions};
 use super::manifest::LogManifest;
 use super::meta_properties::MetaProperties;
+use super::ownership::{self, LogDirContents, LogDirSuffix, segment_base, split_suffix};
 use super::partition_metadata;
-use super::recovery::base_of;
 use super::segment::{self, LOG, Segment, SegmentConfig};
 use super::segment_checkpoint::SegmentCheckpoint;
 
@@ -68,13 +72,13 @@ pub struct LogPendingDeletion {
 }
 
 impl LogPendingDeletion {
-    /// Removes the folder with its content.
+    /// Removes the log's files and their directory.
     ///
     /// # Errors
     /// Remaining files are removed when the log dir is opened next.
     pub fn delete(&self) -> Result<(), StorageError> {
         self.segments.iter().for_each(|segment| segment.mark_removed());
-        self.file_cache.fs().remove_dir_all(&self.dir).map_err(StorageError::io("removing", &self.dir))
+        ownership::remove_log(self.file_cache.fs().as_ref(), &self.dir).map_err(StorageError::io("removing", &self.dir))
     }
 }
 
@@ -97,9 +101,9 @@ impl LogDir {
         };
         // This comes before the first write, because the disk may be full of them.
         for entry in fs.list(root).map_err(StorageError::io("listing", root))? {
-            if entry.is_dir && entry.name.ends_with("-delete") {
-                let path = root.join(&entry.name);
-                fs.remove_dir_all(&path).map_err(StorageError::io("removing", &path))?;
+            let path = root.join(&entry.name);
+            if has_suffix(&entry, LogDirSuffix::Delete) && !is_foreign(fs.as_ref(), &path)? {
+                ownership::remove_log(fs.as_ref(), &path).map_err(StorageError::io("removing", &path))?;
             }
         }
         lock.set_holder(holder).map_err(StorageError::io("writing", &path))?;
@@ -214,44 +218,51 @@ impl LogDir {
         Ok(meta)
     }
 
-    /// Returns the partitions that have a folder, in order.
+    /// Returns the partitions that have a log, in order.
     ///
     /// # Errors
     /// File system errors.
     pub fn partitions(&mut self) -> Result<Vec<TopicPartition>, StorageError> {
         let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
-        let mut partitions = Vec::new();
-        for entry in entries.into_iter().filter(|entry| entry.is_dir) {
-            if entry.name.ends_with("-future") || entry.name.ends_with("-stray") {
-                self.notes.push(format!("{} is ignored", entry.name));
-            } else if let Some(partition) = parse_name(&entry.name) {
-                partitions.push(partition);
-            } else if entry.name != WAREHOUSE {
-                self.notes.push(format!("ignoring {}: not a partition directory", entry.name));
+        let partitions = find_partitions(self.fs(), &self.root, &entries)?;
+
+        for DirEntry { name, .. } in entries.iter().filter(|entry| entry.is_dir) {
+            let partition = ownership::parse_partition(name);
+            let is_log = partition.as_ref().is_some_and(|partition| partitions.binary_search(partition).is_ok());
+            if is_log || ownership::is_system_entry(name) || name == WAREHOUSE || name.starts_with(".strandline-") {
+                continue;
+            }
+
+            let is_vacant =
+                || matches!(ownership::inspect(self.fs(), &self.root.join(name)), Ok(LogDirContents::Vacant));
+            if split_suffix(name).is_some() {
+                self.notes.push(format!("{name} is ignored"));
+            } else if partition.is_none() || !is_vacant() {
+                self.notes.push(format!("ignoring {name}: not a partition directory"));
             }
         }
-        partitions.sort_unstable();
         Ok(partitions)
     }
 
-    /// Returns the folders that were set aside.
+    /// Returns the logs that were set aside.
     ///
     /// # Errors
     /// File system errors.
     pub fn strays(&self) -> Result<Vec<PathBuf>, StorageError> {
         let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
-        let strays = entries.into_iter().filter(|entry| entry.is_dir && entry.name.ends_with("-stray"));
-        Ok(strays.map(|entry| self.root.join(entry.name)).collect())
+        let strays = entries.iter().filter(|entry| has_suffix(entry, LogDirSuffix::Stray));
+        let is_log = |path: &PathBuf| matches!(ownership::inspect(self.fs(), path), Ok(LogDirContents::Log));
+        Ok(strays.map(|entry| self.root.join(&entry.name)).filter(is_log).collect())
     }
 
-    /// Removes a folder whose log is not open, with its content.
+    /// Deletes a log that is not open.
     ///
     /// # Errors
     /// Remaining files are removed when the log dir is opened next.
     pub fn remove_folder(&self, path: &Path) -> Result<(), StorageError> {
         let deleted = self.root.join(format!("deleted-0.{:032x}-delete", u128::from_be_bytes(Uuid::random().0)));
-        self.fs().rename(path, &deleted).map_err(StorageError::io("renaming", path))?;
-        self.fs().remove_dir_all(&deleted).map_err(StorageError::io("removing", &deleted))
+        ownership::move_log(self.fs(), path, &deleted).map_err(StorageError::io("renaming", path))?;
+        ownership::remove_log(self.fs(), &deleted).map_err(StorageError::io("removing", &deleted))
     }
 
     /// Returns the path of a partition's folder.
@@ -266,7 +277,7 @@ impl LogDir {
     pub fn closed_segments(&self, partition: &TopicPartition) -> Result<bool, StorageError> {
         let path = self.path_of(partition);
         let entries = self.fs().list(&path).map_err(StorageError::io("listing", &path))?;
-        Ok(entries.iter().filter(|entry| entry.name.ends_with(".log")).nth(1).is_some())
+        Ok(entries.iter().filter_map(|entry| segment_base(&entry.name)).nth(1).is_some())
     }
 
     /// Returns whether a partition's folder contains a segment with records.
@@ -276,7 +287,7 @@ impl LogDir {
     pub fn holds_records(&self, partition: &TopicPartition) -> Result<bool, StorageError> {
         let path = self.path_of(partition);
         for entry in self.fs().list(&path).map_err(StorageError::io("listing", &path))? {
-            if entry.name.ends_with(".log") {
+            if segment_base(&entry.name).is_some() {
                 let segment = path.join(&entry.name);
                 let stat = self.fs().stat(&segment).map_err(StorageError::io("reading", &segment))?;
                 if stat.is_some_and(|stat| stat.len > 0) {
@@ -301,7 +312,7 @@ impl LogDir {
         }
         let dir = self.path_of(partition);
         let entries = self.fs().list(&dir).map_err(StorageError::io("listing", &dir))?;
-        let bases = entries.iter().filter(|entry| entry.name.ends_with(LOG)).filter_map(|entry| base_of(&entry.name));
+        let bases = entries.iter().filter_map(|entry| segment_base(&entry.name));
         let Some(base) = bases.max() else { return Ok(Some("it has no segment".to_owned())) };
         let path = segment::path(&dir, base, LOG);
         let size = self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.map_or(0, |stat| stat.len);
@@ -393,7 +404,7 @@ impl LogDir {
     /// metadata.
     ///
     /// # Errors
-    /// As [`Log::open`].
+    /// As [`Log::open`], and [`StorageError::Foreign`] if the user has a file or directory with the partition's name.
     pub fn create_log(
         &self,
         partition: TopicPartition,
@@ -412,6 +423,7 @@ impl LogDir {
             config,
             now,
         };
+        ownership::check_available(self.fs(), &options.dir, Some(topic_id))?;
         let (log, _) = Log::open(options)?;
         log.set_topic_id(topic_id)?;
         Ok(log)
@@ -420,7 +432,7 @@ impl LogDir {
     /// Deletes a log: renames its folder to mark it as deleted. Existing readers can finish.
     ///
     /// # Errors
-    /// If it fails, the folder keeps its name.
+    /// As [`Log::rename_dir`].
     pub fn delete_log(&self, log: &mut Log) -> Result<LogPendingDeletion, StorageError> {
         let unique = format!("{:032x}", u128::from_be_bytes(Uuid::random().0));
         let mut name = format!("{}.{unique}-delete", log.partition());
@@ -437,7 +449,7 @@ impl LogDir {
     /// Ends an open log and renames its folder to `to`, where it stays.
     ///
     /// # Errors
-    /// If it fails, the folder keeps its name.
+    /// As [`Log::rename_dir`].
     pub fn move_log(&self, log: &mut Log, to: PathBuf) -> Result<(), StorageError> {
         match log.rename_dir(to) {
             // The directory has been deleted from under the broker.
@@ -493,11 +505,37 @@ pub fn make_root(fs: &dyn FileSystem, root: &Path) -> io::Result<()> {
     })
 }
 
-/// Parses the name of a partition's folder.
-pub(super) fn parse_name(name: &str) -> Option<TopicPartition> {
-    let (topic, partition) = name.rsplit_once('-')?;
-    let digits = partition.bytes().all(|byte| byte.is_ascii_digit()) && !topic.is_empty();
-    partition.parse().ok().filter(|_| digits).map(|partition| TopicPartition::new(topic, partition))
+fn has_suffix(entry: &DirEntry, suffix: LogDirSuffix) -> bool {
+    entry.is_dir && split_suffix(&entry.name).is_some_and(|(_, found)| found == suffix)
+}
+
+fn is_foreign(fs: &dyn FileSystem, dir: &Path) -> Result<bool, StorageError> {
+    Ok(ownership::inspect(fs, dir).map_err(StorageError::io("reading", dir))? == LogDirContents::Foreign)
+}
+
+/// Returns the partitions that have a log among these entries of `root`, in order.
+pub(super) fn find_partitions(
+    fs: &dyn FileSystem,
+    root: &Path,
+    entries: &[DirEntry],
+) -> Result<Vec<TopicPartition>, StorageError> {
+    let mut partitions = Vec::new();
+    for entry in entries.iter().filter(|entry| entry.is_dir) {
+        let Some(partition) = ownership::parse_partition(&entry.name) else { continue };
+        let is_log = match ownership::inspect(fs, &root.join(&entry.name)) {
+            Ok(contents) => contents == LogDirContents::Log,
+            // An unreadable directory is ours only if a checkpoint lists it. Opening its log then reports the error.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                checkpoint::read(fs, root, checkpoint::HIGH_WATERMARK).is_ok_and(|known| known.contains_key(&partition))
+            }
+            Err(error) => return Err(StorageError::io("listing", &root.join(&entry.name))(error)),
+        };
+        if is_log {
+            partitions.push(partition);
+        }
+    }
+    partitions.sort_unstable();
+    Ok(partitions)
 }
 
 #[cfg(test)]
@@ -573,7 +611,7 @@ mod tests {
         drop((deleted, other, dir));
         let mut dir = open(root.path()).unwrap();
         assert_eq!(dir.partitions().unwrap(), std::slice::from_ref(&flights));
-        assert_eq!(dir.take_notes().len(), 2);
+        assert_eq!(dir.take_notes(), ["ignoring flights-3-stray: not a partition directory"]);
         assert_eq!(dir.topic_id(&flights).unwrap(), Some(id));
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 4, "the deleted one is gone");
     }

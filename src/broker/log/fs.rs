@@ -46,7 +46,7 @@ use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 
 pub use read_only::ReadOnlyFs;
-pub use real::RealFs;
+pub use real::{RealFs, raise_open_files_limit};
 pub use unsynced::NoFsyncFs;
 
 /// The mode in which [`FileSystem::open`] opens a file.
@@ -56,7 +56,7 @@ pub enum OpenMode {
     Read,
     /// For reading and writing; a missing file is created empty.
     Create,
-    /// For reading and writing; the file is emptied or created.
+    /// For reading and writing; the file is emptied or created. Fails instead of following a symbolic link.
     Fresh,
 }
 
@@ -67,6 +67,8 @@ pub struct DirEntry {
     pub name: String,
     /// Whether it is a directory.
     pub is_dir: bool,
+    /// Whether it is a symbolic link. A link to a directory does not count as a directory.
+    pub is_link: bool,
 }
 
 /// The metadata of a file, read without opening it.

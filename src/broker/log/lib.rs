@@ -18,7 +18,8 @@
 //! ```
 //! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the mapped segment. All disk
 //! access goes through a [`FileSystem`](fs::FileSystem), and each format documents in its own file what a crash leaves.
-//! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them.
+//! A [`ReadOnlyDataDir`] reads the files that a broker left behind, and does not change them. [`ownership`] tells the
+//! broker's files from the user's.
 //!
 //! Reads are verified (`segment/reads.rs`). What cannot be read is [`CorruptSegmentRange`], which `scanner.rs` locates, a [`LogScrubber`]
 //! searches for, and `salvage.rs` removes.
@@ -55,6 +56,7 @@ mod log;
 pub mod meta_properties;
 pub mod offset_index;
 mod order;
+pub mod ownership;
 pub mod partition_metadata;
 mod preallocation;
 pub mod producer_history;

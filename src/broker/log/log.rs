@@ -309,12 +309,13 @@ impl Log {
         self.failed
     }
 
-    /// Renames the log's folder. Readers are not affected.
+    /// Moves the log's files to the new directory `to`. Readers are not affected.
     ///
     /// # Errors
-    /// If it fails, the folder keeps its name.
+    /// File system errors. See [`move_log`](crate::ownership::move_log) for what remains.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
-        self.file_cache.fs().rename(&self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
+        let fs = self.file_cache.fs().as_ref();
+        crate::ownership::move_log(fs, &self.dir, &to).map_err(StorageError::io("renaming", &self.dir))?;
         self.segments.iter().for_each(|segment| segment.set_dir(&to));
         self.dir = to;
         Ok(())

@@ -26,7 +26,7 @@ use strandline_common::ids::{Offset, TopicPartition};
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::digest::ExpectedSegmentContents;
-use super::dir::{CLEAN_SHUTDOWN, LOCK, parse_name};
+use super::dir::{CLEAN_SHUTDOWN, LOCK, find_partitions};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
@@ -161,10 +161,7 @@ impl ReadOnlyDataDir {
     /// File system errors.
     pub fn partitions(&self) -> Result<Vec<TopicPartition>, StorageError> {
         let entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
-        let folders = entries.iter().filter(|entry| entry.is_dir);
-        let mut partitions: Vec<_> = folders.filter_map(|entry| parse_name(&entry.name)).collect();
-        partitions.sort_unstable();
-        Ok(partitions)
+        find_partitions(self.fs(), &self.root, &entries)
     }
 
     /// Opens the logs of a topic, by partition. The result is empty if the topic has no folder.
@@ -179,7 +176,9 @@ impl ReadOnlyDataDir {
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damaged)?;
         let cleaned = self.checkpoint(checkpoint::CLEANER, &mut Vec::new())?;
         let mut found = BTreeMap::new();
-        for partition in self.partitions()?.into_iter().filter(|partition| *partition.topic == *topic) {
+        let mut entries = self.fs().list(&self.root).map_err(StorageError::io("listing", &self.root))?;
+        entries.retain(|entry| entry.name.rsplit_once('-').is_some_and(|(name, _)| name == topic));
+        for partition in find_partitions(self.fs(), &self.root, &entries)? {
             let at = |offsets: &CheckpointOffsets| offsets.get(&partition).copied().unwrap_or(0);
             let dir = self.root.join(partition.to_string());
             let looking = ReadOnlyLogLoader {

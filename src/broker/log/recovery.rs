@@ -30,6 +30,7 @@ use super::leader_epoch::LeaderEpochs;
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
 use super::manifest::{self, LogManifest};
 use super::order::OffsetOrderValidator;
+use super::ownership::is_log_file;
 use super::producer_recovery::{load_producers, repair_aborted, write_transaction_indexes};
 use super::producer_snapshot;
 use super::producer_state::{GapRetryWindow, ProducerStates};
@@ -489,9 +490,9 @@ pub(super) struct DirectoryListing {
     pub(super) dead: Vec<String>,
 }
 
-/// Sorts the names in a partition's folder into the lists of [`DirectoryListing`].
+/// Sorts the log's files into the lists of [`DirectoryListing`]. Omits the user's files.
 pub(super) fn sort_out(entries: Vec<DirEntry>) -> DirectoryListing {
-    let mut names: Vec<String> = entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name).collect();
+    let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
     let dead = |name: &str| {
         name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))

@@ -51,7 +51,7 @@ fn closed_segments(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeMap<Offset, O
 
 fn bases(fs: &dyn FileSystem, dir: &Path) -> Result<BTreeSet<Offset>, StorageError> {
     let names = fs.list(dir).map_err(StorageError::io("listing", dir))?;
-    Ok(names.iter().filter_map(|entry| entry.name.strip_suffix(LOG)?.parse().ok()).collect())
+    Ok(names.iter().filter_map(|entry| crate::ownership::segment_base(&entry.name)).collect())
 }
 
 fn is_same_file(fs: &dyn FileSystem, one: &Path, other: &Path) -> Result<bool, StorageError> {

@@ -162,8 +162,9 @@ impl LogSnapshot {
 /// File system errors. The folder may then be incomplete.
 pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, StorageError> {
     create_folder(fs, to).map_err(StorageError::io("making", to))?;
+    let entries = fs.list(from).map_err(StorageError::io("listing", from))?;
     let mut names: Vec<String> =
-        fs.list(from).map_err(StorageError::io("listing", from))?.into_iter().map(|entry| entry.name).collect();
+        entries.into_iter().filter(crate::ownership::is_log_file).map(|entry| entry.name).collect();
     names.sort_unstable();
     let active = names.iter().rfind(|name| name.ends_with(LOG)).map(|name| name.trim_end_matches(LOG).to_owned());
     let mut copied = 0;

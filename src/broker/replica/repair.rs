@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
-use strandline_log::{CorruptSegmentRange, Log, LogDir, StorageError, partition_metadata};
+use strandline_log::{CorruptSegmentRange, Log, LogDir, StorageError, ownership, partition_metadata};
 use strandline_metadata::plan::{CorruptReplicaReport, ReplicaRepairAction};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
@@ -293,7 +293,8 @@ impl ReplicaManager {
         }
 
         let kept = old.path.with_extension(format!("{:032x}-stray", u128::from_be_bytes(Uuid::random().0)));
-        self.dir.file_cache().fs().rename(&old.path, &kept).map_err(StorageError::io("renaming", &old.path))?;
+        let fs = self.dir.file_cache().fs().as_ref();
+        ownership::move_log(fs, &old.path, &kept).map_err(StorageError::io("renaming", &old.path))?;
         tracing::warn!(
             partition = %partition.id(),
             "kept the damaged log as {}, because it may contain records that `verify --drop-damaged` dropped from the leader",

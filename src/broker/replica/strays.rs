@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use strandline_common::ids::{TopicPartition, Uuid};
-use strandline_log::{Log, LogDir, StorageError, partition_metadata};
+use strandline_log::{Log, LogDir, StorageError, ownership, partition_metadata};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
 
@@ -128,10 +128,10 @@ pub(super) fn adopt(log: &Log, spec: &PartitionSpec) {
     }
 }
 
-/// Renames the folder of a log that is not open.
+/// Moves a log that is not open to a stray directory.
 pub(super) fn set_aside(dir: &LogDir, partition: &TopicPartition) -> Result<(), StorageError> {
     let from = dir.path_of(partition);
-    let renamed = dir.file_cache().fs().rename(&from, &stray_path(dir, partition));
+    let renamed = ownership::move_log(dir.file_cache().fs().as_ref(), &from, &stray_path(dir, partition));
     renamed.map_err(|source| StorageError::Io { what: "renaming", path: from, source })
 }
 

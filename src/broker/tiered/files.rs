@@ -15,6 +15,7 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use strandline_common::buffer::BufferPool;
 use strandline_common::ids::Uuid;
+use strandline_log::ownership::is_system_entry;
 use strandline_store::{self as store, Store, TABLES};
 
 use super::incarnations::VersionedRemoteLogState;
@@ -32,17 +33,6 @@ const LONGEST_NAME: usize = 255;
 pub(super) const MORE: char = '+';
 /// How many old state files are kept. A late leader then finds its number taken.
 const KEPT_STATES: u64 = 8;
-/// The folders that Linux, Windows and macOS create at the top of a volume. Only the system may read them.
-const OF_VOLUME: [&str; 8] = [
-    "lost+found",
-    "$RECYCLE.BIN",
-    "System Volume Information",
-    ".DocumentRevisions-V100",
-    ".Spotlight-V100",
-    ".TemporaryItems",
-    ".Trashes",
-    ".fseventsd",
-];
 
 /// Why the store could not be used.
 #[derive(Debug, thiserror::Error)]
@@ -205,7 +195,8 @@ impl RemoteSegmentStore {
 
     async fn state_numbers(&self, partition: &RemotePartitionDir) -> Result<Vec<u64>, RemoteStorageError> {
         let names = self.list(&partition.states()).await?;
-        Ok(names.iter().filter_map(|name| name.rsplit('/').next()?.parse().ok()).collect())
+        let states = names.iter().filter(|name| names::is_state(name));
+        Ok(states.filter_map(|name| name.rsplit('/').next()?.parse().ok()).collect())
     }
 
     /// Returns the newest state of a partition with its number; `None` if there is none.
@@ -358,7 +349,7 @@ impl RemoteSegmentStore {
     /// [`RemoteStorageError`].
     pub async fn clusters(&self) -> Result<Vec<String>, RemoteStorageError> {
         let mut folders = self.folders(None).await?;
-        folders.retain(|folder| folder != TABLES && !OF_VOLUME.contains(&folder.as_str()));
+        folders.retain(|folder| folder != TABLES && !is_system_entry(folder));
         Ok(folders)
     }
 

@@ -276,8 +276,9 @@ impl RemoteSegmentStore {
         }
         let mut changed = 0;
         for life in ended.into_iter().rev() {
-            let (mut objects, states): (Vec<_>, Vec<_>) =
-                self.list(&life.to_string()).await?.into_iter().partition(|object| !names::is_state(object));
+            let (states, mut objects): (Vec<_>, Vec<_>) =
+                self.list(&life.to_string()).await?.into_iter().partition(|object| names::is_state(object));
+            objects.retain(|object| names::is_segment(object));
             if let Some((_, state)) = lives.get(life) {
                 objects.extend(state.segments.iter().map(|segment| &segment.object).chain(&state.garbage).cloned());
             }
@@ -307,7 +308,9 @@ impl RemoteSegmentStore {
                 while self.delete_life(&name.topic_folder()).await? > 0 {}
             }
             let tables = format!("{TABLES}/{}", tables_folder(cluster_id));
-            self.delete(self.list(&tables).await?).await?;
+            let mut table_files = self.list(&tables).await?;
+            table_files.retain(|object| names::is_table_file(object));
+            self.delete(table_files).await?;
             self.remove_empty_folders(&tables).await;
             Ok(())
         })

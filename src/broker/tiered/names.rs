@@ -3,6 +3,7 @@
 use std::fmt;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_log::ownership::is_number;
 
 /// The file in a data directory that lists the state folders which its broker has seen in the store.
 pub const STORE_CHECKPOINT: &str = "object-store-checkpoint";
@@ -68,7 +69,28 @@ pub fn owner_of(object: &str) -> Option<&str> {
 
 /// Returns whether an object is a state file.
 pub fn is_state(object: &str) -> bool {
-    object.rsplit('/').nth(1) == Some("state")
+    let number = object.rsplit_once("/state/").map_or("", |(_, number)| number);
+    number.len() == 20 && is_number(number)
+}
+
+/// Returns whether an object is a remote segment.
+pub fn is_segment(object: &str) -> bool {
+    segment_of(object).is_some()
+}
+
+/// Returns whether an object below `tables/` has a name that the Iceberg sink writes.
+pub fn is_table_file(object: &str) -> bool {
+    let mut parts = object.rsplit('/');
+    let (Some(name), Some("data" | "metadata")) = (parts.next(), parts.next()) else { return false };
+    let version = name.strip_prefix('v').and_then(|rest| rest.strip_suffix(".metadata.json"));
+
+    // The files of a commit are named `VERSION-RANDOM-*`.
+    let mut fields = name.splitn(3, '-');
+    let has_commit_prefix = fields.next().is_some_and(|version| version.len() == 10 && is_number(version))
+        && fields.next().is_some_and(|random| random.len() == 8 && u32::from_str_radix(random, 16).is_ok());
+    let is_commit_file = has_commit_prefix && (name.ends_with(".avro") || name.ends_with(".parquet"));
+
+    is_commit_file || version.is_some_and(is_number) || name == "version-hint.text"
 }
 
 /// Returns the leader epoch in the name of a segment; `None` for other objects.

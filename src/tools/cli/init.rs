@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use strandline_cluster::{NewCluster, NewFile, WrittenCluster};
 use strandline_common::clock::SystemClock;
-use strandline_log::fs::{RealFs, remove_if_exists, with_suffix};
+use strandline_log::fs::{RealFs, with_suffix};
 
 use super::{Failure, os};
 
@@ -164,8 +164,8 @@ fn write(path: &Path, file: &NewFile) -> std::io::Result<()> {
 
 /// Writes a file under another name first, because a running node may read it at any time.
 fn replace(path: &Path, file: &NewFile) -> std::io::Result<()> {
-    let (fs, beside) = (RealFs::shared(), with_suffix(path, ".tmp"));
-    remove_if_exists(fs.as_ref(), &beside)?;
+    let fs = RealFs::shared();
+    let beside = with_suffix(path, &format!(".{}.tmp", strandline_common::ids::Uuid::random()));
     write(&beside, file)?;
     if path.exists() {
         fs.set_access(&beside, Some(path))?;

@@ -53,7 +53,8 @@ impl Drop for StatusLine {
     }
 }
 
-fn draw(text: &str) {
+/// Writes progress to stderr.
+pub(super) fn draw(text: &str) {
     // A terminal that was closed must not stop the command.
     let _ = io::stderr().write_all(text.as_bytes());
 }

@@ -75,10 +75,6 @@ impl Restore {
         }
         let options = RestoreOptions { nodes: self.node_ids.clone(), as_of, users, ..RestoreOptions::default() };
         let restored = BrokerSettings::new().restore(&self.snapshot, &self.data_dir, self.brokers, options)?;
-        if restored.nodes.len() == 1 {
-            // The lock file distinguishes this directory from an incomplete snapshot.
-            std::fs::File::create(self.data_dir.join(strandline_log::dir::LOCK))?;
-        }
         restored.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
         self.next_steps(&restored).iter().for_each(|step| eprintln!("strandline: next: {step}"));
         let partitions = counted(restored.manifest.partitions() as u64, "partition", "partitions");

@@ -69,7 +69,7 @@ impl Serve {
         }
         let level = self.log_level.as_deref().unwrap_or(if self.command.is_empty() { "info" } else { "warn" });
         log_levels::start(level, colours(std::env::var_os("NO_COLOR").as_deref()))?;
-        if let Err(error) = os::raise_file_limit() {
+        if let Err(error) = strandline_log::fs::raise_open_files_limit() {
             eprintln!("strandline: could not raise the limit on open files: {error}. Set it with `ulimit -n`");
         }
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;

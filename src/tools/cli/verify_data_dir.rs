@@ -9,11 +9,13 @@ use strandline_common::ids::TopicPartition;
 use strandline_log::dir::{CLEAN_SHUTDOWN, LOCK};
 use strandline_log::fs::{FileSystem, RealFs};
 use strandline_log::meta_properties::MetaProperties;
+use strandline_log::ownership::{LogDirSuffix, split_suffix};
 use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::Failure;
 use super::output::{Output, counted};
+use super::progress::draw;
 
 /// How many bytes are verified between two updates of the progress bar.
 const STEP_BYTES: u64 = 16 << 20;
@@ -85,9 +87,10 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let (logs, mut problems) = open_logs(&dir)?;
     problems.extend(unfinished_repairs(dir.fs(), root)?);
     problems.extend(metadata_problem(&dir)?);
-    for entry in dir.fs().list(root)?.iter().filter(|entry| entry.name.ends_with("-stray")) {
+    for entry in dir.fs().list(root)? {
+        let Some((original, LogDirSuffix::Stray)) = split_suffix(&entry.name) else { continue };
         eprintln!(
-            "strandline: {} was set aside, so it is neither served nor verified",
+            "strandline: {} was set aside, so it is neither served nor verified (its original name was {original})",
             root.join(&entry.name).display()
         );
     }
@@ -230,13 +233,13 @@ fn scan(logs: &Logs, problems: &mut Vec<String>) -> u64 {
             }
             if shows_progress {
                 bar = progress_bar(verified, total);
-                eprint!("\r{bar}");
+                draw(&format!("\r{bar}"));
             }
         }
     }
 
     if shows_progress {
-        eprint!("\r{}\r", " ".repeat(bar.len()));
+        draw(&format!("\r{}\r", " ".repeat(bar.len())));
     }
     total
 }

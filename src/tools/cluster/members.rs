@@ -14,8 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::NodeId;
 use strandline_config::rules;
-use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file};
+use strandline_log::fs::{FileSystem, FsyncMode, read_file, replace_file, with_suffix};
 use strandline_log::meta_properties::MetaProperties;
+use strandline_log::ownership::check_replaceable;
 
 use super::local::{LocalError, Member, voters};
 use super::settings::BrokerSettings;
@@ -119,6 +120,8 @@ impl Roster {
 
     pub(super) fn write(&self, fs: &dyn FileSystem, data_dir: &Path, is_durable: bool) -> Result<(), LocalError> {
         let (path, durability) = (data_dir.join(FILE), if is_durable { FsyncMode::Synced } else { FsyncMode::Lazy });
+        check_replaceable(fs, &with_suffix(&path, ".tmp"), b"{\"brokers\":")
+            .map_err(|error| LocalError::Members(error.to_string()))?;
         let written = serde_json::to_vec(self)
             .map_err(io::Error::other)
             .and_then(|bytes| replace_file(fs, &path, &bytes, durability));

@@ -34,6 +34,9 @@ pub struct DirectoryOwner {
     /// The ID of the shared directory, if other processes may take it over when this broker stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_dir: Option<(u64, u64)>,
+    /// Its [`network_identity`]. Earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
 }
 
 impl DirectoryOwner {
@@ -66,6 +69,12 @@ impl DirectoryOwner {
             write(&dir, &serde_json::to_vec(self).unwrap_or_default());
         }
     }
+}
+
+/// Identifies the host and network namespace of this process, which determine what a loopback address reaches.
+pub fn network_identity() -> String {
+    let namespace = RealFs::shared().read_link(Path::new("/proc/self/ns/net")).ok().flatten().unwrap_or_default();
+    format!("{} {}", strandline_common::os::host_name(), namespace.display())
 }
 
 /// Returns the process that has locked a data directory.

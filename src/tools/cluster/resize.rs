@@ -116,7 +116,7 @@ impl LocalCluster {
         let dir = self.log_dir(id).unwrap_or_default();
         self.members.remove(id);
         self.write_roster(*next)?;
-        in_place(|| self.file_system().remove_dir_all(&dir))
+        in_place(|| strandline_log::ownership::remove_data_dir(self.file_system().as_ref(), &dir))
             .map_err(|source| LocalError::DataDir { path: dir, source })?;
         Ok(report)
     }

@@ -329,6 +329,7 @@ impl BoundBroker {
             is_plaintext,
             schema_registry: running.schema_registry_url.clone(),
             shared_dir: settings.shared_dir,
+            network: Some(super::owner::network_identity()),
         };
         owner.publish(&properties);
         Ok(running)

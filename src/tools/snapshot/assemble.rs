@@ -54,8 +54,13 @@ pub enum CopyError {
     #[error("the metadata cannot be copied: {0}")]
     Image(#[from] strandline_metadata::image::MetadataImageError),
     /// The folder for the copy has other files.
-    #[error("directory {0} is not empty: specify a new directory")]
-    NotEmpty(PathBuf),
+    #[error("directory {dir} is not empty: specify a new directory (it contains {example})")]
+    NotEmpty {
+        /// The destination.
+        dir: PathBuf,
+        /// One of its files.
+        example: PathBuf,
+    },
     /// The topic does not exist.
     #[error("topic {0:?} does not exist")]
     UnknownTopic(String),

@@ -1,7 +1,7 @@
 //! The data dir into which a restore or a fork writes.
 //!
-//! It must be new or empty, except for the `lost+found` of a volume. It has the locked file `.strandline-incomplete` from before
-//! the first write until after the last sync.
+//! It must be new or empty, apart from system files such as `lost+found`. It has the locked file `.strandline-incomplete`
+//! from before the first write until after the last sync.
 //!
 //! Crash: brokers refuse a data dir with that file. The next restore or fork finds its lock free, and deletes what was written.
 
@@ -9,15 +9,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use strandline_log::dir::WAREHOUSE;
-use strandline_log::dir::{CLEAN_SHUTDOWN, LOCK};
 use strandline_log::fs::{DirEntry, FileLock, FileSystem, FsyncMode, SharedFs};
-use strandline_log::meta_properties::{self, INCOMPLETE};
+use strandline_log::meta_properties::INCOMPLETE;
+use strandline_log::ownership::{self, is_number};
+use strandline_tiered::names;
 
 use super::CopyError;
-use super::folder::{partition_of, sync_all};
-
-/// The folder that a new volume has. Only root may read it.
-pub(super) const LOST_AND_FOUND: &str = "lost+found";
+use super::folder::sync_all;
+use super::workspace::is_workspace_name;
 
 /// The data dir; see the module. It is emptied if this value is dropped before it is complete.
 #[derive(Debug)]
@@ -29,38 +28,39 @@ pub struct Destination {
     _lock: Box<dyn FileLock>,
 }
 
-/// Returns the entries of a data dir, without those that an empty one may have.
-fn contents(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<DirEntry>> {
-    let mut entries = fs.list(dir)?;
-    entries.retain(|entry| entry.name != LOST_AND_FOUND && entry.name != INCOMPLETE);
-    Ok(entries)
-}
+/// Returns whether a restore or a fork into `root` writes this entry of the directory `parent`.
+fn is_written(root: &Path, parent: &Path, entry: &DirEntry) -> bool {
+    let path = parent.join(&entry.name);
+    let relative = path.strip_prefix(root).unwrap_or(&path);
+    let parts: Vec<&str> = relative.iter().filter_map(|part| part.to_str()).collect();
 
-/// Returns whether a restore or a fork writes an entry with this name.
-fn is_written(DirEntry { name, is_dir }: &DirEntry) -> bool {
-    match is_dir {
-        true => {
-            let known = ["copy", WAREHOUSE, "__cluster_metadata-0"];
-            partition_of(name).is_some() || name.starts_with(".strandline-") || known.contains(&name.as_str())
+    // The logs are collected in `copy/of-ID`, and then distributed to `broker-ID`.
+    let is_numbered = |name: &str, prefix: &str| name.strip_prefix(prefix).is_some_and(is_number);
+    let is_data_dir = |name: &str| name == "copy" || is_numbered(name, "of-") || is_numbered(name, "broker-");
+    match parts.as_slice() {
+        [first, ..] if is_workspace_name(first) => true,
+        [WAREHOUSE, ..] => {
+            let object = parts.join("/");
+            let is_object = names::is_segment(&object) || names::is_state(&object) || names::is_table_file(&object);
+            entry.is_dir || is_object && !entry.is_link
         }
-        false => {
-            let name = name.trim_end_matches(".tmp");
-            name.ends_with("-checkpoint") || [meta_properties::FILE, CLEAN_SHUTDOWN, LOCK].contains(&name)
+        ["brokers.json" | "brokers.json.tmp"] => !entry.is_dir && !entry.is_link,
+        // The last two cases overlap, because a topic may be named `broker`.
+        [parents @ .., name] if parents.iter().all(|parent| is_data_dir(parent)) => {
+            entry.is_dir && is_data_dir(name)
+                || ownership::is_data_dir_entry(parent, parent, entry)
+                || !parents.is_empty() && ownership::is_log_file(entry)
         }
+        _ => ownership::is_log_entry(parent, entry),
     }
 }
 
-/// Deletes everything that was written into a data dir.
+/// Deletes what a restore or a fork has written into a data directory.
 ///
 /// # Errors
 /// File system errors.
 pub fn clear(fs: &dyn FileSystem, dir: &Path) -> Result<(), CopyError> {
-    let remove = |entry: DirEntry| match entry.is_dir {
-        true => fs.remove_dir_all(&dir.join(entry.name)),
-        false => fs.remove_file(&dir.join(entry.name)),
-    };
-    let entries = contents(fs, dir).map_err(CopyError::file(dir))?;
-    entries.into_iter().filter(is_written).try_for_each(remove).map_err(CopyError::file(dir))
+    ownership::remove_owned(fs, dir, &|parent, entry| is_written(dir, parent, entry)).map_err(CopyError::file(dir))
 }
 
 impl Destination {
@@ -71,13 +71,16 @@ impl Destination {
     pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
         let (mark, failed) = (dir.join(INCOMPLETE), || CopyError::file(dir));
         fs.create_dir_all(dir).map_err(failed())?;
-        let entries = contents(fs.as_ref(), dir).map_err(failed())?;
         let was_interrupted = fs.stat(&mark).map_err(failed())?.is_some();
-        if !entries.iter().all(|entry| was_interrupted && is_written(entry)) {
-            return Err(CopyError::NotEmpty(dir.to_owned()));
+        let not_empty = |path: PathBuf| CopyError::NotEmpty { dir: dir.to_owned(), example: path };
+        let is_leftover = |parent: &Path, entry: &DirEntry| {
+            was_interrupted && (entry.name == INCOMPLETE || is_written(dir, parent, entry))
+        };
+        if let Some(foreign) = ownership::first_foreign(fs.as_ref(), dir, &is_leftover).map_err(failed())? {
+            return Err(not_empty(foreign));
         }
         let lock = fs.lock(&mark).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => CopyError::NotEmpty(dir.to_owned()),
+            io::ErrorKind::WouldBlock => not_empty(mark.clone()),
             _ => failed()(error),
         })?;
         let destination =

@@ -18,13 +18,13 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use strandline_config::{ConfigScope, ConfigValues, find};
-use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
+use strandline_log::fs::{DirEntry, FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
+use strandline_log::ownership::is_system_entry;
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, ResourceType};
 
 use super::archive;
 use super::assemble::{AssembledLogDir, CopyError, TargetLogDir, identity};
-use super::destination::LOST_AND_FOUND;
 use super::lineage::Lineage;
 use super::verify::Headers;
 use super::workspace::Workspace;
@@ -111,16 +111,23 @@ fn is_read(name: &str) -> bool {
     }
 }
 
+/// Lists a directory, without the files that a desktop or Jupyter creates.
+fn list(fs: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, CopyError> {
+    let mut entries = fs.list(dir).map_err(CopyError::file(dir))?;
+    entries.retain(|entry| !is_system_entry(&entry.name));
+    Ok(entries)
+}
+
 /// Returns the names of all files in a folder and the folders in it.
 pub(super) fn files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<String>, CopyError> {
     let mut names = Vec::new();
-    for entry in fs.list(root).map_err(CopyError::file(root))? {
+    for entry in list(fs, root)? {
         if !entry.is_dir {
             names.push(entry.name);
             continue;
         }
         let dir = root.join(&entry.name);
-        let inside = fs.list(&dir).map_err(CopyError::file(&dir))?;
+        let inside = list(fs, &dir)?;
         names
             .extend(inside.into_iter().filter(|file| !file.is_dir).map(|file| format!("{}/{}", entry.name, file.name)));
     }
@@ -225,8 +232,7 @@ impl Manifest {
 /// # Errors
 /// File system errors.
 pub(super) fn sync_all(fs: &dyn FileSystem, root: &Path) -> Result<(), CopyError> {
-    for entry in fs.list(root).map_err(CopyError::file(root))?.into_iter().filter(|entry| entry.name != LOST_AND_FOUND)
-    {
+    for entry in list(fs, root)? {
         let path = root.join(&entry.name);
         if entry.is_dir {
             sync_all(fs, &path)?;
@@ -327,9 +333,9 @@ fn check_free(fs: &dyn FileSystem, path: &Path) -> Result<bool, CopyError> {
     let (files, folders) = older.as_ref().map(|older| (&older.files, older.folders())).unzip();
     let is_listed = |name: &str| files.is_some_and(|files| name == MANIFEST || files.contains_key(name));
     let mut others = Vec::new();
-    for entry in fs.list(path).map_err(CopyError::file(path))? {
+    for entry in list(fs, path)? {
         if folders.as_ref().is_some_and(|folders| folders.contains(entry.name.as_str())) {
-            let inside = fs.list(&path.join(&entry.name)).map_err(CopyError::file(path))?;
+            let inside = list(fs, &path.join(&entry.name))?;
             others.extend(inside.into_iter().map(|file| format!("{}/{}", entry.name, file.name)));
         } else {
             others.push(entry.name);

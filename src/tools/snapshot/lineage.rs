@@ -63,7 +63,7 @@ pub(super) fn remote_ranges(
                 continue;
             }
             let names = fs.list(&dir).map_err(CopyError::file(&dir))?;
-            let first = names.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse().ok()).min();
+            let first = names.iter().filter_map(|entry| strandline_log::ownership::segment_base(&entry.name)).min();
             let range = starts.get(&id).copied().unwrap_or(0)..first.unwrap_or(0);
             if !range.is_empty() {
                 ranges.insert(id, range);

@@ -14,8 +14,9 @@ use strandline_broker::is_tiered;
 use strandline_common::ids::{NodeId, Timestamp};
 use strandline_config::{ConfigValues, broker as broker_key, topic as key};
 use strandline_controller::read_metadata;
+use strandline_log::dir::LOCK;
 use strandline_log::fs::names::check_topics;
-use strandline_log::fs::{FileSystem, FsyncMode, SharedFs};
+use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, SharedFs};
 use strandline_log::{checkpoint, copy_log};
 use strandline_metadata::{MetadataRecord, ResourceType};
 
@@ -135,6 +136,11 @@ impl Restoring<'_> {
             let voters = TargetLogDir::first_voters(&targets);
             distribute(fs, &copy, &targets, &voters, durability, self.now)?;
             fs.remove_dir_all(&staged).map_err(CopyError::file(&staged))?;
+        }
+        for target in &targets {
+            // The lock file distinguishes an unused data directory from an incomplete snapshot.
+            let lock = target.root.join(LOCK);
+            fs.open(&lock, OpenMode::Create).map_err(CopyError::file(&lock))?;
         }
         for target in targets.iter().filter(|_| contains_secrets(&copy.image)) {
             let metadata = strandline_controller::metadata_dir(&target.root);

@@ -6,18 +6,20 @@
 //!   new         what it writes or unpacks
 //!   old         an older snapshot, while it is being replaced
 //! ```
-//! Crash: the next command for the same path finds the folder by its name and its free lock. It gives `old` its name back if
-//! nothing has that name, and deletes the rest.
+//! Crash: the next command for the same path finds the directory by its name and its free lock. It moves `old` back unless
+//! `new` has replaced it, and deletes the rest.
 
 use std::path::{Path, PathBuf};
 
 use strandline_common::ids::Uuid;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
+use strandline_log::ownership::{is_system_entry, move_tree};
 
 use super::CopyError;
 use super::archive::is_archive;
 
 const LOCK: &str = ".lock";
+const NEW: &str = "new";
 const OLD: &str = "old";
 /// How many symbolic links are followed, as in Linux.
 const MAX_LINKS: usize = 40;
@@ -42,13 +44,35 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Deletes a workspace, after an older snapshot in it has got its name back.
+/// Returns whether `name` is exactly that of a workspace.
+pub(super) fn is_workspace_name(name: &str) -> bool {
+    let fields = name.strip_prefix(".strandline-").and_then(|rest| rest.split_once('-'));
+    fields.is_some_and(|(checksum, id)| checksum.len() == 8 && id.parse::<Uuid>().is_ok())
+}
+
+/// Deletes a workspace. An older snapshot in it is moved back first, unless the new snapshot has replaced it.
 fn clean_up(fs: &dyn FileSystem, dir: &Path, path: &Path) -> std::io::Result<()> {
     let old = dir.join(OLD);
-    if fs.stat(&old)?.is_some() && fs.stat(path)?.is_none() {
-        fs.rename(&old, path)?;
+    if fs.stat(&old)?.is_some() {
+        let is_replaced = fs.stat(&dir.join(NEW))?.is_none() && fs.stat(path)?.is_some();
+        if is_replaced { keep_system_entries(fs, &old, path)? } else { move_tree(fs, &old, path)? }
     }
     fs.remove_dir_all(dir)
+}
+
+/// Moves what a desktop or Jupyter has left in the replaced snapshot `old` to the same place in `new`.
+fn keep_system_entries(fs: &dyn FileSystem, old: &Path, new: &Path) -> std::io::Result<()> {
+    for entry in fs.list(old)? {
+        let source = old.join(&entry.name);
+        let target = new.join(&entry.name);
+        if is_system_entry(&entry.name) {
+            fs.create_dir_all(new)?;
+            if entry.is_dir { move_tree(fs, &source, &target)? } else { fs.rename(&source, &target)? }
+        } else if entry.is_dir {
+            keep_system_entries(fs, &source, &target)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the path that a symbolic link finally points to, or `path` if it is no link.
@@ -104,7 +128,7 @@ impl Workspace {
         let prefix = format!(".strandline-{:08x}-", crc32c::crc32c(name.as_encoded_bytes()));
         fs.create_dir_all(parent).map_err(CopyError::file(parent))?;
         for entry in fs.list(parent).map_err(CopyError::file(parent))? {
-            let is_workspace = entry.name.strip_prefix(&prefix).is_some_and(|id| id.parse::<Uuid>().is_ok());
+            let is_workspace = entry.is_dir && entry.name.starts_with(&prefix) && is_workspace_name(&entry.name);
             let dir = parent.join(&entry.name);
             if is_workspace && let Ok(_unused) = fs.lock(&dir.join(LOCK)) {
                 clean_up(fs.as_ref(), &dir, path).map_err(CopyError::file(&dir))?;
@@ -121,7 +145,7 @@ impl Workspace {
 
     /// Returns the folder for the command's files. It does not exist at first.
     pub fn folder(&self) -> PathBuf {
-        self.dir.join("new")
+        self.dir.join(NEW)
     }
 
     /// Returns a path for one more file.
@@ -140,7 +164,7 @@ impl Workspace {
 
     /// Moves the folder at the path into the workspace, with which it is deleted if another one gets its name.
     pub(super) fn set_aside(&self) -> Result<(), CopyError> {
-        self.fs.rename(&self.path, &self.dir.join(OLD)).map_err(CopyError::file(&self.path))
+        move_tree(self.fs(), &self.path, &self.dir.join(OLD)).map_err(CopyError::file(&self.path))
     }
 
     /// Gives a file or folder of the workspace the name of the path.

@@ -38,11 +38,17 @@ pub(crate) fn protocol_named(
     })
 }
 
-/// Writes a certificate with its key to a file in a folder, for libraries that take them only from files.
-fn write_certificate(folder: &Path, (certificate, key): (&str, &Secret)) -> std::io::Result<PathBuf> {
-    let path = folder.join("client-certificate.pem");
-    std::fs::write(&path, format!("{certificate}{}", key.reveal()))?;
+/// Writes a file for libraries that load certificates only from files. A subdirectory keeps it apart from the user's.
+fn write_client_file(data_dir: &Path, name: &str, content: &str) -> std::io::Result<PathBuf> {
+    let dir = data_dir.join(".strandline-clients");
+    std::fs::create_dir_all(&dir)?;
+    let path = dir.join(name);
+    std::fs::write(&path, content)?;
     Ok(path)
+}
+
+fn write_certificate(data_dir: &Path, (certificate, key): (&str, &Secret)) -> std::io::Result<PathBuf> {
+    write_client_file(data_dir, "client-certificate.pem", &format!("{certificate}{}", key.reveal()))
 }
 
 /// Returns the configuration for Confluent's client of a schema registry. It wants the certificate of the CA in a
@@ -60,8 +66,7 @@ pub(crate) fn registry_config<'py>(
         config.set_item("ssl.certificate.location", write_certificate(data_dir, certificate)?.to_string_lossy())?;
     }
     if let Some(authority) = access.authority.as_ref().filter(|_| access.protocol.has_tls()) {
-        let path = data_dir.join("schema-registry-authority.pem");
-        std::fs::write(&path, authority)?;
+        let path = write_client_file(data_dir, "schema-registry-authority.pem", authority)?;
         config.set_item("ssl.ca.location", path.to_string_lossy())?;
     }
     if let Some((user, password)) = login(access, user)? {

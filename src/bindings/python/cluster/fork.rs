@@ -104,7 +104,7 @@ impl Cluster {
             async move { brokers.local().fork(&data_dir, &options).await }
         };
         let copy = Arc::new(runtime::wait(py, forking)?.map_err(|error| match error {
-            LocalError::Copy(error @ CopyError::NotEmpty(_)) => errors::invalid(error.to_string()),
+            LocalError::Copy(error @ CopyError::NotEmpty { .. }) => errors::invalid(error.to_string()),
             other => local(other),
         })?);
         let copy = LocalBrokers::new(copy, temporary, data_dir, brokers.access().clone(), time)?;

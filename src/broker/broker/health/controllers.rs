@@ -12,7 +12,7 @@ use strandline_protocol::messages::describe_cluster::{DescribeClusterRequest, No
 
 use super::problems::HealthProblemCause;
 use crate::Broker;
-use crate::clock_skew::{CLOCK_ONLY_EPOCH, NodeWallClockSample};
+use crate::clock_skew::CLOCK_ONLY_EPOCH;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// How long a controller may take to report its health.
@@ -44,7 +44,7 @@ async fn check_clock(channel: Arc<ControllerChannel>) {
         let is_refused = |response: &BrokerHeartbeatResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
         // Without a quorum, which is reported separately, the last reading stays in use.
         if let Ok(response) = channel.ask(&request, is_refused).await {
-            *node.cluster_time.lock() = NodeWallClockSample::new(response.cluster_time_ms, clock.monotonic());
+            node.update_cluster_time(response.cluster_time_ms);
         }
     }
 }

@@ -10,10 +10,10 @@ mod catch_up;
 mod controllers;
 mod lost_records;
 mod problems;
+mod strays;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -34,6 +34,7 @@ use crate::{Broker, disk};
 use catch_up::CatchUpState;
 pub(crate) use controllers::of_controllers;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
+use strays::StrayDirectories;
 
 /// The pause between two looks at the files.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
@@ -56,7 +57,7 @@ pub(crate) struct HealthMonitor {
     /// The listeners with TLS, by name.
     listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
     certificates: Mutex<CertificateHealthState>,
-    strays: AtomicUsize,
+    strays: Mutex<StrayDirectories>,
     catch_up: Mutex<CatchUpState>,
 }
 
@@ -128,6 +129,9 @@ impl HealthMonitor {
         let voter =
             |(id, silence): &(_, Option<Duration>)| VoterHealth { id: *id, silence_ms: silence.map_or(-1, millis) };
 
+        let strays = self.strays.lock().clone();
+        let is_skew_confirmed = node.cluster_time.lock().is_skew_confirmed();
+
         let node_health = NodeHealth {
             node_id: node.id,
             controller_id: controller.filter(|_| contact.age <= max_age).unwrap_or(-1),
@@ -139,7 +143,7 @@ impl HealthMonitor {
             log_dir: Str::from(self.partitions.absolute_log_dir().display().to_string()),
             usable_bytes: space.map_or(-1, |space| signed(space.free)),
             reserve_bytes: space.map_or(0, |space| signed(space.reserve)),
-            stray_folders: i32::try_from(self.strays.load(Ordering::Relaxed)).unwrap_or(i32::MAX),
+            stray_folders: i32::try_from(strays.removable.len()).unwrap_or(i32::MAX),
             certificates: expiries.collect(),
             problems: Vec::new(),
         };
@@ -160,7 +164,8 @@ impl HealthMonitor {
             repairing: replicas.repairing(),
             disk_hangs,
             slow_write_ms: replicas.slow_write_time().filter(|_| node.bucket.is_none()).map(millis),
-            clock_skew_ms: node.clock_skew_ms(),
+            clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },
+            strays,
             store_error: node.bucket.as_ref().and_then(|bucket| bucket.trouble()),
             unreadable_certificate: unreadable.map(ToString::to_string).next(),
             refused_certificate: refusals.into_iter().next(),
@@ -232,7 +237,7 @@ impl HealthMonitor {
         let node = &self.partitions.node;
         let (mut logged, mut unlisted) = (BTreeSet::new(), 0);
         while node.shutdown.unless_begun(node.socket_clock.sleep(BETWEEN_LOOKS)).await.is_some() {
-            let has_strays = self.strays.load(Ordering::Relaxed) > 0;
+            let has_strays = !self.strays.lock().is_empty();
             unlisted = (unlisted + 1) % if has_strays { LOOKS_PER_LISTING.1 } else { LOOKS_PER_LISTING.0 };
             if unlisted == 0 {
                 self.count_strays().await;
@@ -261,8 +266,10 @@ impl HealthMonitor {
     pub(crate) async fn count_strays(&self) {
         let replicas = self.partitions.replicas.clone();
         // A log dir that cannot be listed is a failure of the disk, which is reported as such.
-        if let Some(Ok(strays)) = self.partitions.node.shutdown.blocking(move || replicas.strays()).await {
-            self.strays.store(strays.len(), Ordering::Relaxed);
+        if let Some(Ok(strays)) =
+            self.partitions.node.shutdown.blocking(move || StrayDirectories::find(&replicas)).await
+        {
+            *self.strays.lock() = strays;
         }
     }
 

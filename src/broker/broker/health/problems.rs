@@ -8,6 +8,7 @@ use strandline_protocol::messages::describe_cluster::{HealthProblem, NodeHealth}
 use strandline_replica::RecordLoss;
 
 use super::lost_records;
+use super::strays::StrayDirectories;
 use crate::clock_skew::MAX_SKEW_MS;
 
 /// A day, in milliseconds.
@@ -131,6 +132,7 @@ pub(super) struct HealthCheckContext {
     pub(super) slow_write_ms: Option<i64>,
     /// How far its clock is ahead of the cluster's.
     pub(super) clock_skew_ms: i64,
+    pub(super) strays: StrayDirectories,
     /// Why the writes to a data dir in an object store fail.
     pub(super) store_error: Option<String>,
     /// Why changed certificates could not be read,
@@ -240,13 +242,7 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, circumstances: 
              unless a voter is rejoining after the replacement of its disk"
                 .to_owned()
         }),
-        HealthProblemCause::StrayFolders => (node_health.stray_folders > 0).then(|| {
-            format!(
-                "node {id} keeps records that belong to no partition in {dir}/*-stray ({} in all): remove these \
-                 directories if they are not needed",
-                node_health.stray_folders
-            )
-        }),
+        HealthProblemCause::StrayFolders => circumstances.strays.describe(id, dir),
         HealthProblemCause::CertificateExpires => certificate.filter(|it| (1..SOON).contains(&it.left_ms)).map(|it| {
             let left = match it.left_ms / DAY {
                 0 => "less than a day".to_owned(),

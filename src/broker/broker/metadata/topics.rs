@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker as key;
+use strandline_log::{StorageError, ownership};
 use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::plan::{self, CreateTopic};
 use strandline_metadata::topic_name::{INTERNAL_TOPICS, METADATA_TOPIC};
@@ -19,11 +20,11 @@ use strandline_protocol::messages::create_topics::{
 };
 use strandline_protocol::{ErrorCode, Str};
 
-use crate::Broker;
 use crate::access::client_quotas::ControllerMutationQuota;
 use crate::coordinators::topics::{InternalTopic, registered_brokers};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult, NotController};
 use crate::peers::controller_channel::ControllerChannel;
+use crate::{Broker, LocalNode};
 
 /// How long to wait for a new topic to reach this broker's metadata before the client is asked to retry.
 const HEARING: Duration = Duration::from_millis(500);
@@ -45,7 +46,8 @@ impl ClusterMetadata {
         quota: Arc<ControllerMutationQuota>,
         validate_only: bool,
     ) -> MetadataChangeResult<Vec<Result<CreatedTopic, ApiError>>> {
-        let (values, name_rules) = (self.node.values(), self.node.name_rules);
+        let node = self.node.clone();
+        let values = node.values();
         let decide = move |image: &MetadataImage| {
             let mut all = Vec::new();
             // Names that the image may lack: internal topics, and earlier topics of this request.
@@ -63,9 +65,10 @@ impl ClusterMetadata {
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
                 let others = image.topics().map(|topic| topic.name.as_str()).chain(taken.iter().map(String::as_str));
-                if let Some(sentence) = name_rules.refusal(&new_topic.name, others) {
+                if let Some(sentence) = node.name_rules.refusal(&new_topic.name, others) {
                     return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, sentence));
                 }
+                check_partition_dirs(&node, &new_topic.name, &records)?;
                 let made = CreatedTopic::of(&records, new_topic.configs, validate_only);
                 quota.take(usize::try_from(made.partitions).unwrap_or(0))?;
                 all.extend(records);
@@ -116,8 +119,10 @@ impl ClusterMetadata {
         validate_only: bool,
     ) -> MetadataChangeResult<()> {
         let name = name.to_owned();
+        let node = self.node.clone();
         let decide = move |image: &MetadataImage| {
             let records = plan::create_partitions(image, &name, count, assignments.as_deref())?;
+            check_partition_dirs(&node, &name, &records)?;
             // Each record is a new partition.
             quota.take(records.len())?;
             Ok(((), records))
@@ -134,6 +139,24 @@ impl ClusterMetadata {
     pub(crate) fn deletes_topics(&self) -> bool {
         self.node.values().get(key::DELETE_TOPIC_ENABLE)
     }
+}
+
+/// Rejects new partitions whose names collide with the user's files in this node's data directory. Another node reports
+/// such a collision when it opens the log.
+fn check_partition_dirs(node: &LocalNode, topic: &str, records: &[MetadataRecord]) -> Result<(), ApiError> {
+    let (fs, root) = &node.data_dir;
+    for record in records {
+        let MetadataRecord::Partition(partition) = record else { continue };
+        let dir = root.join(format!("{topic}-{}", partition.partition_id));
+        if partition.replicas.contains(&node.id)
+            && let Err(error @ StorageError::Foreign { .. }) = ownership::check_available(fs.as_ref(), &dir, None)
+        {
+            // The response to an automatic topic creation cannot carry the message.
+            tracing::warn!(topic, "rejected a new partition: {error}");
+            return Err(ApiError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, error.to_string()));
+        }
+    }
+    Ok(())
 }
 
 impl Broker {

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{Offset, TopicPartition, Uuid};
+use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_config::{ConfigValues, broker as key, topic as topic_key};
 use strandline_log::checkpoint;
 use strandline_log::fs::{FileSystem, SharedFs};
@@ -98,7 +98,7 @@ pub(super) fn check_topics(image: &MetadataImage, fs: &dyn FileSystem, root: &Pa
         let is_local = |(index, _)| {
             let id = TopicPartition::new(name, index);
             let files = fs.list(&root.join(id.to_string())).unwrap_or_default();
-            let first = files.iter().filter_map(|file| file.name.strip_suffix(".log")?.parse::<Offset>().ok()).min();
+            let first = files.iter().filter_map(|file| strandline_log::ownership::segment_base(&file.name)).min();
             first.unwrap_or(0) <= starts.get(&id).copied().unwrap_or(0)
         };
         if !image.origin_of(name).is_some_and(|origin| origin.is_complete)

@@ -132,8 +132,8 @@ impl ObjectStoreOperations for Actor {
         self.line.list(folder)
     }
 
-    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
-        self.line.is_empty()
+    fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {
+        self.line.any_object()
     }
 
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {
@@ -301,8 +301,8 @@ impl ObjectStoreOperations for Blind {
         self.0.list(folder)
     }
 
-    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
-        self.0.is_empty()
+    fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {
+        self.0.any_object()
     }
 
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {

@@ -194,9 +194,9 @@ impl ObjectStoreOperations for Line {
         self.ask(request, |answer| if let Answer::Listed(found) = answer { Some(found) } else { None })
     }
 
-    fn is_empty(&self) -> ObjectStoreFuture<'_, bool> {
-        let is_empty = self.store.lock().objects.is_empty();
-        async move { Ok(is_empty) }.boxed()
+    fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>> {
+        let name = self.store.lock().objects.keys().next().map(ToString::to_string);
+        async move { Ok(name) }.boxed()
     }
 
     fn delete(&self, objects: Vec<ObjectName>) -> ObjectStoreFuture<'_, ()> {

@@ -142,7 +142,7 @@ fn a_start_refuses_a_damaged_journal_and_changes_nothing_but_its_claim() {
 fn a_folder_with_other_objects_is_refused_and_those_in_a_data_dir_stay() {
     let site = Site::new();
     site.put("notes.txt", b"mine");
-    assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Foreign);
+    assert_eq!(site.try_open().unwrap_err().cause, BucketErrorKind::Foreign("notes.txt".to_owned()));
     assert_eq!(site.names(""), ["notes.txt"]);
     site.delete("notes.txt");
     site.open().close_blocking().unwrap();

@@ -414,7 +414,7 @@ impl FileSystem for MemoryFs {
         let inside = state.names.iter().filter(|(name, _)| name.parent() == Some(dir));
         let entry = |(name, node): (&PathBuf, &MemoryFsNode)| {
             let name = name.file_name()?.to_str()?.to_owned();
-            Some(DirEntry { name, is_dir: *node == MemoryFsNode::Dir })
+            Some(DirEntry { name, is_dir: *node == MemoryFsNode::Dir, is_link: false })
         };
         Ok(inside.filter_map(entry).collect())
     }

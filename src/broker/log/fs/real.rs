@@ -28,6 +28,14 @@ pub(super) fn open_files_limit() -> Option<usize> {
     system::open_files_limit().and_then(|limit| usize::try_from(limit).ok())
 }
 
+/// Raises the process's soft limit on open files to its hard limit, as the JVM does.
+///
+/// # Errors
+/// The operating system rejects the new limit.
+pub fn raise_open_files_limit() -> io::Result<()> {
+    system::raise_open_files_limit()
+}
+
 /// The machine's file system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;
@@ -56,6 +64,7 @@ impl FileSystem for RealFs {
             }
             OpenMode::Fresh => {
                 options.write(true).create(true).truncate(true);
+                system::reject_links(&mut options);
             }
         }
         Ok(Arc::new(RealFile { file: Arc::new(options.open(path)?), writeback: FileWritebackState::new(path) }))
@@ -66,7 +75,8 @@ impl FileSystem for RealFs {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if let Ok(name) = entry.file_name().into_string() {
-                entries.push(DirEntry { name, is_dir: entry.file_type()?.is_dir() });
+                let file_type = entry.file_type()?;
+                entries.push(DirEntry { name, is_dir: file_type.is_dir(), is_link: file_type.is_symlink() });
             }
         }
         Ok(entries)

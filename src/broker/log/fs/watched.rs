@@ -143,6 +143,10 @@ impl FileSystem for ErrorReportingFs {
         self.watch(dir, self.under.sync_dir(dir))
     }
 
+    fn read_link(&self, path: &Path) -> io::Result<Option<std::path::PathBuf>> {
+        self.under.read_link(path)
+    }
+
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         self.under.volume(dir)
     }

@@ -24,16 +24,6 @@ pub(crate) fn with_large_stack(command: impl FnOnce() -> i32 + Send) -> i32 {
     command()
 }
 
-/// Raises the soft limit on open files to the hard limit, as the JVM does.
-pub(crate) fn raise_file_limit() -> io::Result<()> {
-    /// macOS reports no hard limit, but rejects a soft limit above this one.
-    const OPEN_MAX: u64 = 10_240;
-
-    let limit = process::getrlimit(process::Resource::Nofile);
-    let current = limit.current.map(|current| current.max(limit.maximum.unwrap_or(OPEN_MAX)));
-    Ok(process::setrlimit(process::Resource::Nofile, process::Rlimit { current, ..limit })?)
-}
-
 /// Listens for Ctrl-C.
 pub(crate) fn interrupts() -> io::Result<Signal> {
     signal(SignalKind::interrupt())

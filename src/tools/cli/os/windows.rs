@@ -31,11 +31,6 @@ pub(crate) fn with_large_stack(command: impl FnOnce() -> i32 + Send) -> i32 {
     })
 }
 
-/// Does nothing, because Windows has no limit on open files.
-pub(crate) fn raise_file_limit() -> io::Result<()> {
-    Ok(())
-}
-
 /// Listens for Ctrl-C.
 pub(crate) fn interrupts() -> io::Result<CtrlC> {
     ctrl_c()

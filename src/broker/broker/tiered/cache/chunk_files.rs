@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use strandline_log::fs::{MappedFile, OpenMode, SharedFs};
+use strandline_log::fs::{DirEntry, MappedFile, OpenMode, SharedFs};
+use strandline_log::ownership::is_number;
 
 /// The names of the files begin with this.
 const PREFIX: &str = "object-store-cache.";
@@ -70,7 +71,8 @@ impl AsRef<[u8]> for PinnedSegmentCacheBytes {
 impl SegmentChunkFiles {
     /// Creates the access to a folder, and deletes the files that a crash left there.
     pub(super) fn new(fs: SharedFs, dir: PathBuf) -> SegmentChunkFiles {
-        for entry in fs.list(&dir).unwrap_or_default().iter().filter(|entry| entry.name.starts_with(PREFIX)) {
+        let is_chunk = |entry: &&DirEntry| !entry.is_link && entry.name.strip_prefix(PREFIX).is_some_and(is_number);
+        for entry in fs.list(&dir).unwrap_or_default().iter().filter(is_chunk) {
             drop(SegmentChunkFile { fs: fs.clone(), path: dir.join(&entry.name) });
         }
         SegmentChunkFiles { fs, dir, next_number: AtomicU64::new(0) }

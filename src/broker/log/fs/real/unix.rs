@@ -2,15 +2,15 @@
 
 use std::fs;
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::Path;
 use std::sync::Arc;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::FlockOperation;
+use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
-use rustix::process::{Flock, FlockType};
+use rustix::process::{Flock, FlockType, Resource, Rlimit};
 
 use crate::fs::map::ReadOnlyMmap;
 use crate::fs::{FileStat, MappedFile, VolumeSpace};
@@ -80,7 +80,21 @@ pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
 }
 
 pub(super) fn open_files_limit() -> Option<u64> {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+    rustix::process::getrlimit(Resource::Nofile).current
+}
+
+pub(super) fn raise_open_files_limit() -> io::Result<()> {
+    /// macOS reports no hard limit, but rejects a soft limit above this value.
+    const OPEN_MAX: u64 = 10_240;
+
+    let limit = rustix::process::getrlimit(Resource::Nofile);
+    let current = limit.current.map(|current| current.max(limit.maximum.unwrap_or(OPEN_MAX)));
+    Ok(rustix::process::setrlimit(Resource::Nofile, Rlimit { current, ..limit })?)
+}
+
+/// Makes opening fail if the path is a symbolic link.
+pub(super) fn reject_links(options: &mut fs::OpenOptions) {
+    options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
 }
 
 pub(super) fn lock(file: &fs::File) -> io::Result<()> {
@@ -119,12 +133,12 @@ pub(super) fn reserve(path: &Path, len: u64) {
         if len > free / MAX_OF_FREE_SPACE {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let file = fs::File::create(&beside)?;
+        let file = fs::File::create_new(&beside)?;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, len)?;
         fs::rename(&beside, path)
     };
     let made: io::Result<()> = make();
-    if made.is_err() {
+    if made.is_err_and(|error| error.kind() != io::ErrorKind::AlreadyExists) {
         // The log may have moved or be deleted meanwhile. What stays is removed when it is opened.
         let _ = fs::remove_file(&beside);
     }

@@ -91,6 +91,13 @@ pub(super) fn open_files_limit() -> Option<u64> {
     None
 }
 
+pub(super) fn raise_open_files_limit() -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing: creating a symbolic link on Windows requires a privilege.
+pub(super) fn reject_links(_options: &mut fs::OpenOptions) {}
+
 pub(super) fn lock(file: &fs::File) -> io::Result<()> {
     try_lock(file, LOCKFILE_EXCLUSIVE_LOCK)
 }

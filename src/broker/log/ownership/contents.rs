@@ -1,0 +1,140 @@
+//! Tells a log from a user's directory with a similar name, such as `sales-2024`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use strandline_common::ids::Uuid;
+
+use super::names::{REUSABLE_MARKER, is_log_entry, is_log_file, is_system_entry};
+use super::removal::OwnershipRule;
+use crate::error::StorageError;
+use crate::fs::{DirEntry, FileSystem, OpenMode};
+use crate::{manifest, partition_metadata};
+
+/// What is at the path of a partition's directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogDirContents {
+    /// Nothing that a new log could conflict with.
+    Vacant,
+    /// A log, which may be damaged or incomplete.
+    Log,
+    /// Only files that the broker did not create.
+    Foreign,
+}
+
+/// Classifies the directory `dir` by its contents.
+///
+/// Two files with the exact names of log files prove that it is a log, however damaged they are. A single file must
+/// also start like a log file.
+///
+/// # Errors
+/// File system errors.
+pub fn inspect(fs: &dyn FileSystem, dir: &Path) -> io::Result<LogDirContents> {
+    let entries = match fs.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(LogDirContents::Vacant),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(LogDirContents::Foreign),
+        entries => entries?,
+    };
+
+    let is_evidence = |entry: &&DirEntry| is_log_file(entry) && !entry.is_link && entry.name != REUSABLE_MARKER;
+    let mut log_files = entries.iter().filter(is_evidence);
+    let is_log = match (log_files.next(), log_files.next()) {
+        (None, _) => false,
+        (Some(only), None) => only.name == manifest::FILE || starts_like_log_file(fs, &dir.join(&only.name))?,
+        (Some(_), Some(_)) => true,
+    };
+    let is_reusable = entries.iter().any(|entry| entry.name == REUSABLE_MARKER);
+
+    Ok(if is_log {
+        LogDirContents::Log
+    } else if is_reusable || entries.iter().all(|entry| is_system_entry(&entry.name)) {
+        LogDirContents::Vacant
+    } else {
+        LogDirContents::Foreign
+    })
+}
+
+/// Binary log files start with an offset or a version, whose first byte is zero.
+fn starts_like_log_file(fs: &dyn FileSystem, path: &Path) -> io::Result<bool> {
+    starts_with_any(fs, path, &[b"version: ", b"0\n"])
+}
+
+/// Returns whether a file starts with one of `prefixes`, or with what a crash leaves of it: a part, or zeros.
+pub(super) fn starts_with_any(fs: &dyn FileSystem, path: &Path, prefixes: &[&[u8]]) -> io::Result<bool> {
+    let head = read_head(fs, path)?;
+    let matches = |prefix: &&[u8]| head.starts_with(prefix) || prefix.starts_with(&head);
+    Ok(head.first() == Some(&0) || prefixes.iter().any(matches))
+}
+
+/// Returns the first bytes of a file, or none if it has just been removed.
+pub(super) fn read_head(fs: &dyn FileSystem, path: &Path) -> io::Result<Vec<u8>> {
+    let file = match fs.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        file => file?,
+    };
+
+    let mut head = vec![0; 32];
+    let len = file.read_at(0, &mut head)?;
+    head.truncate(len);
+    Ok(head)
+}
+
+/// Returns the first entry below `dir` that is neither ours nor the system's.
+///
+/// # Errors
+/// File system errors.
+pub fn first_foreign(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<Option<PathBuf>> {
+    let mut entries = fs.list(dir)?;
+    entries.sort_unstable();
+
+    for entry in entries.iter().filter(|entry| !is_system_entry(&entry.name)) {
+        let path = dir.join(&entry.name);
+        if !is_owned(dir, entry) {
+            return Ok(Some(path));
+        }
+        if entry.is_dir
+            && let Some(foreign) = first_foreign(fs, &path, is_owned)?
+        {
+            return Ok(Some(foreign));
+        }
+    }
+    Ok(None)
+}
+
+/// Checks that a log can be created at `dir` without touching the user's files.
+///
+/// With `topic_id`, also rejects the log of another topic. Without it, an existing log is accepted, because a deleted
+/// topic's log may not have been removed yet.
+///
+/// # Errors
+/// [`StorageError::Foreign`] for a name collision, and file system errors.
+pub fn check_available(fs: &dyn FileSystem, dir: &Path, topic_id: Option<Uuid>) -> Result<(), StorageError> {
+    let reading = || StorageError::io("reading", dir);
+    let is_link = fs.read_link(dir).map_err(reading())?.is_some();
+    let exists = fs.stat(dir).map_err(reading())?.is_some();
+
+    let contents = match exists {
+        true => inspect(fs, dir).map_err(reading())?,
+        false if is_link => LogDirContents::Foreign,
+        false => LogDirContents::Vacant,
+    };
+    let is_available = match contents {
+        LogDirContents::Vacant => true,
+        LogDirContents::Foreign => false,
+        LogDirContents::Log => match (partition_metadata::read(fs, dir)?, topic_id) {
+            (Some(found), Some(wanted)) => found == wanted,
+            _ => !is_link,
+        },
+    };
+    if is_available {
+        return Ok(());
+    }
+
+    let example = first_foreign(fs, dir, &is_log_entry).ok().flatten();
+    let example = example.map(|path| format!(" (it contains {})", path.display())).unwrap_or_default();
+    let text = format!(
+        "a partition needs this name for its directory, but the path is already in use{example}: move it out of the data \
+         directory, or choose another topic name"
+    );
+    Err(StorageError::Foreign { path: dir.to_owned(), text })
+}

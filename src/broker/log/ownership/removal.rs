@@ -1,0 +1,120 @@
+//! Deletes and moves our files, and leaves the others in place.
+//!
+//! A directory is renamed atomically where possible. It is moved file by file if it contains foreign files, or if it is
+//! in a lower overlayfs layer, whose directories cannot be renamed.
+//!
+//! Crash: a log's segments are moved first, and its topic ID last. After an interrupted move, the source still belongs
+//! to its topic, and its manifest shows the missing segments. So it is deleted, set aside or repaired again.
+
+use std::io;
+use std::path::Path;
+
+use super::contents::first_foreign;
+use super::names::{REUSABLE_MARKER, is_log_entry};
+use crate::fs::{DirEntry, FileSystem, OpenMode, copy_file, remove_if_exists};
+use crate::partition_metadata;
+
+/// Returns whether an entry of the given directory is ours. The entries of an owned subdirectory are checked too.
+pub type OwnershipRule<'a> = &'a dyn Fn(&Path, &DirEntry) -> bool;
+
+/// Returns whether `dir` is a real directory, and everything below it is ours.
+fn is_fully_owned(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<bool> {
+    for entry in fs.list(dir)? {
+        if !is_owned(dir, &entry) || entry.is_dir && !is_fully_owned(fs, &dir.join(&entry.name), is_owned)? {
+            return Ok(false);
+        }
+    }
+    Ok(fs.read_link(dir)?.is_none())
+}
+
+/// Deletes our entries in `dir`, but not `dir` itself. A subdirectory stays if it contains anything else.
+///
+/// # Errors
+/// File system errors.
+pub fn remove_owned(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<()> {
+    for entry in fs.list(dir)?.iter().filter(|entry| is_owned(dir, entry)) {
+        let path = dir.join(&entry.name);
+        if entry.is_dir { remove_tree(fs, &path, is_owned)? } else { remove_if_exists(fs, &path)? }
+    }
+    Ok(())
+}
+
+/// Deletes our entries in `dir`, and `dir` itself unless it contains anything else.
+pub(super) fn remove_tree(fs: &dyn FileSystem, dir: &Path, is_owned: OwnershipRule<'_>) -> io::Result<()> {
+    if is_fully_owned(fs, dir, is_owned)? { fs.remove_dir_all(dir) } else { remove_owned(fs, dir, is_owned) }
+}
+
+/// Deletes the files of a log, and its directory unless that contains anything else.
+///
+/// # Errors
+/// File system errors.
+pub fn remove_log(fs: &dyn FileSystem, dir: &Path) -> io::Result<()> {
+    remove_tree(fs, dir, &is_log_entry)
+}
+
+/// Moves the files of a log to the new directory `to`. Foreign files stay in `from`, which a new log may then reuse.
+///
+/// # Errors
+/// File system errors. Some files may have moved.
+pub fn move_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+    if is_fully_owned(fs, from, &is_log_entry)? {
+        return move_tree(fs, from, to);
+    }
+
+    if first_foreign(fs, from, &is_log_entry)?.is_some() {
+        fs.open(&from.join(REUSABLE_MARKER), OpenMode::Create)?;
+    }
+    move_entries(fs, from, to, &|parent, entry| is_log_entry(parent, entry) && entry.name != REUSABLE_MARKER)
+}
+
+/// Moves a directory with all its contents. If `to` exists, the contents are added to it.
+///
+/// # Errors
+/// File system errors. Some files may have moved.
+pub fn move_tree(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+    if fs.stat(to)?.is_none() {
+        match fs.rename(from, to) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+            renamed => return renamed,
+        }
+    }
+    move_entries(fs, from, to, &|_, _| true)
+}
+
+/// Moves the selected entries one by one, and removes `from` if that empties it.
+fn move_entries(fs: &dyn FileSystem, from: &Path, to: &Path, is_selected: OwnershipRule<'_>) -> io::Result<()> {
+    let mut entries = fs.list(from)?;
+    entries.retain(|entry| is_selected(from, entry));
+    entries.sort_unstable();
+    entries.sort_by_key(|entry| entry.name == partition_metadata::FILE);
+
+    fs.create_dir_all(to)?;
+    fs.sync_dir(to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?;
+    for entry in entries {
+        let source = from.join(&entry.name);
+        let target = to.join(&entry.name);
+        if entry.is_dir { move_entries(fs, &source, &target, is_selected)? } else { move_file(fs, &source, &target)? }
+    }
+    fs.sync_dir(to)?;
+    fs.sync_dir(from)?;
+
+    if fs.list(from)?.is_empty() && fs.read_link(from)?.is_none() {
+        fs.remove_dir_all(from)?;
+    }
+    Ok(())
+}
+
+fn move_file(fs: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
+    match fs.rename(from, to) {
+        // A background task has removed its temporary file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && fs.stat(from)?.is_none() => Ok(()),
+        // The log directory is a symbolic link to another volume.
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let len = fs.stat(from)?.ok_or(io::ErrorKind::NotFound)?.len;
+            copy_file(fs, from, to, len)?;
+            fs.open(to, OpenMode::Create)?.sync()?;
+            fs.remove_file(from)
+        }
+        renamed => renamed,
+    }
+}
