@@ -62,6 +62,7 @@ names! {
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     frames = "strandline._sending.frames": checked, exported;
+    gevent = "strandline._base.gevent": hub_scheduler;
     group = "strandline.group": Group;
     hits = "strandline.hits": _find;
     html = "strandline._base.html": console, message;

@@ -179,6 +179,13 @@ pub fn handle() -> PyResult<&'static Handle> {
     }
 }
 
+/// Raises the soft limit on open files for embedded brokers, which share it with the application's clients.
+pub fn raise_open_files_limit() {
+    if let Err(error) = strandline_log::fs::raise_open_files_limit() {
+        tracing::warn!("could not raise the limit on open files: {error}. Set it with `ulimit -n`");
+    }
+}
+
 fn is_ending() -> bool {
     ENDING.load(Ordering::SeqCst)
 }
@@ -275,7 +282,7 @@ where
         match outside(py, tick) {
             Some(output) => return Ok(output),
             None if foreign::must_leave() => return Err(shutting_down()),
-            None => py.check_signals()?,
+            None => between_ticks(py)?,
         }
     }
 }
@@ -287,9 +294,15 @@ pub fn step_by_step<T: Send>(py: Python<'_>, mut step: impl FnMut(Duration) -> O
     loop {
         match outside(py, || step(TICK)) {
             Some(result) => return Ok(result),
-            None => py.check_signals()?,
+            None => between_ticks(py)?,
         }
     }
+}
+
+/// Does the work that a blocking call would otherwise delay.
+fn between_ticks(py: Python<'_>) -> PyResult<()> {
+    log::flush_for_blocked_hub(py)?;
+    py.check_signals()
 }
 
 /// Work that runs on a thread of its own.

@@ -1,9 +1,12 @@
 //! Passes warnings and errors to Python's `logging`: the clients' to `strandline`, the brokers' to `strandline.broker`.
 //!
 //! Any thread of the runtime may log, and must not wait for the GIL. So lines are queued, and at most one thread at a
-//! time waits for the GIL to deliver them.
+//! time waits for the GIL to deliver them. Under gevent, that thread only wakes the hub, which delivers them: the locks in
+//! `logging` are patched, and must not be taken by a native thread.
 
 use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::thread::ThreadId;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
@@ -27,7 +30,17 @@ struct LogLine {
 
 /// The lines that wait for the GIL. A forked child starts with an empty queue.
 #[derive(Default)]
-pub(crate) struct LogQueue(Mutex<LogQueueState>);
+pub(crate) struct LogQueue {
+    state: Mutex<LogQueueState>,
+    hub: OnceLock<GeventHub>,
+}
+
+/// The event loop of gevent's main thread.
+struct GeventHub {
+    thread: ThreadId,
+    /// Runs its argument in a new greenlet. Any thread may call it.
+    schedule: Py<PyAny>,
+}
 
 #[derive(Default)]
 struct LogQueueState {
@@ -39,7 +52,7 @@ struct LogQueueState {
 impl LogQueue {
     /// Queues a line, and returns whether the caller must start the delivery thread.
     fn push(&self, line: LogLine) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if line.logger == BROKER_LOGGER && state.lines.len() >= MAX_QUEUED_LINES {
             state.dropped += 1;
         } else {
@@ -49,7 +62,10 @@ impl LogQueue {
     }
 
     fn pop(&self) -> Option<LogLine> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
+        if state.lines.is_empty() && self.hub.get().is_some() {
+            state.has_delivery_thread = false;
+        }
         if !state.lines.is_empty() || state.dropped == 0 {
             return state.lines.pop_front();
         }
@@ -61,9 +77,20 @@ impl LogQueue {
 
     /// Runs the delivery thread until the queue is empty. The exit hook delivers whatever is left at exit.
     fn deliver(&self) {
+        if let Some(hub) = self.hub.get() {
+            let wake = |py: Python<'_>| {
+                let scheduled = wrap_pyfunction!(_flush_log, py).and_then(|flush| hub.schedule.call1(py, (flush,)));
+                scheduled.map(drop).unwrap_or_else(|error| error.write_unraisable(py, None));
+            };
+            if !crate::is_ending() {
+                Python::try_attach(wake);
+            }
+            return;
+        }
+
         let flush = |py: Python<'_>| all(py).unwrap_or_else(|error| error.write_unraisable(py, None));
         while !crate::is_ending() && Python::try_attach(flush).is_some() {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             if state.lines.is_empty() {
                 state.has_delivery_thread = false;
                 return;
@@ -93,9 +120,23 @@ impl LogLine {
 }
 
 /// Starts forwarding warnings and errors, unless a command such as `serve` has installed its own subscriber.
-pub fn show() {
+pub fn show(py: Python<'_>) -> PyResult<()> {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| drop(tracing::subscriber::set_global_default(PythonLogSubscriber)));
+
+    let schedule = strandline_python_names::gevent::hub_scheduler.call(py, ())?;
+    if !schedule.is_none() {
+        crate::handle()?;
+        let hub = GeventHub { thread: std::thread::current().id(), schedule: schedule.unbind() };
+        crate::process().map(|process| process.log.hub.get_or_init(|| hub));
+    }
+    Ok(())
+}
+
+/// Logs the queued lines if this is the thread of gevent's hub, which cannot run during a blocking call.
+pub(crate) fn flush_for_blocked_hub(py: Python<'_>) -> PyResult<()> {
+    let hub = crate::process().and_then(|process| process.log.hub.get());
+    if hub.is_some_and(|hub| hub.thread == std::thread::current().id()) { all(py) } else { Ok(()) }
 }
 
 /// Queues a client's message. Any thread may call this, with or without the GIL.

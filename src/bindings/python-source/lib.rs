@@ -107,7 +107,7 @@ impl ClusterSource {
     ) -> PyResult<Arc<ClusterSource>> {
         // An unpickled lease can redirect only the addresses that were pickled with it.
         let bootstrap = lease.as_ref().and_then(|lease| lease.bootstrap_servers()).unwrap_or(bootstrap);
-        log::show();
+        log::show(py)?;
         closing::watch_exit(py)?;
         let values = |scope| {
             let pairs = std::iter::once((SERVERS, bootstrap.as_str())).chain(of_scope(scope, &config));

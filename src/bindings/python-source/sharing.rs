@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use strandline_cluster::LocalError;
+use strandline_cluster::owner::network_identity;
 use strandline_cluster::shared_dir::{BrokerLookup, SharedDir};
 use strandline_common::transport::{TcpTransport, Transport};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::{self as runtime, errors, log};
 
 use self::host::DirectoryHost;
+use self::lease::CONNECT_WAIT;
 pub(crate) use self::lease::DirectoryLease;
 use crate::ClusterSource;
 
@@ -29,7 +31,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 impl ClusterSource {
     /// Connects to the brokers of a directory, or starts them. Also returns whether it started them.
     pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<(Arc<ClusterSource>, bool)> {
-        log::show();
+        log::show(py)?;
+        runtime::raise_open_files_limit();
         let dir = runtime::outside(py, || SharedDir::create(path))
             .map_err(|source| errors::local(LocalError::DataDir { path: path.to_owned(), source }))?;
         let lease = DirectoryLease::new(DirectoryHost::of(py, dir)?);
@@ -38,9 +41,7 @@ impl ClusterSource {
             LocalError::Start { source, .. } => errors::started(source.to_string(), &source),
             other => errors::local(other),
         })?;
-        let Some(lookup) = lookup else {
-            return Err(errors::coded(ErrorCode::REQUEST_TIMED_OUT, lease.describe_unreachable(OPEN_TIMEOUT)));
-        };
+        let lookup = lookup.map_err(|message| errors::coded(ErrorCode::REQUEST_TIMED_OUT, message))?;
 
         let brokers = runtime::wait(py, lease.host.brokers())?;
         let mut config = match &brokers {
@@ -69,10 +70,11 @@ impl ClusterSource {
     }
 }
 
-/// Waits until the brokers accept connections. Returns `None` after [`OPEN_TIMEOUT`].
-async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Option<BrokerLookup>, LocalError> {
-    let deadline = Instant::now() + OPEN_TIMEOUT;
-    while Instant::now() < deadline {
+/// Waits until the brokers accept connections. The inner error explains why they cannot be reached.
+async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Result<BrokerLookup, String>, LocalError> {
+    let started = Instant::now();
+    let mut has_warned = false;
+    while started.elapsed() < OPEN_TIMEOUT {
         let lookup = lease.look_up(true).await?;
         let is_ready = match &lookup {
             BrokerLookup::Started(..) => true,
@@ -80,11 +82,32 @@ async fn wait_for_brokers(lease: &Arc<DirectoryLease>) -> Result<Option<BrokerLo
             BrokerLookup::Busy | BrokerLookup::Stopped => false,
         };
         if is_ready {
-            return Ok(Some(lookup));
+            return Ok(Ok(lookup));
+        }
+        if let (BrokerLookup::Running(_), Some(message)) = (&lookup, describe_other_network(lease)) {
+            return Ok(Err(message));
+        }
+
+        if !has_warned && started.elapsed() >= CONNECT_WAIT {
+            has_warned = true;
+            log::soon(log::Level::Warning, format!("still waiting: {}", lease.describe_unreachable(CONNECT_WAIT)));
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Ok(None)
+    Ok(Err(lease.describe_unreachable(OPEN_TIMEOUT)))
+}
+
+/// Returns an error message if the owner runs in another container or on another host, where waiting cannot help.
+fn describe_other_network(lease: &DirectoryLease) -> Option<String> {
+    let owner = lease.routes.lock().first_owner().cloned()?;
+    owner.network.filter(|network| *network != network_identity())?;
+    Some(format!(
+        "{} is locked by process {} in another container or on another host, and its broker at {} cannot be reached from \
+         here: stop that process, or run `strandline serve` on a reachable address and pass that address to connect()",
+        lease.host.dir.path().display(),
+        owner.process,
+        owner.bootstrap_servers
+    ))
 }
 
 async fn is_listening(lease: &DirectoryLease) -> bool {

@@ -16,13 +16,15 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 FILE_LIMITS = """
 import resource, strandline as sl
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, 1024))
+sl.connect("127.0.0.1:1").close()
+assert resource.getrlimit(resource.RLIMIT_NOFILE) == (256, 1024)
 with sl.Cluster(), sl.Cluster(isolation="process") as cluster:
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (256, 1024)
+    assert resource.getrlimit(resource.RLIMIT_NOFILE) == (1024, 1024)
     assert resource.prlimit(cluster.brokers[0].pid, resource.RLIMIT_NOFILE) == (1024, 1024)
 """
 
 
-def test_only_a_standalone_broker_raises_its_file_limit() -> None:
+def test_brokers_raise_the_file_limit_but_clients_do_not() -> None:
     subprocess.run([sys.executable, "-c", FILE_LIMITS], timeout=120, check=True)
 
 

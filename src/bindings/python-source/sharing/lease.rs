@@ -20,7 +20,7 @@ use super::routes::BrokerRoutes;
 /// The config key under which a pickled client or scan stores its [`PickledLease`].
 const PICKLE_KEY: &str = "shared.directory";
 /// How long one connection attempt waits for a broker that is starting or stopping in another process.
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_WAIT: Duration = Duration::from_secs(5);
 
 type PickledLease = (PathBuf, SharedDirId, DirectoryOwners);
 
@@ -150,6 +150,18 @@ impl DirectoryLease {
     /// store, such as their retention, and must find the directory unlocked when they restart.
     fn may_take_over(&self) -> bool {
         self.routes.lock().first_owner().is_none_or(|owner| owner.shared_dir.is_some())
+    }
+
+    /// Names the process that must be resumed, if the brokers run in another process.
+    pub(crate) fn explain_silence(&self) -> Option<String> {
+        let process = self.routes.lock().first_owner()?.process.clone();
+        (process != std::process::id().to_string()).then(|| {
+            format!(
+                "process {process}, which runs the broker of {}, is not responding: resume it if it is suspended (`fg` or \
+                 `kill -CONT {process}`), or stop it",
+                self.host.dir.path().display()
+            )
+        })
     }
 
     pub(super) fn describe_unreachable(&self, waited: Duration) -> String {

@@ -232,7 +232,8 @@ impl Cluster {
             let sentence = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(sentence));
         }
-        log::show();
+        log::show(py)?;
+        runtime::raise_open_files_limit();
         let time = ClusterTime::named(clock)?;
         let mut settings = BrokerSettings::new().with_metrics();
         match (isolation, &time) {
