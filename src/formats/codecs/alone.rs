@@ -45,7 +45,7 @@ pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option
             (read, cells) => {
                 return read
                     .map_err(str::to_owned)
-                    .and(cells.map(Cells::finish).transpose().map_err(|it| it.to_string()));
+                    .and(cells.map(Cells::finish).transpose().map_err(|error| error.to_string()));
             }
         }
         fields = widened(&fields, &overflows, &|kind| match kind {
@@ -122,7 +122,11 @@ pub fn by_schema<'a>(
         };
         let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
-            match if let ParsedSchema::Protobuf(_) = *schema { framed.message().map(|it| it.0) } else { Ok(&[][..]) } {
+            match if let ParsedSchema::Protobuf(_) = *schema {
+                framed.message().map(|message| message.0)
+            } else {
+                Ok(&[][..])
+            } {
                 Ok(indexes) => by_message.entry(indexes).or_default().push((row, framed)),
                 Err(reason) => groups.push(Group::Bad(row, reason.to_owned())),
             }
@@ -132,16 +136,17 @@ pub fn by_schema<'a>(
             let row = DataType::Struct(fields);
             let row = if let ParsedSchema::Json(_) = *schema { crate::json_schema::without_exact(&row) } else { row };
             let DataType::Struct(fields) = for_table(&row, depth + 1, lists) else { continue };
-            if let Some(mut how) = AsJson::of(&schema, ColumnForm::Value, indexes) {
-                if let AsJson::Value(preparer) = &mut how {
+            if let Some(mut as_json) = AsJson::of(&schema, ColumnForm::Value, indexes) {
+                if let AsJson::Value(preparer) = &mut as_json {
                     preparer.set_for_table();
                 }
-                let object = |(row, framed)| Some((row, how.object(&schema, framed, &mut Changes::default()).ok()??));
+                let object =
+                    |(row, framed)| Some((row, as_json.object(&schema, framed, &mut Changes::default()).ok()??));
                 groups.push(Group::Json(rows.into_iter().filter_map(object).collect(), fields));
                 continue;
             }
-            let mut waiting = vec![(rows.into_iter().map(|(row, _)| row).collect::<Vec<u32>>(), fields)];
-            while let Some((mut rows, fields)) = waiting.pop() {
+            let mut pending = vec![(rows.into_iter().map(|(row, _)| row).collect::<Vec<u32>>(), fields)];
+            while let Some((mut rows, fields)) = pending.pop() {
                 let mut builder =
                     SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
                 let mut count = 0;
@@ -150,23 +155,25 @@ pub fn by_schema<'a>(
                     count += 1;
                 }
                 if count < rows.len() {
-                    waiting.push((rows.split_off(count), fields.clone()));
+                    pending.push((rows.split_off(count), fields.clone()));
                 }
                 let finished = builder.finish()?;
-                let (mut is_good, mut again) = (vec![true; rows.len()], Vec::new());
+                let (mut is_good, mut overflowed) = (vec![true; rows.len()], Vec::new());
                 for bad in finished.bad {
                     is_good[bad.row] = false;
                     match bad.reason.to_string() {
-                        reason if reason == OVERFLOW => again.push(rows[bad.row]),
+                        reason if reason == OVERFLOW => overflowed.push(rows[bad.row]),
                         reason => groups.push(Group::Bad(rows[bad.row], reason)),
                     }
                 }
-                match (&again[..], finished.overflows.len()) {
+                match (&overflowed[..], finished.overflows.len()) {
                     ([], _) => {}
                     // Only the columns that a value itself needs get wider.
-                    ([_], _) if rows.len() == 1 => waiting.push((again, widened(&fields, &finished.overflows, &wider))),
-                    (_, 1) => waiting.push((again, widened(&fields, &finished.overflows, &wider))),
-                    _ => waiting.extend(again.into_iter().map(|row| (vec![row], fields.clone()))),
+                    ([_], _) if rows.len() == 1 => {
+                        pending.push((overflowed, widened(&fields, &finished.overflows, &wider)))
+                    }
+                    (_, 1) => pending.push((overflowed, widened(&fields, &finished.overflows, &wider))),
+                    _ => pending.extend(overflowed.into_iter().map(|row| (vec![row], fields.clone()))),
                 }
                 let rows =
                     rows.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(row, _)| row).collect();
@@ -181,10 +188,10 @@ pub fn by_schema<'a>(
 
 /// Returns a type without milliseconds, and with text for what is deeper than this many levels or lists.
 fn for_table(kind: &DataType, levels: usize, lists: usize) -> DataType {
-    let own = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
+    let list_levels = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {
         DataType::Timestamp(TimeUnit::Millisecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
-        kind if kind.is_nested() && levels == 0 || own > lists => DataType::Utf8,
-        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, lists - own)),
+        kind if kind.is_nested() && levels == 0 || list_levels > lists => DataType::Utf8,
+        kind => with_children(kind, |_, field| for_table(field.data_type(), levels - 1, lists - list_levels)),
     }
 }

@@ -8,7 +8,7 @@ use crate::decoded::Decoded;
 /// The bytes that each value may become, those for each of its own bytes, and the most.
 const BASE: usize = 4 << 20;
 const PER_BYTE: usize = 256;
-const MOST: usize = 256 << 20;
+const MAX_EXPANSION: usize = 256 << 20;
 /// What a field or an item counts for that may take no bytes at all.
 pub(crate) const STEP: usize = 16;
 
@@ -30,8 +30,11 @@ impl Budget {
     /// Returns the budget of a value with these bytes.
     #[inline]
     pub(crate) fn of(data: &[u8]) -> Budget {
-        let left =
-            data.len().saturating_mul(PER_BYTE).saturating_add(BASE).min(MOST.max(data.len().saturating_mul(16)));
+        let left = data
+            .len()
+            .saturating_mul(PER_BYTE)
+            .saturating_add(BASE)
+            .min(MAX_EXPANSION.max(data.len().saturating_mul(16)));
         Budget { left: Cell::new(left), grown: Cell::new(0), overflowed: Cell::new(false) }
     }
 

@@ -200,7 +200,7 @@ impl SchemaBuilder {
             return self.read_json(object.as_deref(), Some(index));
         }
         if matches!(self.part, Part::Json(_)) {
-            self.turn(false).map_err(|error| error.to_string())?;
+            self.switch_part(false).map_err(|error| error.to_string())?;
         }
         let (plan, Part::Cells(cells)) = (&mut self.plans[index], &mut self.part) else { return Ok(()) };
         let read = plan.read.as_ref().map_err(Clone::clone)?;
@@ -243,7 +243,7 @@ impl SchemaBuilder {
             self.byte_columns.check(object, &own.unwrap_or_default(), &mut self.overflows)?;
         }
         if matches!(self.part, Part::Cells(_)) {
-            self.turn(true).map_err(|error| error.to_string())?;
+            self.switch_part(true).map_err(|error| error.to_string())?;
         }
         if let Part::Json(json) = &mut self.part {
             json.push(object);
@@ -306,7 +306,7 @@ impl SchemaBuilder {
     }
 
     /// Ends the part, and begins one for JSON or for anything else.
-    fn turn(&mut self, to_json: bool) -> Result<(), ArrowError> {
+    fn switch_part(&mut self, to_json: bool) -> Result<(), ArrowError> {
         let next = match to_json {
             true => Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred))),
             false => Part::Cells(new_cells(self.wanted.fields())),
@@ -350,8 +350,10 @@ impl SchemaBuilder {
                 }
                 // If all records were looked at, such an object has too many names for columns.
                 let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
-                let parents =
-                    parents.collect::<HashSet<_>>().into_iter().filter_map(|it| types::find(self.wanted.fields(), it));
+                let parents = parents
+                    .collect::<HashSet<_>>()
+                    .into_iter()
+                    .filter_map(|parent| types::find(self.wanted.fields(), parent));
                 self.overflows.extend(parents.filter(|(_, kind)| kind.is_nested()).map(|(path, _)| path));
                 decoded.left_out.into_iter().for_each(|(field, rows)| count(&mut self.left_out, field, rows));
                 decoded.columns

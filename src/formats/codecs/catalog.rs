@@ -158,7 +158,7 @@ impl ValueSchemas {
                  schema_registry=...)"
             ))),
         };
-        self.noted(key, found)
+        self.record_lookup(key, found)
     }
 
     /// Returns the latest version of a subject; blocks as [`ValueSchemas::get`] does.
@@ -249,7 +249,7 @@ impl ValueSchemas {
             }
             let results = join_all(requests).await;
             for (key, result) in keys.iter().zip(results) {
-                match self.noted(key, result) {
+                match self.record_lookup(key, result) {
                     Err(error) if !error.is_of_schema() => return Err(error),
                     _ => {}
                 }
@@ -265,7 +265,7 @@ impl ValueSchemas {
         Some((data?, header.and_then(|header| header.value)))
     }
 
-    fn noted(
+    fn record_lookup(
         &self,
         key: &SchemaKey,
         found: Result<RegisteredSchema, RegistryError>,
@@ -287,8 +287,8 @@ fn blocking<T: Send + 'static>(
     runtime: &Handle,
     request: impl Future<Output = Result<T, RegistryError>> + Send + 'static,
 ) -> Result<T, RegistryError> {
-    let answered = runtime.block_on(runtime.spawn(request));
-    answered.unwrap_or_else(|_| Err(RegistryError::Unreachable("the client is closed".to_owned())))
+    let joined = runtime.block_on(runtime.spawn(request));
+    joined.unwrap_or_else(|_| Err(RegistryError::Unreachable("the client is closed".to_owned())))
 }
 
 /// Returns the error of a registry that is only its topic.

@@ -106,7 +106,7 @@ impl Run {
         byte_array_as(kind, offsets(self.ends)?, Buffer::from_vec(self.bytes), nulls)
     }
 
-    fn cut(&mut self, len: usize) {
+    fn truncate_to(&mut self, len: usize) {
         self.ends.truncate(len);
         self.bytes.truncate(self.ends.last().map_or(0, |end| *end as usize));
     }
@@ -273,7 +273,7 @@ impl Cells {
             Store::F64(values) => values.truncate(len),
             Store::I128(values) => values.truncate(len),
             Store::I256(values) => values.truncate(len),
-            Store::Text(run) | Store::Binary(run) => run.cut(len),
+            Store::Text(run) | Store::Binary(run) => run.truncate_to(len),
             Store::Fixed(width, bytes) => bytes.truncate(*width * len),
             Store::Symbols(keys, _) => keys.truncate(len),
             Store::List(ends, items) => {

@@ -73,7 +73,7 @@ pub(crate) fn for_new_field(column: &Field, kind: DataType) -> DataType {
         _ if !column.metadata().contains_key(NULL_AS_TEXT) => kind,
         (DataType::Null, _) => DataType::LargeUtf8,
         (_, Some(item)) => DataType::List(retyped(item, for_new_field(column, item.data_type().clone()))),
-        _ => with_children(&kind, |_, it| for_new_field(column, it.data_type().clone())),
+        _ => with_children(&kind, |_, child| for_new_field(column, child.data_type().clone())),
     }
 }
 
@@ -113,8 +113,8 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_decimal() => kind,
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_temporal() => DataType::Utf8,
                 // A time without a zone is UTC.
-                (DataType::Timestamp(one, zone), DataType::Timestamp(other, of_other)) => {
-                    DataType::Timestamp(one.max(other), zone.or(of_other))
+                (DataType::Timestamp(one, zone), DataType::Timestamp(other, other_zone)) => {
+                    DataType::Timestamp(one.max(other), zone.or(other_zone))
                 }
                 (DataType::Duration(one), DataType::Duration(other)) => DataType::Duration(one.max(other)),
                 (all, kind) => joined(&all, &kind),
@@ -128,7 +128,7 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
 /// Returns whether a union has several kinds of numbers, whose [`merged`] type `all` is that of floats.
 pub(crate) fn has_mixed_numbers(kinds: &UnionFields, all: &DataType) -> bool {
     *all == DataType::Float64
-        && kinds.iter().any(|(_, it)| !matches!(it.data_type(), DataType::Null | DataType::Float64))
+        && kinds.iter().any(|(_, field)| !matches!(field.data_type(), DataType::Null | DataType::Float64))
 }
 
 /// Returns the [`merged`] type for a field that exists, in which objects need not become text.
@@ -136,8 +136,11 @@ pub(crate) fn merged_for_field(kind: &DataType) -> DataType {
     fn typed(kind: &DataType) -> DataType {
         match (kind, item_of(kind)) {
             (DataType::Union(kinds, mode), _) => {
-                let own = kinds.iter().filter(|(_, it)| it.name() != TEXT);
-                DataType::Union(own.map(|(id, it)| (id, retyped(it, typed(it.data_type())))).collect(), *mode)
+                let children = kinds.iter().filter(|(_, child)| child.name() != TEXT);
+                DataType::Union(
+                    children.map(|(id, child)| (id, retyped(child, typed(child.data_type())))).collect(),
+                    *mode,
+                )
             }
             (_, Some(item)) => DataType::List(retyped(item, typed(item.data_type()))),
             _ => with_children(kind, |_, field| typed(field.data_type())),
@@ -172,7 +175,8 @@ pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType 
 /// instead.
 pub fn declaration(columns: &[Field], format: SchemaType) -> String {
     fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
-        let field = |it: &Field| format!("{:?}: {}", it.name(), spelled(&merged(it.data_type()), is_protobuf));
+        let field =
+            |column: &Field| format!("{:?}: {}", column.name(), spelled(&merged(column.data_type()), is_protobuf));
         format!("{{{}}}", all.map(field).collect::<Vec<_>>().join(", "))
     }
     fn spelled(kind: &DataType, is_protobuf: bool) -> String {
@@ -203,7 +207,7 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
         };
         format!("pa.{name}({arguments})")
     }
-    let argument = columns.iter().find_map(|it| it.metadata().get(RESULT)).map_or("schema", String::as_str);
+    let argument = columns.iter().find_map(|field| field.metadata().get(RESULT)).map_or("schema", String::as_str);
     let is_protobuf = format == SchemaType::Protobuf;
     let column_with = |test: fn(&DataType) -> bool| {
         columns.iter().find(|column| contains_type(&merged(column.data_type()), test)).map(Field::name)

@@ -33,7 +33,7 @@ pub(crate) fn resolved(kind: &DataType) -> DataType {
 /// Returns a type in which each [`fieldless`] struct is a struct without fields.
 pub(crate) fn with_empty_structs(kind: &DataType) -> DataType {
     match kind {
-        DataType::Struct(all) if all.iter().all(|it| it.metadata().contains_key(FIELDLESS)) => {
+        DataType::Struct(all) if all.iter().all(|field| field.metadata().contains_key(FIELDLESS)) => {
             DataType::Struct(Fields::empty())
         }
         kind => with_children(kind, |_, field| with_empty_structs(field.data_type())),

@@ -67,7 +67,7 @@ impl<'a> Sample<'a> {
         let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
         let object = match framing::split(data, header) {
             Err(_) if form == ColumnForm::Debezium => {
-                self.changes.flattened(data, None).map(|it| it.map(Into::into)).map_err(str::to_owned)
+                self.changes.flattened(data, None).map(|flattened| flattened.map(Into::into)).map_err(str::to_owned)
             }
             Err(reason) => Err(reason.to_owned()),
             Ok((key, framed)) => {
@@ -88,16 +88,16 @@ impl<'a> Sample<'a> {
                 if !messages.contains_key(indexes) {
                     messages.insert(indexes.to_vec(), (schema.clone(), AsJson::of(schema, form, indexes)));
                 }
-                let Some((_, Some(how))) = messages.get(indexes) else { return Ok(()) };
-                if matches!(how, AsJson::Value(preparer) if preparer.spreads()) {
+                let Some((_, Some(as_json))) = messages.get(indexes) else { return Ok(()) };
+                if matches!(as_json, AsJson::Value(preparer) if preparer.spreads()) {
                     self.marks.see(framed.data);
                 }
-                match how {
+                match as_json {
                     // Only the fields that the schema lacks count here, and those of an object need no preparation.
                     AsJson::Value(preparer) if preparer.keeps_plain() && framed.data.starts_with(b"{") => {
                         Ok(Some(framed.data.into()))
                     }
-                    how => how.object(schema, framed, &mut self.changes),
+                    as_json => as_json.object(schema, framed, &mut self.changes),
                 }
             }
         };
@@ -120,14 +120,19 @@ impl<'a> Sample<'a> {
         let form = self.schemas.form();
         let mut all: Vec<(&ParsedSchema, &[u8])> = Vec::new();
         if let Some((key, parsed)) = latest {
-            let own = self.found.get(&key).or(self.found.values().next_back()).and_then(|(_, it)| it.keys().next());
+            let own = self
+                .found
+                .get(&key)
+                .or(self.found.values().next_back())
+                .and_then(|(_, by_indexes)| by_indexes.keys().next());
             all.push((parsed, own.map_or(&[], Vec::as_slice)));
         }
         let found = self.found.values().rev().flat_map(|(_, messages)| messages.iter().rev());
         all.extend(found.map(|(indexes, (parsed, _))| (&**parsed, indexes.as_slice())));
-        let of_avro =
-            all.iter().filter_map(|(parsed, _)| if let ParsedSchema::Avro(it) = parsed { Some(it) } else { None });
-        let is_wanted = |it: &&AvroSchema| form != ColumnForm::Debezium || avro_columns(&[it], form).is_some();
+        let of_avro = all
+            .iter()
+            .filter_map(|(parsed, _)| if let ParsedSchema::Avro(schema) = parsed { Some(schema) } else { None });
+        let is_wanted = |schema: &&AvroSchema| form != ColumnForm::Debezium || avro_columns(&[schema], form).is_some();
         let mut of_avro: Option<Vec<&AvroSchema>> = Some(of_avro.filter(is_wanted).collect());
         let is_protobuf = all.iter().all(|(parsed, _)| matches!(parsed, ParsedSchema::Protobuf(_)));
         let each = all.iter().filter_map(|(parsed, indexes)| match parsed {
@@ -172,7 +177,9 @@ fn finer(kind: &DataType) -> DataType {
 /// Returns whether one schema has numbers for a column of times. They would mean other times in a finer unit.
 fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
     match column {
-        DataType::Struct(all) => all.iter().any(|it| has_numbers_as_times(field_of(own, it.name()), it.data_type())),
+        DataType::Struct(all) => {
+            all.iter().any(|field| has_numbers_as_times(field_of(own, field.name()), field.data_type()))
+        }
         DataType::List(_) | DataType::Map(..) => has_numbers_as_times(content_of(own), content_of(column)),
         column => column.is_temporal() && own.is_numeric(),
     }
@@ -180,7 +187,7 @@ fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
 
 /// Returns the same columns with types that hold all values that `each` passes on. If `has_text_times` returns true, a
 /// time may have more digits than its schema says.
-fn fitted<E: From<Error>>(
+fn widen_to_fit<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
     has_text_times: impl Fn(&Fields) -> bool,
@@ -249,18 +256,23 @@ impl Sample<'_> {
         }
         let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
         // The latest version has a smaller id than older ones if another subject has registered it first.
-        let is_latest_used = latest.as_ref().is_some_and(|it| self.found.contains_key(&SchemaKey::Id(it.id)));
+        let is_latest_used = latest.as_ref().is_some_and(|version| self.found.contains_key(&SchemaKey::Id(version.id)));
         let used = all.clone().count() + usize::from(is_latest_used);
-        let all = all.chain(latest.as_ref().map(|it| &*it.parsed));
-        let of_json: Option<Vec<_>> =
-            all.map(|it| if let ParsedSchema::Json(it) = it { Some(it) } else { None }).collect();
+        let all = all.chain(latest.as_ref().map(|version| &*version.parsed));
+        let of_json: Option<Vec<_>> = all
+            .map(
+                |parsed_schema| {
+                    if let ParsedSchema::Json(parsed_schema) = parsed_schema { Some(parsed_schema) } else { None }
+                },
+            )
+            .collect();
         let of_json = of_json.filter(|_| form == ColumnForm::Value);
         let has_text_times = |fields: &Fields| {
             let row = DataType::Struct(fields.clone());
-            let mut each = of_json.iter().flatten().map(|it| DataType::Struct(json_schema::columns(it)));
+            let mut each = of_json.iter().flatten().map(|schema| DataType::Struct(json_schema::columns(schema)));
             of_json.is_some() && !each.any(|own| has_numbers_as_times(&own, &row))
         };
-        let fields = fitted(schemas, fields, has_text_times, each)?;
+        let fields = widen_to_fit(schemas, fields, has_text_times, each)?;
         Ok(Schema::new(match of_json {
             Some(of_json) => self.marks.put(&fields, &of_json, used),
             None => fields,

@@ -86,11 +86,11 @@ impl Read {
         cells: &mut [Cells],
         lacks: &mut Vec<String>,
     ) -> Decoded<Read> {
-        if let Some(mut how) = AsJson::of(schema, form, indexes) {
-            if let AsJson::Value(preparer) = &mut how {
+        if let Some(mut as_json) = AsJson::of(schema, form, indexes) {
+            if let AsJson::Value(preparer) = &mut as_json {
                 preparer.select(columns);
             }
-            return Ok(Read::Json(how));
+            return Ok(Read::Json(as_json));
         }
         let no_column = "there is no column for it";
         match (schema, form) {

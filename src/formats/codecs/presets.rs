@@ -48,7 +48,9 @@ impl Preset {
                 let entry = |at| [Preset::at(entries.column(0), at), Preset::at(entries.column(1), at)];
                 Preset::Map((0..entries.len()).map(entry).collect())
             }
-            Struct(_) => Preset::Struct(cells.as_struct().columns().iter().map(|it| Preset::at(it, row)).collect()),
+            Struct(_) => {
+                Preset::Struct(cells.as_struct().columns().iter().map(|child| Preset::at(child, row)).collect())
+            }
             _ => Preset::Null,
         }
     }
@@ -69,7 +71,9 @@ impl Preset {
                     value.push(values);
                 }
             }
-            (Preset::Struct(all), Store::Struct(fields)) => all.iter().zip(fields).for_each(|(it, own)| it.push(own)),
+            (Preset::Struct(all), Store::Struct(fields)) => {
+                all.iter().zip(fields).for_each(|(preset, child)| preset.push(child))
+            }
             _ => return cells.push_null(),
         }
         // This completes a cell of any type.

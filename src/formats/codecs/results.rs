@@ -24,21 +24,22 @@ pub async fn written_columns(
     mut columns: Vec<(usize, Field)>,
 ) -> Result<Vec<(usize, Field)>, Error> {
     let settings = registry.settings();
-    if !columns.iter().any(|(_, it)| is_result(it) && has_null(it))
+    if !columns.iter().any(|(_, column)| is_result(column) && has_null(column))
         || kind == SchemaType::Protobuf
         || settings.registers && !fixes_types(registry, topic).await
     {
         return Ok(columns);
     }
-    columns.iter_mut().for_each(|(_, it)| set_null_as_text(it));
-    if columns.iter().all(|(_, it)| is_untyped(it)) {
+    columns.iter_mut().for_each(|(_, column)| set_null_as_text(column));
+    if columns.iter().all(|(_, column)| is_untyped(column)) {
         return Ok(columns);
     }
     let latest = registry.latest(&settings.subjects.subject(topic, &record_name(topic))).await?;
     if latest.is_some() || kind == SchemaType::Avro {
-        let known =
-            latest.and_then(|it| crate::columns::columns(&it.parsed, &[], ColumnForm::Value)).unwrap_or_default();
-        columns.retain(|(_, it)| !is_untyped(it) || known.find(it.name()).is_some());
+        let known = latest
+            .and_then(|version| crate::columns::columns(&version.parsed, &[], ColumnForm::Value))
+            .unwrap_or_default();
+        columns.retain(|(_, column)| !is_untyped(column) || known.find(column.name()).is_some());
     }
     Ok(columns)
 }

@@ -38,7 +38,7 @@ message Order {
 enum State { NEW = 0; DONE = 1; }"#;
 
 #[test]
-fn avro_is_shown_as_json() {
+fn avro_renders_as_json() {
     // 3, "hi", -1.50, DONE, ["a", "b"], {"x": 1.5}, true, null
     let bytes = b"\x06\x02\x04hi\x04\xff\x6a\x02\x04\x02a\x02b\x00\x02\x02x\0\0\0\0\0\0\xf8\x3f\x00\x02\x01\x00";
     let schema = parsed(SchemaType::Avro, AVRO);
@@ -51,7 +51,7 @@ fn avro_is_shown_as_json() {
 }
 
 #[test]
-fn protobuf_is_shown_as_json() {
+fn protobuf_renders_as_json() {
     let schema = parsed(SchemaType::Protobuf, PROTO);
     let bytes = b"\x08\x03\x18\x01\x22\x02\x01\x02\x2a\x07\x0a\x01a\x12\x02\x08\x05\x42\x00\x4d\x01\0\0\0\xe2\x12\x01t";
     let expected = r#"{"id":3,"state":"DONE","sizes":[-1,1],"parts":{"a":{"id":5}},"empty":{},"code":1,"tags":["t"]}"#;
@@ -62,7 +62,7 @@ fn protobuf_is_shown_as_json() {
 }
 
 #[test]
-fn types_that_contain_each_other_have_few_columns() {
+fn nested_types_do_not_expand_exponentially() {
     // Each message has two of the next: all together would be 2^60 columns.
     let mut text = "syntax = \"proto3\";".to_owned();
     for level in 0..60 {
@@ -77,7 +77,7 @@ fn types_that_contain_each_other_have_few_columns() {
 proptest! {
     /// Damaged values are an error or other values, but never a panic, and what is read is one row.
     #[test]
-    fn any_bytes_are_read_or_refused(data in prop::collection::vec(any::<u8>(), 0..60), small in any::<bool>()) {
+    fn arbitrary_bytes_decode_or_fail_without_panic(data in prop::collection::vec(any::<u8>(), 0..60), small in any::<bool>()) {
         // Small numbers are more often valid lengths and branches.
         let data: Vec<u8> = data.into_iter().map(|byte| if small { byte % 8 } else { byte }).collect();
         // A message without fields has no column, so a table skips damage in it that its JSON would report.

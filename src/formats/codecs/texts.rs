@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decimal_has_the_digits_of_its_scale() {
+    fn decimal_is_formatted_with_its_scale() {
         for (bytes, scale, expected) in
             [(&[4, 8][..], 2, "10.32"), (&[0xfb], 3, "-0.005"), (&[], 0, "0"), (&[0], 1, "0.0"), (&[7], -2, "700")]
         {
@@ -112,7 +112,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_decimal_is_its_number(number: i128) {
+        fn decimal_with_scale_zero_matches_integer(number: i128) {
             prop_assert_eq!(decimal(&number.to_be_bytes(), 0).unwrap(), number.to_string());
         }
     }

@@ -29,7 +29,7 @@ pub(crate) fn widest(kind: &DataType) -> DataType {
         Binary | BinaryView | FixedSizeBinary(_) => LargeBinary,
         Utf8 | Utf8View => LargeUtf8,
         Union(fields, mode) => {
-            Union(fields.iter().map(|(id, it)| (id, retyped(it, widest(it.data_type())))).collect(), mode)
+            Union(fields.iter().map(|(id, child)| (id, retyped(child, widest(child.data_type())))).collect(), mode)
         }
         _ if kind.is_integer() => Int64,
         _ if kind.is_floating() => Float64,
@@ -105,8 +105,8 @@ pub(crate) fn as_text(column: &ArrayRef, row: usize, own: &DataType) -> Result<O
 /// Returns whether a cell is NaN, which is null in an optional field without floats.
 pub(crate) fn is_nan(column: &ArrayRef, row: usize) -> bool {
     let (column, row) = resolved(column, row);
-    column.as_primitive_opt::<Float64Type>().is_some_and(|it| it.value(row).is_nan())
-        || column.as_primitive_opt::<Float32Type>().is_some_and(|it| it.value(row).is_nan())
+    column.as_primitive_opt::<Float64Type>().is_some_and(|floats| floats.value(row).is_nan())
+        || column.as_primitive_opt::<Float32Type>().is_some_and(|floats| floats.value(row).is_nan())
 }
 
 /// Returns whether a field of integers takes a column. Those of pandas may be floats, and the sums of DuckDB are decimals.

@@ -88,7 +88,7 @@ pub(super) struct Decoder<'a>(Reader<'a>);
 
 type Result<T> = std::result::Result<T, IcebergError>;
 
-fn short() -> IcebergError {
+fn truncated_error() -> IcebergError {
     IcebergError::File("it is truncated or has an invalid length".to_owned())
 }
 
@@ -102,11 +102,11 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn int(&mut self) -> Result<i32> {
-        i32::try_from(self.long()?).map_err(|_| short())
+        i32::try_from(self.long()?).map_err(|_| truncated_error())
     }
 
     pub(super) fn bytes(&mut self) -> Result<&'a [u8]> {
-        let length = usize::try_from(self.long()?).map_err(|_| short())?;
+        let length = usize::try_from(self.long()?).map_err(|_| truncated_error())?;
         self.take(length)
     }
 
@@ -123,7 +123,7 @@ impl<'a> Decoder<'a> {
         match self.long()? {
             0 => Ok(None),
             1 => read(self).map(Some),
-            _ => Err(short()),
+            _ => Err(truncated_error()),
         }
     }
 
@@ -174,7 +174,7 @@ impl<'a> Opened<'a> {
         while !input.0.rest().is_empty() {
             blocks.push((input.long()?, input.bytes()?));
             if input.take(16)? != mark {
-                return Err(short());
+                return Err(truncated_error());
             }
         }
         Ok(Opened { metadata, blocks })
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_texts_survive_a_round_trip() {
+    fn numbers_and_strings_round_trip() {
         let numbers = [0, 1, -1, 63, 64, -64, -65, i64::from(i32::MAX), i64::MAX, i64::MIN];
         let mut out = Encoder::default();
         out.list(numbers.iter(), |out, number| out.long(*number));

@@ -375,7 +375,7 @@ mod tests {
     const DAY: i64 = 86_400_000;
 
     #[test]
-    fn rows_are_divided_by_day_and_described() {
+    fn writer_partitions_rows_by_day_and_records_statistics() {
         let schema = Schema {
             id: 0,
             fields: vec![
@@ -395,7 +395,7 @@ mod tests {
         .into();
         writer.write(&columns, 5).unwrap();
         let files = writer.finish().unwrap();
-        let described: Vec<_> = files.iter().map(|it| (it.file.partition, it.file.rows)).collect();
+        let described: Vec<_> = files.iter().map(|written| (written.file.partition, written.file.rows)).collect();
         assert_eq!(described, [(None, 1), (Some(0), 2), (Some(1), 2)]);
         let offsets = &files[1].file.columns[&2];
         assert_eq!(offsets.bounds, Some((10i64.to_le_bytes().to_vec(), 13i64.to_le_bytes().to_vec())));

@@ -358,7 +358,7 @@ mod tests {
     use crate::metadata::Partitioning;
 
     #[test]
-    fn lists_of_files_survive_a_round_trip() {
+    fn manifest_and_manifest_list_round_trip() {
         let column = ColumnSummary { bytes: 10, values: 3, nulls: Some(1), bounds: Some((vec![1], vec![2])) };
         let unbounded = ColumnSummary { bytes: 7, values: 3, nulls: None, bounds: None };
         let file = DataFile {

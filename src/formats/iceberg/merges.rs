@@ -12,11 +12,11 @@ use super::manifest::DataFile;
 pub const ENOUGH: usize = 8;
 
 /// The files of each partition and class of sizes: their indexes and sizes.
-type Alike = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
+type SizeClasses = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
 
 /// Returns groups of files, by their indexes, each of which can become one file of at most about `full` bytes.
 pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec<usize>> {
-    let mut alike = Alike::new();
+    let mut alike = SizeClasses::new();
     for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < full / 2) {
         // Each class of sizes is eight times as large as the one before it.
         let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / ENOUGH.ilog2();
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn small_files_of_a_partition_become_one() {
+    fn plan_merges_small_files_within_a_partition() {
         let mut files: Vec<_> = (0..8).map(|n| file(1, 100 + n)).collect();
         files.extend([file(2, 100), file(1, 90_000)]);
         assert_eq!(plan(files.iter(), 1_000_000), [(0..8).collect::<Vec<_>>()]);
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_small_commits_are_written_four_times_at_most() {
+    fn write_amplification_stays_below_four_for_small_commits() {
         let (mut files, mut written) = (Vec::new(), 0);
         for _ in 0..1000 {
             files.push(file(1, 1000));

@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn each_commit_adds_to_the_totals_and_survives_its_file() {
+    fn commits_update_totals_and_metadata_round_trips() {
         let mut table =
             TableMetadata::new([0xab; 16], "file:///t".to_owned(), Schema::default(), 0, Partitioning::Day, 1_000);
         assert_eq!(table.table_uuid, "abababab-abab-abab-abab-abababababab");
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn times_before_1970_have_partitions_too() {
+    fn partitioning_handles_negative_and_extreme_timestamps() {
         assert_eq!(Partitioning::Day.of(-1), Some(-1));
         assert_eq!(Partitioning::Hour.of(7_200_000_000), Some(2));
         assert_eq!(Partitioning::Day.of(i64::MAX), Some(106_751_991));

@@ -61,11 +61,11 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
     const ID: usize = 23;
     /// Returns the cluster, the name of the table, and the topic id.
     fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
-        let mut folders = location.rsplit('/');
-        let (folder, cluster) = (folders.next()?, folders.next()?);
-        let name = folder.strip_suffix("-dlq").unwrap_or(folder);
+        let mut segments = location.rsplit('/');
+        let (directory, cluster) = (segments.next()?, segments.next()?);
+        let name = directory.strip_suffix("-dlq").unwrap_or(directory);
         let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
-        Some((cluster, (topic, name != folder), id))
+        Some((cluster, (topic, name != directory), id))
     }
     let Some((own, copy)) = parts(&own.location).zip(parts(&copy.location)) else { return TableOwner::Other };
     match (copy.0 == own.0 || Some(copy.0) == replaced, copy.1 == own.1) {
@@ -116,7 +116,8 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
     if let Some(id) = own.current_snapshot_id.filter(|id| Some(*id) != current) {
         updates.push(json!({"action": "set-snapshot-ref", "ref-name": "main", "type": "branch", "snapshot-id": id}));
     }
-    let expired: Vec<i64> = copy.snapshots.iter().map(|it| it.snapshot_id).filter(|id| !is_ours(*id)).collect();
+    let expired: Vec<i64> =
+        copy.snapshots.iter().map(|snapshot| snapshot.snapshot_id).filter(|id| !is_ours(*id)).collect();
     if !expired.is_empty() {
         updates.push(json!({"action": "remove-snapshots", "snapshot-ids": expired}));
     }
@@ -135,11 +136,12 @@ mod tests {
     use crate::schema::{Field, PrimitiveType};
 
     #[test]
-    fn a_table_of_the_same_name_is_recognized_by_its_folder() {
-        let at =
-            |folder: &str| TableMetadata::new([0; 16], folder.to_owned(), Schema::default(), 0, Partitioning::Day, 0);
+    fn origin_identifies_table_owner_from_location() {
+        let at = |location: &str| {
+            TableMetadata::new([0; 16], location.to_owned(), Schema::default(), 0, Partitioning::Day, 0)
+        };
         let (id, other) = (strandline_common::ids::Uuid::random(), strandline_common::ids::Uuid::random());
-        for (folder, expected) in [
+        for (location, expected) in [
             (format!("s3://a/c/o.v1-{id}"), TableOwner::Other),
             (format!("s3://a/c/o.v1-{other}"), TableOwner::EarlierTopic),
             (format!("s3://b/lost/o.v1-{id}"), TableOwner::EarlierTopic),
@@ -147,7 +149,11 @@ mod tests {
             (format!("s3://a/c/o-v1-{other}"), TableOwner::OtherTopic),
             (format!("s3://a/d/o.v1-{id}"), TableOwner::OtherCluster("d")),
         ] {
-            assert_eq!(origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&folder), Some("lost")), expected, "{folder}");
+            assert_eq!(
+                origin(&at(&format!("s3://a/c/o.v1-{id}")), &at(&location), Some("lost")),
+                expected,
+                "{location}"
+            );
         }
     }
 
@@ -162,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_gets_what_it_lacks() {
+    fn update_syncs_copy_and_rejects_foreign_changes() {
         let mut own = TableMetadata::new([1; 16], "s3://b/t".to_owned(), Schema::default(), 0, Partitioning::Day, 1);
         let mut copy = own.clone();
         assert_eq!(update(&own, &copy).unwrap(), None);

@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_survive_json_and_arrow() {
+    fn schema_round_trips_through_json_and_converts_to_arrow() {
         let item = DataType::Struct(
             [ArrowField::new("key", DataType::Utf8, true), ArrowField::new("n", DataType::UInt64, true)]
                 .into_iter()

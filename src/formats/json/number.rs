@@ -51,7 +51,8 @@ impl NumberParts {
 
     /// Compares two numbers exactly.
     pub fn compare(&self, other: &NumberParts) -> Ordering {
-        let [own, others] = [self, other].map(|it| (it.exponent + it.digits.len() as i64, it.digits.as_str()));
+        let [own, others] =
+            [self, other].map(|number| (number.exponent + number.digits.len() as i64, number.digits.as_str()));
         self.sign.cmp(&other.sign).then(if self.sign < 0 { others.cmp(&own) } else { own.cmp(&others) })
     }
 
@@ -65,13 +66,13 @@ impl NumberParts {
     }
 
     /// Returns the digits of the number times ten to the power of `scale`; `None` if that is not an integer of at most
-    /// `most` digits.
-    pub fn scaled(&self, scale: i64, most: i64) -> Option<String> {
+    /// `max_digits` digits.
+    pub fn scaled(&self, scale: i64, max_digits: i64) -> Option<String> {
         if self.digits.is_empty() {
             return Some("0".to_owned());
         }
         let zeros = self.exponent.checked_add(scale).filter(|zeros| *zeros >= 0)?;
-        if zeros + self.digits.len() as i64 > most {
+        if zeros + self.digits.len() as i64 > max_digits {
             return None;
         }
         let sign = if self.sign < 0 { "-" } else { "" };
@@ -88,10 +89,10 @@ pub fn is_printed_double(text: &[u8]) -> bool {
 /// Parses an integer, also in the form `2.0` or `1e3`.
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i128> {
-    if let Some(number) = short(text) {
+    if let Some(number) = short_integer(text) {
         return Some(i128::from(number));
     }
-    match tenths(text) {
+    match short_decimal(text) {
         Some((number, decimals)) => {
             (number % POWERS[decimals] as i64 == 0).then(|| (number / POWERS[decimals] as i64).into())
         }
@@ -105,7 +106,7 @@ const POWERS: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e1
 /// Parses a number with a point and at most 15 digits: returns the digits, and how many of them are after the point. A
 /// double represents such digits and the power of ten exactly, so their quotient is the nearest double.
 #[inline]
-fn tenths(text: &[u8]) -> Option<(i64, usize)> {
+fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -129,7 +130,7 @@ fn tenths(text: &[u8]) -> Option<(i64, usize)> {
 
 /// Parses an integer of at most 18 plain digits, the most common case.
 #[inline]
-fn short(text: &[u8]) -> Option<i64> {
+fn short_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -169,8 +170,11 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
     // The zeros before the first other digit do not count.
-    let zeros =
-        if text[sign] == b'0' { 1 + text[whole + point..].iter().take_while(|it| **it == b'0').count() } else { 0 };
+    let zeros = if text[sign] == b'0' {
+        1 + text[whole + point..].iter().take_while(|digit| **digit == b'0').count()
+    } else {
+        0
+    };
     if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
@@ -184,13 +188,13 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
 /// double, or so small that it would become 0.
 #[inline]
 pub fn nearest(text: &[u8]) -> Option<f64> {
-    if let Some(number) = short(text)
+    if let Some(number) = short_integer(text)
         && number != 0
     {
         let value = number as f64;
         return (value as i64 == number).then_some(value);
     }
-    if let Some((number, decimals)) = tenths(text).filter(|(number, _)| *number != 0) {
+    if let Some((number, decimals)) = short_decimal(text).filter(|(number, _)| *number != 0) {
         return Some(number as f64 / POWERS[decimals]);
     }
     if !is_number(text) {
@@ -233,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_exact_however_they_are_written() {
+    fn integer_parses_any_exact_notation() {
         for (text, number) in [
             ("7", Some(7)),
             ("-0", Some(0)),
@@ -255,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_double_is_used_only_if_it_keeps_the_number() {
+    fn exact_rejects_numbers_that_lose_digits() {
         for (text, value) in [
             ("0.1", Some(0.1)),
             ("-0", Some(-0.0)),
@@ -283,18 +287,20 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_compared_and_divided_exactly() {
-        let of = |text: &str| NumberParts::of(text.as_bytes()).unwrap();
-        let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(of);
+    fn number_parts_compare_and_divide_exactly() {
+        let parse = |text: &str| NumberParts::of(text.as_bytes()).unwrap();
+        let rising = ["-1e3", "-99.5", "-0.1", "0", "0.05", "0.5", "9007199254740992", "9007199254740993"].map(parse);
         assert!(rising.is_sorted_by(|one, other| one.compare(other).is_lt()));
-        for (number, step, is) in [("0.3", "0.1", true), ("7", "5", false), ("1e300", "8", true), ("0", "50", true)] {
-            assert_eq!(of(number).is_multiple_of(&of(step)), Some(is), "{number} {step}");
+        for (number, step, expected) in
+            [("0.3", "0.1", true), ("7", "5", false), ("1e300", "8", true), ("0", "50", true)]
+        {
+            assert_eq!(parse(number).is_multiple_of(&parse(step)), Some(expected), "{number} {step}");
         }
     }
 
     proptest! {
         #[test]
-        fn printed_numbers_are_read_back_exactly(number: i64, value: f64) {
+        fn printed_numbers_round_trip(number: i64, value: f64) {
             prop_assert_eq!(integer(number.to_string().as_bytes()), Some(i128::from(number)));
             if value.is_finite() {
                 // In plain digits or with an exponent, like most languages.
@@ -310,12 +316,12 @@ mod tests {
         }
 
         #[test]
-        fn a_number_is_what_serde_takes_for_one(text in "-?[0-9.eE+-]{0,4}") {
+        fn is_number_agrees_with_serde_json(text in "-?[0-9.eE+-]{0,4}") {
             prop_assert_eq!(is_number(text.as_bytes()), serde_json::from_str::<f64>(&text).is_ok(), "{}", text);
         }
 
         #[test]
-        fn an_amount_read_as_a_double_prints_the_same_digits(whole in 0u64..10u64.pow(17), decimals in 0usize..7, cents in 0u64..1_000_000) {
+        fn exact_amount_prints_with_original_digits(whole in 0u64..10u64.pow(17), decimals in 0usize..7, cents in 0u64..1_000_000) {
             let cents = &format!("{cents:06}")[..decimals];
             let text = if decimals == 0 { whole.to_string() } else { format!("{whole}.{cents}") };
             if let Some(value) = exact(text.as_bytes()) {

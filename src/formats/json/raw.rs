@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_returned_as_they_were_written() {
+    fn members_and_items_return_raw_values() {
         let found = members(br#" { "a\n" : 1.10 , "b":[{"c":"]\""}, NaN],"a":null } "#).unwrap();
         let shown: Vec<_> = found.iter().map(|(name, value)| (&**name, str::from_utf8(value).unwrap())).collect();
         assert_eq!(shown, [("a\n", "1.10"), ("b", r#"[{"c":"]\""}, NaN]"#), ("a", "null")]);

@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_strictness_refuses_its_rows_of_the_table() {
+    fn strictness_levels_reject_documented_extensions() {
         let deep = format!("{}1{}", "[{\"a\":[".repeat(10_000), "],\"b\":2}]".repeat(10_000));
         for (text, accepted) in [
             (&*deep, 3),
@@ -431,21 +431,21 @@ mod tests {
     }
 
     #[test]
-    fn each_beginning_of_a_value_is_incomplete() {
+    fn truncated_value_is_reported_as_incomplete() {
         let text = br#"{"a\ud83d\udc4d\n" : [true, -Infinity, -1.5e+7, null, {}]}"#;
         (0..text.len()).for_each(|end| assert_eq!(check(&text[..end], Python).unwrap_err().at, None, "{end}"));
     }
 
     proptest! {
         #[test]
-        fn a_short_integer_is_what_rust_parses(digits in "-?[0-9]{0,20}", after in "[,}.e/:é][0-9,é]{0,9}") {
+        fn short_integer_matches_std_parse(digits in "-?[0-9]{0,20}", after in "[,}.e/:é][0-9,é]{0,9}") {
             let is_short = digits.trim_start_matches('-').len() <= 18 && after.starts_with([',', '}']);
             let expected = digits.parse::<i64>().ok().filter(|number| is_short && number.to_string() == digits);
             prop_assert_eq!(Reader::new(format!("{digits}{after}").as_bytes()).short_integer(), expected);
         }
 
         #[test]
-        fn the_standard_is_that_of_serde(text in r#"([\[\]{},:]|"a"|"\\n"|"\\x"|null|-?[01]{1,9}(\.5)?| ){1,12}"#) {
+        fn standard_strictness_agrees_with_serde_json(text in r#"([\[\]{},:]|"a"|"\\n"|"\\x"|null|-?[01]{1,9}(\.5)?| ){1,12}"#) {
             let expected = serde_json::from_str::<serde_json::Value>(&text).is_ok();
             prop_assert_eq!(check(text.as_bytes(), Standard).is_ok(), expected);
         }

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_byte_that_needs_an_escape_is_found_among_any_others() {
+    fn needs_escape_detects_every_special_byte() {
         let is_special = |byte: &u8| matches!(byte, ..b' ' | b'"' | b'\\');
         for (own, others) in (0..=255).flat_map(|own| (0..=255).map(move |others| (own, others))) {
             let mut bytes = [others; 32];
@@ -116,12 +116,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_quote_or_backslash_is_found(text in r#"[!#\[\]a\x00é]{0,40}["\\]?[!#"\\]{0,20}"#) {
+        fn quote_or_backslash_finds_first_match(text in r#"[!#\[\]a\x00é]{0,40}["\\]?[!#"\\]{0,20}"#) {
             prop_assert_eq!(quote_or_backslash(text.as_bytes()), text.find(['"', '\\']));
         }
 
         #[test]
-        fn a_lead_is_found_only_if_it_is_next(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
+        fn field_prefix_matches_only_at_start(lead in "a{0,40}b?", before in "b{0,40}", text in "a{0,40}b?a{0,40}") {
             let mut known = FieldPrefix::default();
             known.set(before.as_bytes());
             known.set(lead.as_bytes());

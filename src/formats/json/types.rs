@@ -65,7 +65,7 @@ mod tests {
     use super::Type::{self, *};
 
     #[test]
-    fn a_number_has_the_first_type_that_holds_it() {
+    fn number_gets_narrowest_lossless_type() {
         for (text, expected) in [
             ("-7", Some(Small)),
             ("9007199254740993", Some(Long)),

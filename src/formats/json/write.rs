@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn each_group_of_four_digits_is_written_as_rust_does() {
+    fn short_integer_matches_std_formatting() {
         for number in (0..10_000).flat_map(|group| [group, -group, -group * 10_000, group * 10_000 + 9_999 - group]) {
             assert_eq!(written(|out| assert!(short_integer(number, out))), format!("[{number}"));
         }
@@ -246,12 +246,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_text_is_written_as_serde_does(given in r#"([aé]{0,70}[\x00-\x20"\\/\x7f]{0,3}){0,4}"#) {
+        fn string_escaping_matches_serde_json(given in r#"([aé]{0,70}[\x00-\x20"\\/\x7f]{0,3}){0,4}"#) {
             prop_assert_eq!(written(|out| text(&given, out)), format!("[{}", serde_json::to_string(&given).unwrap()));
         }
 
         #[test]
-        fn a_constant_is_written_whole(given in "a{0,40}") {
+        fn constant_bytes_are_written_unchanged(given in "a{0,40}") {
             prop_assert_eq!(written(|out| ConstantBytes::new(given.as_bytes()).write(out)), format!("[{given}"));
         }
     }

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_guid_is_the_hash_of_the_text() {
+    fn guid_encodes_hash_which_covers_references() {
         // md5 of "\"string\"".
         let schema = Definition::new(SchemaType::Avro, "\"string\"");
         let guid = schema.guid();

@@ -71,10 +71,11 @@ impl Document {
         match (own, other) {
             (Value::Number(_), Value::Number(_)) => self.number(own) == document.number(other),
             (Value::Array(own), Value::Array(other)) => {
-                own.len() == other.len() && own.iter().zip(other).all(|(own, it)| self.is_equal(own, document, it))
+                own.len() == other.len() && own.iter().zip(other).all(|(own, item)| self.is_equal(own, document, item))
             }
             (Value::Object(own), Value::Object(other)) => {
-                let has = |(name, own)| other.get::<String>(name).is_some_and(|it| self.is_equal(own, document, it));
+                let has =
+                    |(name, own)| other.get::<String>(name).is_some_and(|member| self.is_equal(own, document, member));
                 own.len() == other.len() && own.iter().all(has)
             }
             _ => own == other,
@@ -92,7 +93,8 @@ impl Document {
         match value {
             Value::Object(own) => {
                 let edit = edits.get(&address(value));
-                let kept = own.iter().map(|(name, value)| (name, edit.and_then(|it| it.get(name)).unwrap_or(value)));
+                let kept =
+                    own.iter().map(|(name, value)| (name, edit.and_then(|changes| changes.get(name)).unwrap_or(value)));
                 let added = edit.into_iter().flatten().filter(|(name, _)| !own.contains_key(*name));
                 let mut members: Vec<_> = kept.chain(added).collect();
                 if sorts {
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_refused() {
+    fn parse_rejects_invalid_json() {
         for text in ["", "[1,]", "[,1]", "[1 2]", r#"{"a":1,}"#, "{1:1}", r#"{"a"}"#, "[] 1", "\"\\", "01", "NaN"] {
             assert!(Document::parse(text.as_bytes()).unwrap_err().starts_with("it is not valid JSON"), "{text}");
         }

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_is_in_front_or_in_a_header() {
+    fn split_reads_id_from_prefix_or_header() {
         assert_eq!(
             split(&[0, 0, 0, 1, 2, 9], None).map(|(key, rest)| (key, rest.data)),
             Ok((SchemaKey::Id(258), &[9][..]))
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_type_of_the_schema_is_inferred_from_the_data() {
+    fn schema_type_is_inferred_from_payload() {
         type Case = (&'static [u8], Option<(i32, SchemaType)>);
         let cases: [Case; 10] = [
             (b"\0\0\0\0\x07\x06Ann\x54", Some((7, SchemaType::Avro))),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_indexes_of_a_message_are_read_as_they_were_written() {
+    fn message_indexes_round_trip() {
         for message in [&[0][..], &[1], &[0, 0], &[2, 0, 300]] {
             let mut value = Vec::new();
             put_prefix(&mut value, 7, Some(message));

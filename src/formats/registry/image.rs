@@ -181,7 +181,7 @@ impl RegistryImage {
 
     /// Returns a setting of a subject, or otherwise of its context, of all contexts, or of the default one.
     pub(super) fn setting(&self, subject: &Subject, name: &str) -> Option<&Value> {
-        around(subject).iter().find_map(|scope| self.configs.get(scope)?.get(name))
+        config_scopes(subject).iter().find_map(|scope| self.configs.get(scope)?.get(name))
     }
 
     /// Returns the name of a subject's compatibility level.
@@ -201,7 +201,7 @@ impl RegistryImage {
 
     /// Returns the mode of a subject, from the same places as its settings.
     pub(super) fn mode(&self, subject: &Subject) -> Mode {
-        around(subject).iter().find_map(|scope| self.own_mode(scope)).unwrap_or(Mode::ReadWrite)
+        config_scopes(subject).iter().find_map(|scope| self.own_mode(scope)).unwrap_or(Mode::ReadWrite)
     }
 
     /// Returns the context in which an id is meant. Ids count in each context, so the subject decides: first its own
@@ -287,9 +287,9 @@ impl RegistryImage {
     ) -> Result<Vec<(String, Arc<Definition>)>, String> {
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
         // A reference is on the stack until its own references are found.
-        let mut waiting: Vec<(Reference, Subject, bool)> =
+        let mut pending: Vec<(Reference, Subject, bool)> =
             references.iter().rev().map(|reference| (reference.clone(), subject.clone(), false)).collect();
-        while let Some((reference, parent, is_open)) = waiting.pop() {
+        while let Some((reference, parent, is_open)) = pending.pop() {
             if found.iter().any(|(name, _)| *name == reference.name) {
                 continue;
             }
@@ -306,11 +306,11 @@ impl RegistryImage {
                 found.push((reference.name, definition));
                 continue;
             }
-            if found.len() + waiting.len() > MAX_REFERENCES {
+            if found.len() + pending.len() > MAX_REFERENCES {
                 return Err(format!("it refers to more than {MAX_REFERENCES} schemas"));
             }
-            waiting.push((reference, parent, true));
-            waiting.extend(definition.references.iter().rev().map(|inner| (inner.clone(), target.clone(), false)));
+            pending.push((reference, parent, true));
+            pending.extend(definition.references.iter().rev().map(|inner| (inner.clone(), target.clone(), false)));
         }
         Ok(found)
     }
@@ -339,7 +339,7 @@ fn scope(subject: Option<&str>) -> Subject {
 }
 
 /// Returns the places that a subject's settings come from, in their order.
-fn around(subject: &Subject) -> [Subject; 4] {
+fn config_scopes(subject: &Subject) -> [Subject; 4] {
     let contexts = [subject.context.as_str(), GLOBAL_CONTEXT, DEFAULT_CONTEXT].map(Subject::all_of);
     let [own, global, default] = contexts;
     [subject.clone(), own, global, default]

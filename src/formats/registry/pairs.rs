@@ -13,7 +13,7 @@ fn schema(kind: SchemaType, text: &str) -> ParsedSchema {
 }
 
 #[test]
-fn pairs_are_judged_as_by_other_registries() {
+fn compatibility_results_match_other_registries() {
     let (mut kind, mut source, mut count, mut wrong) = (SchemaType::Avro, "", 0, Vec::new());
     for line in include_str!("pairs.txt").lines().skip_while(|line| !line.is_empty()) {
         let [backward, forward, old, new] = line.split('\t').collect::<Vec<_>>()[..] else {

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encoding_goes_both_ways() {
+    fn percent_encoding_round_trips() {
         for text in ["a/b c", "ü%", ":.ctx:s", ""] {
             assert_eq!(decode(&encode(text)).as_deref(), Some(text));
         }

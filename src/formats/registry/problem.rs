@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_is_the_beginning_of_the_code() {
+    fn http_status_is_prefix_of_error_code() {
         for (code, status) in [(40401, 404), (404, 404), (42201, 422), (50002, 500)] {
             assert_eq!(RegistryApiError::new(code, "").status(), status);
         }

@@ -43,13 +43,13 @@ impl RegistryImage {
     pub fn read(
         &self,
         operation: &Operation,
-        surroundings: &RegistryEnvironment,
+        environment: &RegistryEnvironment,
     ) -> Option<Result<RegistryResponse, RegistryApiError>> {
         Some(match operation {
             Operation::Hello => Ok(RegistryResponse::Json(json!({}))),
             Operation::Types => Ok(list(SchemaType::ALL.map(|kind| kind.name().into()))),
             Operation::ClusterId => {
-                let id = &surroundings.cluster_id;
+                let id = &environment.cluster_id;
                 let clusters = json!({"kafka-cluster": id, "schema-registry-cluster": "schema-registry"});
                 Ok(RegistryResponse::Json(json!({"id": "", "scope": {"path": [], "clusters": clusters}})))
             }
@@ -95,10 +95,10 @@ impl RegistryImage {
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
             Operation::ById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
                 let scope = Subject::all_of(&context);
-                let mut answer = Map::new();
-                answer.insert("schemaType".to_owned(), definition.kind.name().into());
-                answer.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
-                answer.insert("guid".to_owned(), definition.guid().into());
+                let mut response = Map::new();
+                response.insert("schemaType".to_owned(), definition.kind.name().into());
+                response.insert("schema".to_owned(), self.formatted(&definition, &scope, &hint.shown.format).into());
+                response.insert("guid".to_owned(), definition.guid().into());
                 let mut definition = (*definition).clone();
                 if context != hint.subject.context {
                     // The client would look for the references in the context of its request.
@@ -107,16 +107,16 @@ impl RegistryImage {
                         reference.subject = format!(":{}:{}", subject.context, subject.name);
                     }
                 }
-                definition.describe(&mut answer);
+                definition.describe(&mut response);
                 // Other clients get the schema that Confluent's registry would return, and ignore this field.
-                let rivals = self.rivals(*id, &hint.subject);
-                if !rivals.is_empty() {
-                    answer.insert(RIVALS.to_owned(), rivals.into());
+                let ambiguous_subjects = self.rivals(*id, &hint.subject);
+                if !ambiguous_subjects.is_empty() {
+                    response.insert(RIVALS.to_owned(), ambiguous_subjects.into());
                 }
                 if hint.with_max_id {
-                    answer.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
+                    response.insert("maxId".to_owned(), (self.next_id(&context) - 1).into());
                 }
-                RegistryResponse::Json(Value::Object(answer))
+                RegistryResponse::Json(Value::Object(response))
             }),
             Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
                 RegistryResponse::Text(self.formatted(&definition, &Subject::all_of(&context), &hint.shown.format))
@@ -134,12 +134,12 @@ impl RegistryImage {
                 let found = found.ok_or_else(|| RegistryApiError::no_schema(super::definition::guid(hash)));
                 found.map(|(context, definition)| {
                     let text = self.formatted(definition, &Subject::all_of(context), &shown.format);
-                    let mut answer = Map::new();
-                    answer.insert("schemaType".to_owned(), definition.kind.name().into());
-                    answer.insert("schema".to_owned(), text.into());
-                    answer.insert("guid".to_owned(), definition.guid().into());
-                    definition.describe(&mut answer);
-                    RegistryResponse::Json(Value::Object(answer))
+                    let mut response = Map::new();
+                    response.insert("schemaType".to_owned(), definition.kind.name().into());
+                    response.insert("schema".to_owned(), text.into());
+                    response.insert("guid".to_owned(), definition.guid().into());
+                    definition.describe(&mut response);
+                    RegistryResponse::Json(Value::Object(response))
                 })
             }
             Operation::IdsByGuid(hash) => {
@@ -195,8 +195,8 @@ impl RegistryImage {
     fn schemas(&self, listing: &ListQuery) -> Result<RegistryResponse, RegistryApiError> {
         let versions = self.listed(listing).flat_map(|subject| {
             let shown = self.versions(subject).filter(|(_, version)| is_shown(version, &listing.shown));
-            let most = if listing.latest_only { 1 } else { usize::MAX };
-            let mut shown: Vec<_> = shown.rev().take(most).collect();
+            let max_versions = if listing.latest_only { 1 } else { usize::MAX };
+            let mut shown: Vec<_> = shown.rev().take(max_versions).collect();
             shown.reverse();
             shown.into_iter().map(move |(number, version)| (subject, number, version))
         });
@@ -227,18 +227,18 @@ impl RegistryImage {
     /// Returns a version as an answer shows it.
     pub(super) fn described(&self, subject: &Subject, number: i32, version: &Version, format: &str) -> Value {
         let definition = &version.definition;
-        let mut answer = Map::new();
-        answer.insert("subject".to_owned(), subject.to_string().into());
-        answer.insert("version".to_owned(), number.into());
-        answer.insert("id".to_owned(), version.id.into());
-        answer.insert("guid".to_owned(), definition.guid().into());
-        answer.insert("schemaType".to_owned(), definition.kind.name().into());
-        definition.describe(&mut answer);
-        answer.insert("schema".to_owned(), self.formatted(definition, subject, format).into());
+        let mut response = Map::new();
+        response.insert("subject".to_owned(), subject.to_string().into());
+        response.insert("version".to_owned(), number.into());
+        response.insert("id".to_owned(), version.id.into());
+        response.insert("guid".to_owned(), definition.guid().into());
+        response.insert("schemaType".to_owned(), definition.kind.name().into());
+        definition.describe(&mut response);
+        response.insert("schema".to_owned(), self.formatted(definition, subject, format).into());
         if version.is_deleted {
-            answer.insert("deleted".to_owned(), true.into());
+            response.insert("deleted".to_owned(), true.into());
         }
-        Value::Object(answer)
+        Value::Object(response)
     }
 
     /// Returns the text of a schema in a requested format; the stored one for unknown formats.
@@ -429,12 +429,12 @@ impl RegistryImage {
             Some(number) => vec![self.version(subject, number, false)?],
         };
         let found = self.incompatible(subject, &definition, level, &versions)?;
-        let mut answer = Map::new();
-        answer.insert("is_compatible".to_owned(), found.is_empty().into());
+        let mut response = Map::new();
+        response.insert("is_compatible".to_owned(), found.is_empty().into());
         if posted.verbose {
-            answer.insert("messages".to_owned(), found.iter().map(|found| Value::from(found.as_str())).collect());
+            response.insert("messages".to_owned(), found.iter().map(|found| Value::from(found.as_str())).collect());
         }
-        Ok(RegistryResponse::Json(Value::Object(answer)))
+        Ok(RegistryResponse::Json(Value::Object(response)))
     }
 
     /// Returns sentences about why a schema does not fit these versions; empty if it does.
@@ -458,10 +458,13 @@ impl RegistryImage {
                     format!("version {number} of subject {subject} is not a valid schema: {problem}"),
                 )
             })?;
-            let mut add = |found: Vec<Difference>| {
-                let found = found.into_iter().take(MAX_DIFFERENCES);
-                messages.extend(found.map(|one| format!("{} ({} at {})", one.sentence, one.code, one.path)));
-            };
+            let mut add =
+                |found: Vec<Difference>| {
+                    let found = found.into_iter().take(MAX_DIFFERENCES);
+                    messages.extend(found.map(|difference| {
+                        format!("{} ({} at {})", difference.sentence, difference.code, difference.path)
+                    }));
+                };
             if level.backward {
                 add(new.differences(&old, SchemaPair { old: &name, new_reads: true }, is_lenient));
             }

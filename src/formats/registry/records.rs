@@ -106,10 +106,13 @@ impl Record {
                 version: key.number("version").ok_or("its key has no version")?,
                 schema: value.as_ref().map(StoredSchema::read).transpose()?,
             }),
-            "CONFIG" => Some(Record::Config(subject, value.map(|it| it.trees(|name| name != "subject")).transpose()?)),
-            "MODE" => {
-                Some(Record::Mode(subject, value.map(|it| it.text("mode").unwrap_or_else(|| "READWRITE".into()))))
+            "CONFIG" => {
+                Some(Record::Config(subject, value.map(|object| object.trees(|name| name != "subject")).transpose()?))
             }
+            "MODE" => Some(Record::Mode(
+                subject,
+                value.map(|object| object.text("mode").unwrap_or_else(|| "READWRITE".into())),
+            )),
             // A deleted record of these kinds has no meaning: the versions have records of their own.
             "DELETE_SUBJECT" => match value {
                 Some(value) => Some(Record::DeleteSubject(named()?, value.number("version").unwrap_or(i32::MAX))),
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_the_bytes_of_confluents_registry() {
+    fn keys_match_confluent_byte_for_byte() {
         let subject = || "s".to_owned();
         for (record, key) in [
             (
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_read_as_they_were_written() {
+    fn records_round_trip() {
         let reference = crate::Reference { name: "a.proto".to_owned(), subject: "a".to_owned(), version: 3 };
         let definition = Definition {
             references: vec![reference],
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_records_are_skipped_and_damaged_ones_are_errors() {
+    fn decode_skips_unknown_and_rejects_malformed_records() {
         assert!(Record::decode(br#"{"keytype":"NOOP","magic":0}"#, None).unwrap().is_none());
         assert!(Record::decode(br#"{"keytype":"CONTEXT","context":".c"}"#, Some(b"{}")).unwrap().is_none());
         for key in [&b"x"[..], br#"{"keytype":"MODE",}"#, b"{\"keytype\":\"MODE\",\"subject\":\"\xff\"}"] {

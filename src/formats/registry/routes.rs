@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_paths_and_methods_have_codes_of_their_own() {
+    fn invalid_requests_return_distinct_error_codes() {
         let code = |method: &str, url: &str| route(method, url).unwrap_err().code;
         assert_eq!(code("GET", "/associations/resources/-/t?resourceType=topic"), 404);
         assert_eq!(code("GET", "/subjects/a/b"), 404);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn booleans_are_read_as_python_and_java_write_them() {
+    fn boolean_parameters_are_case_insensitive() {
         for (query, normalize) in
             [("normalize=True", true), ("normalize=true&x=1", true), ("normalize=1", false), ("", false)]
         {
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_may_be_against_one_version_the_latest_or_all() {
+    fn compatibility_route_parses_optional_version() {
         let version = |url: &str| match route("POST", url).unwrap() {
             Operation::Check(_, version, _) => version,
             other => panic!("{other:?}"),
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_no_schema_is_refused() {
+    fn register_rejects_invalid_body() {
         let code = |body: &str| operation("POST", "/subjects/a/versions", "", body.as_bytes()).unwrap_err().code;
         assert_eq!(code("x"), 400);
         assert_eq!(code("[]"), 422);

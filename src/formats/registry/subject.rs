@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subject_may_name_its_context() {
+    fn parse_handles_context_prefix() {
         let parts = |text: &str| {
             let subject = Subject::parse(text, ".own");
             (subject.context.clone(), subject.name.clone(), subject.to_string())

@@ -13,7 +13,7 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// Sends a request; returns the status and the body.
-    pub(crate) fn ask(&mut self, method: &str, url: &str, body: Value) -> (u16, Value) {
+    pub(crate) fn request(&mut self, method: &str, url: &str, body: Value) -> (u16, Value) {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let operation = match routes::operation(method, path, query, body.to_string().as_bytes()) {
             Ok(operation) => operation,
@@ -37,12 +37,12 @@ impl Memory {
     }
 
     fn get(&mut self, url: &str) -> Value {
-        self.ask("GET", url, Value::Null).1
+        self.request("GET", url, Value::Null).1
     }
 
     /// Registers an Avro record with these fields; returns the id, or the code of the error.
     fn register(&mut self, subject: &str, fields: &str) -> i64 {
-        let (_, answer) = self.ask("POST", &format!("/subjects/{subject}/versions"), record(fields));
+        let (_, answer) = self.request("POST", &format!("/subjects/{subject}/versions"), record(fields));
         answer["id"].as_i64().or(answer["error_code"].as_i64()).unwrap()
     }
 
@@ -86,10 +86,10 @@ fn subjects_with_the_same_schema_share_its_id() {
 }
 
 #[test]
-fn incompatible_schemas_are_refused_with_a_reason() {
+fn incompatible_schema_is_rejected_with_reason() {
     let mut registry = Memory::default();
     registry.register("a", "x");
-    let (status, answer) = registry.ask("POST", "/subjects/a/versions", record("x y"));
+    let (status, answer) = registry.request("POST", "/subjects/a/versions", record("x y"));
     assert_eq!((status, &answer["error_code"]), (409, &json!(40901)));
     let message = answer["message"].as_str().unwrap();
     assert!(
@@ -97,21 +97,24 @@ fn incompatible_schemas_are_refused_with_a_reason() {
         "{message}"
     );
     let check = |registry: &mut Memory, fields| {
-        registry.ask("POST", "/compatibility/subjects/a/versions/latest?verbose=true", record(fields)).1
+        registry.request("POST", "/compatibility/subjects/a/versions/latest?verbose=true", record(fields)).1
     };
     assert_eq!(check(&mut registry, "x y")["is_compatible"], false);
     assert_eq!(check(&mut registry, "x y?"), json!({"is_compatible": true, "messages": []}));
-    assert_eq!(registry.ask("PUT", "/config/a", json!({"compatibility": "none"})).1, json!({"compatibility": "NONE"}));
+    assert_eq!(
+        registry.request("PUT", "/config/a", json!({"compatibility": "none"})).1,
+        json!({"compatibility": "NONE"})
+    );
     assert_eq!(registry.register("a", "x y"), 2);
     assert_eq!(registry.get("/config/a"), json!({"compatibilityLevel": "NONE"}));
     assert_eq!(registry.get("/config"), json!({"compatibilityLevel": "BACKWARD"}));
     assert_eq!(registry.get("/config/b")["error_code"], 40408);
     assert_eq!(registry.get("/config/b?defaultToGlobal=true"), json!({"compatibilityLevel": "BACKWARD"}));
-    assert_eq!(registry.ask("PUT", "/config", json!({"compatibility": "x"})).1["error_code"], 42203);
+    assert_eq!(registry.request("PUT", "/config", json!({"compatibility": "x"})).1["error_code"], 42203);
 }
 
 #[test]
-fn the_level_decides_about_versions_and_directions() {
+fn compatibility_level_selects_versions_and_direction() {
     // The versions "x", "x y?"; whether "x y" (the default is gone) and "y?" (x is gone) fit.
     for (level, without_default, without_x) in [
         ("NONE", true, true),
@@ -125,9 +128,9 @@ fn the_level_decides_about_versions_and_directions() {
         let mut registry = Memory::default();
         registry.register("a", "x");
         registry.register("a", "x y?");
-        registry.ask("PUT", "/config", json!({"compatibility": level}));
+        registry.request("PUT", "/config", json!({"compatibility": level}));
         let mut fits = |fields| {
-            registry.ask("POST", "/compatibility/subjects/a/versions", record(fields)).1["is_compatible"] == true
+            registry.request("POST", "/compatibility/subjects/a/versions", record(fields)).1["is_compatible"] == true
         };
         assert_eq!((fits("x y"), fits("y?")), (without_default, without_x), "{level}");
     }
@@ -138,8 +141,8 @@ fn deleted_versions_are_hidden_but_their_ids_are_served() {
     let mut registry = Memory::default();
     registry.register("a", "x");
     registry.register("a", "x y?");
-    assert_eq!(registry.ask("DELETE", "/subjects/a/versions/2?permanent=true", Value::Null).1["error_code"], 40407);
-    assert_eq!(registry.ask("DELETE", "/subjects/a/versions/latest", Value::Null), (200, json!(2)));
+    assert_eq!(registry.request("DELETE", "/subjects/a/versions/2?permanent=true", Value::Null).1["error_code"], 40407);
+    assert_eq!(registry.request("DELETE", "/subjects/a/versions/latest", Value::Null), (200, json!(2)));
     assert_eq!(registry.get("/subjects/a/versions"), json!([1]));
     assert_eq!(registry.get("/subjects/a/versions/latest")["version"], 1);
     assert_eq!(registry.get("/subjects/a/versions?deleted=true"), json!([1, 2]));
@@ -148,27 +151,27 @@ fn deleted_versions_are_hidden_but_their_ids_are_served() {
     // The same schema gets its old id and a new version, and replaces the deleted one.
     assert_eq!(registry.register("a", "x y?"), 2);
     assert_eq!(registry.get("/subjects/a/versions?deleted=true"), json!([1, 3]));
-    assert_eq!(registry.ask("DELETE", "/subjects/a", Value::Null), (200, json!([1, 3])));
-    assert_eq!(registry.ask("DELETE", "/subjects/a", Value::Null).1["error_code"], 40404);
+    assert_eq!(registry.request("DELETE", "/subjects/a", Value::Null), (200, json!([1, 3])));
+    assert_eq!(registry.request("DELETE", "/subjects/a", Value::Null).1["error_code"], 40404);
     assert_eq!(registry.get("/subjects/a/versions")["error_code"], 40401);
     assert_eq!(registry.register("a", "z"), 3, "deleted versions do not count for compatibility");
     assert_eq!(registry.get("/subjects/a/versions"), json!([4]));
-    registry.ask("DELETE", "/subjects/a", Value::Null);
-    assert_eq!(registry.ask("DELETE", "/subjects/a?permanent=true", Value::Null).1, json!([1, 3, 4]));
+    registry.request("DELETE", "/subjects/a", Value::Null);
+    assert_eq!(registry.request("DELETE", "/subjects/a?permanent=true", Value::Null).1, json!([1, 3, 4]));
     assert_eq!(registry.get("/schemas/ids/2")["error_code"], 40403);
     assert_eq!((registry.register("a", "x"), registry.get("/subjects/a/versions")), (4, json!([1])));
 }
 
 #[test]
-fn a_restart_and_compaction_change_nothing() {
+fn state_survives_compaction_and_restart() {
     let mut registry = Memory::default();
     registry.register("a", "x");
     registry.register("a", "x y?");
-    registry.ask("DELETE", "/subjects/a", Value::Null);
+    registry.request("DELETE", "/subjects/a", Value::Null);
     registry.register("a", "z");
     registry.register("b", "x");
-    registry.ask("PUT", "/config/b", json!({"compatibility": "FULL", "normalize": true}));
-    registry.ask("PUT", "/mode/b", json!({"mode": "READONLY"}));
+    registry.request("PUT", "/config/b", json!({"compatibility": "FULL", "normalize": true}));
+    registry.request("PUT", "/mode/b", json!({"mode": "READONLY"}));
     let mut other = registry.restarted();
     for url in ["/subjects", "/schemas?deleted=true", "/config/b", "/mode/b", "/schemas/ids/2", "/subjects/a/versions"]
     {
@@ -178,72 +181,76 @@ fn a_restart_and_compaction_change_nothing() {
 }
 
 #[test]
-fn existing_schemas_are_answered_in_every_mode() {
+fn readonly_and_import_modes_restrict_registration() {
     let mut registry = Memory::default();
     registry.register("a", "x");
-    assert_eq!(registry.ask("PUT", "/mode", json!({"mode": "READONLY"})).1, json!({"mode": "READONLY"}));
+    assert_eq!(registry.request("PUT", "/mode", json!({"mode": "READONLY"})).1, json!({"mode": "READONLY"}));
     assert_eq!(
         [registry.register("a", "x"), registry.register("a", "x y?"), registry.register("b", "x")],
         [1, 42205, 42205]
     );
-    assert_eq!(registry.ask("DELETE", "/subjects/a", Value::Null).1["error_code"], 42205);
-    assert_eq!(registry.ask("PUT", "/mode", json!({"mode": "IMPORT"})).1["error_code"], 42205, "there is a subject");
-    assert_eq!(registry.ask("PUT", "/mode/c", json!({"mode": "IMPORT"})).0, 200);
+    assert_eq!(registry.request("DELETE", "/subjects/a", Value::Null).1["error_code"], 42205);
+    assert_eq!(
+        registry.request("PUT", "/mode", json!({"mode": "IMPORT"})).1["error_code"],
+        42205,
+        "there is a subject"
+    );
+    assert_eq!(registry.request("PUT", "/mode/c", json!({"mode": "IMPORT"})).0, 200);
     let import = |id: i64, fields| {
         let mut body = record(fields);
         body["id"] = id.into();
         body["version"] = 5.into();
         body
     };
-    assert_eq!(registry.ask("POST", "/subjects/c/versions", import(70, "q")).1["id"], 70);
-    assert_eq!(registry.ask("POST", "/subjects/c/versions", import(70, "r")).1["error_code"], 42205);
+    assert_eq!(registry.request("POST", "/subjects/c/versions", import(70, "q")).1["id"], 70);
+    assert_eq!(registry.request("POST", "/subjects/c/versions", import(70, "r")).1["error_code"], 42205);
     assert_eq!(registry.get("/subjects/c/versions"), json!([5]));
     assert_eq!(registry.register("c", "other"), 42205, "an import needs an id");
 }
 
 #[test]
-fn schemas_refer_to_others_which_then_cannot_be_deleted() {
+fn referenced_version_cannot_be_deleted() {
     let mut registry = Memory::default();
     let line = json!({"schema": r#"{"type":"record","name":"Line","namespace":"a","fields":[]}"#});
-    registry.ask("POST", "/subjects/line/versions", line);
+    registry.request("POST", "/subjects/line/versions", line);
     let order = json!({
         "schema": r#"{"type":"record","name":"Order","namespace":"a","fields":[{"name":"l","type":"Line"}]}"#,
         "references": [{"name": "a.Line", "subject": "line", "version": -1}],
     });
-    let (status, answer) = registry.ask("POST", "/subjects/order/versions", order.clone());
+    let (status, answer) = registry.request("POST", "/subjects/order/versions", order.clone());
     assert_eq!((status, &answer["references"][0]["version"]), (200, &json!(1)), "{answer}");
     assert_eq!(registry.get("/subjects/line/versions/1/referencedby"), json!([2]));
-    assert_eq!(registry.ask("DELETE", "/subjects/line/versions/1", Value::Null).1["error_code"], 42206);
+    assert_eq!(registry.request("DELETE", "/subjects/line/versions/1", Value::Null).1["error_code"], 42206);
     assert!(registry.get("/schemas/ids/2?format=resolved")["schema"].as_str().unwrap().contains(r#""name":"Line""#));
     let without = json!({"schema": order["schema"]});
-    assert_eq!(registry.ask("POST", "/subjects/order", without).1["error_code"], 42201, "the type is unknown");
-    registry.ask("DELETE", "/subjects/order", Value::Null);
-    registry.ask("DELETE", "/subjects/order?permanent=true", Value::Null);
-    assert_eq!(registry.ask("DELETE", "/subjects/line/versions/1", Value::Null), (200, json!(1)));
+    assert_eq!(registry.request("POST", "/subjects/order", without).1["error_code"], 42201, "the type is unknown");
+    registry.request("DELETE", "/subjects/order", Value::Null);
+    registry.request("DELETE", "/subjects/order?permanent=true", Value::Null);
+    assert_eq!(registry.request("DELETE", "/subjects/line/versions/1", Value::Null), (200, json!(1)));
 }
 
 #[test]
-fn python_registers_protobuf_as_a_descriptor() {
+fn protobuf_descriptor_and_text_are_the_same_schema() {
     let mut registry = Memory::default();
     let text = "syntax = \"proto3\"; package p; message A { int32 x = 1; A more = 2; }";
     let descriptor = protobuf::ProtoSchema::parse(text, &[]).unwrap().serialized();
     let post = |schema: &str| json!({"schemaType": "PROTOBUF", "schema": schema});
-    let (_, registered) = registry.ask("POST", "/subjects/a/versions?normalize=False", post(&descriptor));
+    let (_, registered) = registry.request("POST", "/subjects/a/versions?normalize=False", post(&descriptor));
     assert_eq!(registered["schema"], descriptor);
     // The same file as text is the same schema.
-    assert_eq!(registry.ask("POST", "/subjects/a", post(text)).1["id"], 1);
+    assert_eq!(registry.request("POST", "/subjects/a", post(text)).1["id"], 1);
     assert_eq!(registry.get("/schemas/ids/1?format=serialized")["schema"], descriptor);
     let stored = registry.get("/schemas/ids/1?format=ignore_extensions");
     assert!(stored["schema"].as_str().unwrap().starts_with("syntax = \"proto3\";\npackage p;"));
 }
 
 #[test]
-fn an_id_is_found_whatever_subject_is_beside_it() {
+fn id_lookup_succeeds_with_unrelated_subject_hint() {
     let mut registry = Memory::default();
     registry.register(":.dev:a", "x");
     registry.register("a", "y");
     for url in ["/schemas/ids/1", "/schemas/ids/1?subject=copied", "/contexts/.dev/schemas/ids/1?subject=other"] {
-        assert_eq!(registry.ask("GET", url, Value::Null).0, 200, "{url}");
+        assert_eq!(registry.request("GET", url, Value::Null).0, 200, "{url}");
     }
     assert!(registry.get("/schemas/ids/1?subject=%3A.dev%3Aa")["schema"].as_str().unwrap().contains("\"x\""));
     let guid = registry.get("/schemas/ids/1")["guid"].as_str().unwrap().to_owned();
@@ -253,10 +260,10 @@ fn an_id_is_found_whatever_subject_is_beside_it() {
 }
 
 #[test]
-fn settings_come_from_the_subject_then_its_context_then_all() {
+fn config_falls_back_to_context_then_global() {
     let mut registry = Memory::default();
-    registry.ask("PUT", "/config", json!({"compatibility": "FULL"}));
-    registry.ask("PUT", "/contexts/.dev/config", json!({"compatibility": "NONE"}));
+    registry.request("PUT", "/config", json!({"compatibility": "FULL"}));
+    registry.request("PUT", "/contexts/.dev/config", json!({"compatibility": "NONE"}));
     let level = |registry: &mut Memory, subject: &str| {
         registry.get(&format!("/config/{subject}?defaultToGlobal=true"))["compatibilityLevel"].clone()
     };
@@ -264,6 +271,6 @@ fn settings_come_from_the_subject_then_its_context_then_all() {
         [level(&mut registry, "a"), level(&mut registry, ":.dev:a"), level(&mut registry, ":.x:a")],
         ["FULL", "NONE", "FULL"]
     );
-    assert_eq!(registry.ask("DELETE", "/config", Value::Null).1, json!({"compatibilityLevel": "FULL"}));
+    assert_eq!(registry.request("DELETE", "/config", Value::Null).1, json!({"compatibilityLevel": "FULL"}));
     assert_eq!(level(&mut registry, "a"), "BACKWARD");
 }

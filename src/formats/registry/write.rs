@@ -156,17 +156,17 @@ impl RegistryImage {
     /// Returns the decision that adds a version. The version is written before `others`, which delete older ones, so that
     /// its schema always has a version.
     fn added(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> WritePlan {
-        let mut answer = Map::new();
-        answer.insert("subject".to_owned(), subject.to_string().into());
-        answer.insert("version".to_owned(), number.into());
-        answer.insert("id".to_owned(), schema.id.into());
-        answer.insert("guid".to_owned(), schema.definition.guid().into());
-        answer.insert("schemaType".to_owned(), schema.definition.kind.name().into());
-        schema.definition.describe(&mut answer);
-        answer.insert("schema".to_owned(), schema.definition.text.as_str().into());
+        let mut response = Map::new();
+        response.insert("subject".to_owned(), subject.to_string().into());
+        response.insert("version".to_owned(), number.into());
+        response.insert("id".to_owned(), schema.id.into());
+        response.insert("guid".to_owned(), schema.definition.guid().into());
+        response.insert("schemaType".to_owned(), schema.definition.kind.name().into());
+        schema.definition.describe(&mut response);
+        response.insert("schema".to_owned(), schema.definition.text.as_str().into());
         let mut records = vec![Record::Schema { subject: subject.to_string(), version: number, schema: Some(schema) }];
         records.extend(others);
-        WritePlan { records, answer: RegistryResponse::Json(Value::Object(answer)) }
+        WritePlan { records, answer: RegistryResponse::Json(Value::Object(response)) }
     }
 
     /// Registers a schema with the id, and the version if there is one, of another registry.
@@ -192,12 +192,12 @@ impl RegistryImage {
         let level = self.level(subject);
         // With a group, only the versions with the same value of that property are compared.
         let group = self.setting(subject, "compatibilityGroup").and_then(Value::as_str).map(str::to_owned);
-        let of_group = |metadata: &Option<Value>| {
+        let group_value = |metadata: &Option<Value>| {
             let group = group.as_deref()?;
             metadata.as_ref()?.get("properties")?.get(group).cloned()
         };
-        let own = of_group(&definition.metadata);
-        let live = self.live(subject).rev().filter(|(_, version)| of_group(&version.definition.metadata) == own);
+        let own = group_value(&definition.metadata);
+        let live = self.live(subject).rev().filter(|(_, version)| group_value(&version.definition.metadata) == own);
         let versions: Vec<_> = live.take(if level.transitive { usize::MAX } else { 1 }).collect();
         let found = self.incompatible(subject, definition, level, &versions)?;
         if found.is_empty() {
@@ -229,13 +229,13 @@ impl RegistryImage {
             (_, true, true) => {
                 self.check_unreferenced(subject, true)?;
                 let mut records = self.removal(subject, &all);
-                records.extend(self.settings_of(subject));
+                records.extend(self.settings_tombstones(subject));
                 Ok(WritePlan { records, answer: RegistryResponse::Json(all.into()) })
             }
             (Some(last), false, false) => {
                 self.check_unreferenced(subject, false)?;
                 let mut records = vec![Record::DeleteSubject(subject.to_string(), *last)];
-                records.extend(self.settings_of(subject));
+                records.extend(self.settings_tombstones(subject));
                 Ok(WritePlan { records, answer: RegistryResponse::Json(live.into()) })
             }
         }
@@ -246,7 +246,8 @@ impl RegistryImage {
     fn check_unreferenced(&self, subject: &Subject, permanent: bool) -> Result<(), RegistryApiError> {
         for (other, versions) in self.subjects.iter().filter(|(other, _)| *other != subject) {
             let versions = versions.values().filter(|version| permanent || !version.is_deleted);
-            let mut targets = versions.flat_map(|version| &version.definition.references).map(|it| referred(it, other));
+            let mut targets =
+                versions.flat_map(|version| &version.definition.references).map(|reference| referred(reference, other));
             if let Some((_, number)) = targets.find(|(target, _)| target == subject) {
                 return Err(referenced(subject, number));
             }
@@ -260,7 +261,7 @@ impl RegistryImage {
     }
 
     /// Returns the records that delete the settings of a subject.
-    fn settings_of(&self, subject: &Subject) -> Vec<Record> {
+    fn settings_tombstones(&self, subject: &Subject) -> Vec<Record> {
         let config = self.own_config(subject).map(|_| Record::Config(name(subject), None));
         let mode = self.own_mode(subject).map(|_| Record::Mode(name(subject), None));
         config.into_iter().chain(mode).collect()
@@ -291,7 +292,7 @@ impl RegistryImage {
         let records = if permanent {
             let mut records = self.removal(subject, &[number]);
             if self.versions(subject).count() == 1 {
-                records.extend(self.settings_of(subject));
+                records.extend(self.settings_tombstones(subject));
             }
             records
         } else {

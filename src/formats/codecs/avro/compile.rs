@@ -141,8 +141,8 @@ impl<'a> Compiler<'a> {
         // Other numbers make the column fit their field, so no new version would take the decimals among them.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
-            kinds.iter().any(|(_, it)| it.data_type().is_numeric() && !it.data_type().is_decimal());
-        self.converts_zones |= kinds.iter().any(|(_, it)| matches!(it.data_type(), DataType::Timestamp(_, None)));
+            kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
+        self.converts_zones |= kinds.iter().any(|(_, field)| matches!(field.data_type(), DataType::Timestamp(_, None)));
         for (number, kind) in kinds.iter() {
             if kind.name() == NAN && takes_null(self.schema, id) {
                 views.push((number, View::Null));
@@ -185,16 +185,18 @@ impl<'a> Compiler<'a> {
             };
             let found: Option<Vec<usize>> = fields.iter().map(|field| named(field.name())).collect();
             if let Some(found) = found.filter(|found| !found.is_empty()) {
-                let views = found
-                    .into_iter()
-                    .zip(fields)
-                    .map(|(at, it)| Ok((at, self.inner(all[at], it.data_type(), &merged(it.data_type()))?)));
+                let views = found.into_iter().zip(fields).map(|(index, field)| {
+                    Ok((index, self.inner(all[index], field.data_type(), &merged(field.data_type()))?))
+                });
                 return Ok(Some(View::Branches(views.collect::<Result<_, _>>()?)));
             }
         }
         let (mut fitting, mut nearest, mut lacking) = (Vec::new(), None::<Vec<Change>>, None);
-        let choices =
-            || all.iter().map(|it| schema.kind(*it)).filter(|it| matches!(it, Kind::Record(_) | Kind::Map(_)));
+        let choices = || {
+            all.iter()
+                .map(|branch| schema.kind(*branch))
+                .filter(|branch| matches!(branch, Kind::Record(_) | Kind::Map(_)))
+        };
         let has_place = |column: &FieldRef| {
             choices().any(|kind| match kind {
                 Kind::Record(record) => record.fields.iter().any(|field| field.name == *column.name()),
@@ -210,7 +212,7 @@ impl<'a> Compiler<'a> {
             };
             match view {
                 Ok(view) if compiler.changes.is_empty() => fitting.push((index, view)),
-                Ok(_) if nearest.as_ref().is_none_or(|it| compiler.changes.len() < it.len()) => {
+                Ok(_) if nearest.as_ref().is_none_or(|best| compiler.changes.len() < best.len()) => {
                     nearest = Some(compiler.changes)
                 }
                 Err(misfit @ Misfit::Field(_)) => lacking = Some(misfit),
@@ -220,7 +222,7 @@ impl<'a> Compiler<'a> {
         // Among values of several kinds a decimal may become text, which has all its digits.
         if column.is_decimal()
             && *whole == DataType::Utf8
-            && all.iter().any(|it| matches!(schema.kind(*it), Kind::String))
+            && all.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))
         {
             fitting.retain(|(index, _)| {
                 matches!(Logical::of_avro(schema.get(all[*index])), Some(Logical::Decimal { .. }))
@@ -262,8 +264,9 @@ impl<'a> Compiler<'a> {
     ) -> Result<View, Misfit> {
         let (schema, name) = (self.schema, &record.named.name);
         let mut by_name: HashMap<&String, usize> = columns.iter().map(|column| column.name()).zip(0..).collect();
-        let (mut fields, whole) =
-            (Vec::new(), |it: &FieldRef| retyped(it, merged_part(all, Some(it.name()), it.data_type())));
+        let (mut fields, whole) = (Vec::new(), |column: &FieldRef| {
+            retyped(column, merged_part(all, Some(column.name()), column.data_type()))
+        });
         let only_absent =
             |column: &FieldRef| absent_id(column.data_type()).filter(|_| has_choice).map(|_| View::Kinds(Vec::new()));
         for field in &record.fields {
@@ -282,7 +285,7 @@ impl<'a> Compiler<'a> {
             };
             let (column, changes) = (&columns[index], self.changes.len());
             let is_text =
-                branches(schema, field.schema).any(|it| matches!(schema.kind(it), Kind::String | Kind::Bytes));
+                branches(schema, field.schema).any(|branch| matches!(schema.kind(branch), Kind::String | Kind::Bytes));
             let all = if is_text && may_be_text(column) { DataType::Utf8 } else { whole(column).data_type().clone() };
             let is_in_objects = self.has_objects;
             (self.has_fractions, self.has_objects) = (has_fractions(column), is_in_objects || has_objects(column));

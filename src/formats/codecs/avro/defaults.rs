@@ -6,23 +6,23 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use crate::EncodeResult;
 use crate::avro::wire::{long, run};
 
-/// Writes the default of a field. `left` is the number of values that it may still have.
+/// Writes the default of a field. `remaining` is the number of values that it may still have.
 pub(crate) fn put_default(
     schema: &AvroSchema,
     id: TypeId,
     default: &Value,
     out: &mut Vec<u8>,
-    left: &mut usize,
+    remaining: &mut usize,
 ) -> EncodeResult {
-    *left = left.checked_sub(1).ok_or("its default is too large")?;
-    let wrong = || format!("the default {default} cannot be written");
+    *remaining = remaining.checked_sub(1).ok_or("its default is too large")?;
+    let invalid = || format!("the default {default} cannot be written");
     match (schema.kind(id), default) {
         (Kind::Union(branches), default) => {
             for (index, branch) in branches.iter().enumerate() {
-                let mut own = Vec::new();
-                if put_default(schema, *branch, default, &mut own, left).is_ok() {
+                let mut encoded = Vec::new();
+                if put_default(schema, *branch, default, &mut encoded, remaining).is_ok() {
                     long(out, index as i64);
-                    out.extend(own);
+                    out.extend(encoded);
                     return Ok(());
                 }
             }
@@ -38,21 +38,21 @@ pub(crate) fn put_default(
         }
         (Kind::Double, Value::Number(number)) => out.extend(number.as_f64().unwrap_or_default().to_le_bytes()),
         (Kind::String, Value::String(text)) => run(out, text.as_bytes()),
-        (Kind::Enum(of_symbols), Value::String(text)) => {
-            let index = of_symbols
+        (Kind::Enum(enum_type), Value::String(text)) => {
+            let index = enum_type
                 .symbols
                 .iter()
                 .position(|symbol| symbol == text)
                 .ok_or("its default is not an enum symbol")?;
             long(out, index as i64);
         }
-        (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| wrong())?.to_le_bytes()),
-        (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| wrong())?.to_le_bytes()),
+        (Kind::Float, Value::String(word)) => out.extend(word.parse::<f32>().map_err(|_| invalid())?.to_le_bytes()),
+        (Kind::Double, Value::String(word)) => out.extend(word.parse::<f64>().map_err(|_| invalid())?.to_le_bytes()),
         (kind @ (Kind::Bytes | Kind::Fixed(_)), Value::String(text)) => {
             // Each character is one byte.
-            let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().map_err(|_| wrong())?;
+            let bytes: Vec<u8> = text.chars().map(u8::try_from).collect::<Result<_, _>>().map_err(|_| invalid())?;
             match kind {
-                Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(wrong()),
+                Kind::Fixed(fixed) if fixed.size != bytes.len() => return Err(invalid()),
                 Kind::Fixed(_) => out.extend(bytes),
                 _ => run(out, &bytes),
             }
@@ -60,7 +60,7 @@ pub(crate) fn put_default(
         (Kind::Array(kind), Value::Array(items)) => {
             for item in items {
                 long(out, 1);
-                put_default(schema, *kind, item, out, left)?;
+                put_default(schema, *kind, item, out, remaining)?;
             }
             out.push(0);
         }
@@ -68,17 +68,17 @@ pub(crate) fn put_default(
             for (key, item) in items {
                 long(out, 1);
                 run(out, key.as_bytes());
-                put_default(schema, *kind, item, out, left)?;
+                put_default(schema, *kind, item, out, remaining)?;
             }
             out.push(0);
         }
         (Kind::Record(record), Value::Object(values)) => {
             for field in &record.fields {
                 let value = values.get(&field.name).or(field.default.as_ref());
-                put_default(schema, field.schema, value.ok_or("its default lacks a field")?, out, left)?;
+                put_default(schema, field.schema, value.ok_or("its default lacks a field")?, out, remaining)?;
             }
         }
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) fn changed(
         while text.contains(&format!("\"{path}_{}", column.name())) {
             path.push('_');
         }
-        let new = made_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
+        let new = generate_fields([column.as_ref()].into_iter(), &path, taken)?[0].take();
         match fields.iter_mut().find(|field| field["name"] == *column.name()) {
             None => fields.push(new),
             Some(field) if !is_new => {
@@ -115,15 +115,14 @@ pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value,
     if let ([field], true) = (fields, alone) {
         return avro_type(field.data_type(), field.name(), &name.name, taken);
     }
-    let mut schema =
-        json!({"type": "record", "name": name.name, "fields": made_fields(fields.iter().copied(), &name.name, taken)?});
+    let mut schema = json!({"type": "record", "name": name.name, "fields": generate_fields(fields.iter().copied(), &name.name, taken)?});
     if !name.namespace.is_empty() {
         schema["namespace"] = name.namespace.as_str().into();
     }
     Ok(schema)
 }
 
-fn made_fields<'a>(
+fn generate_fields<'a>(
     fields: impl Iterator<Item = &'a Field>,
     record: &str,
     taken: &mut HashSet<String>,
@@ -193,7 +192,7 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
             json!({"type": "map", "values": or_null(avro_type(values, "value", &path, taken)?)})
         }
         Struct(fields) => {
-            let fields = made_fields(fields.iter().map(|field| field.as_ref()), &path, taken)?;
+            let fields = generate_fields(fields.iter().map(|field| field.as_ref()), &path, taken)?;
             json!({"type": "record", "name": path, "fields": fields})
         }
         other => {

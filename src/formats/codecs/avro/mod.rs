@@ -147,7 +147,8 @@ impl<'a, 's> Input<'a, 's> {
             },
             (Read::Scaled { times, by, range }, store) => {
                 let number = self.long()?;
-                let scaled = (number / by).checked_mul(*times).filter(|it| number % by == 0 && range.contains(it));
+                let scaled =
+                    (number / by).checked_mul(*times).filter(|rescaled| number % by == 0 && range.contains(rescaled));
                 match (scaled, store) {
                     (Some(scaled), Store::I64(values)) => values.push(scaled),
                     (Some(scaled), Store::I32(values)) => values.push(scaled as i32),
@@ -170,7 +171,7 @@ impl<'a, 's> Input<'a, 's> {
                     Some(size) => self.bytes.slice(*size).ok_or(CUT)?,
                     None => self.run()?,
                 };
-                if unscaled(bytes, *factor, *limit, store).is_none() {
+                if push_unscaled_decimal(bytes, *factor, *limit, store).is_none() {
                     return cells.overflow(&self.budget);
                 }
             }
@@ -253,7 +254,7 @@ impl<'a, 's> Input<'a, 's> {
 /// Adds a decimal from its unscaled number, which is big-endian in two's complement, times `factor`. Returns `None` if
 /// its magnitude reaches `limit`.
 #[inline]
-fn unscaled(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
+fn push_unscaled_decimal(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
     fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
         let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
         let (extra, own) = bytes.split_at(bytes.len().saturating_sub(N));

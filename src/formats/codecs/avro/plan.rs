@@ -123,7 +123,7 @@ impl<'a> Targets<'a> {
         for (index, column) in self.fields.iter().enumerate() {
             let Some(aliases) = model::names(column) else { continue };
             by_name.remove(column.name().as_str());
-            let first = aliases.iter().enumerate().find_map(|(rank, it)| Some((rank, *names.get(it.as_str())?)));
+            let first = aliases.iter().enumerate().find_map(|(rank, alias)| Some((rank, *names.get(alias.as_str())?)));
             if let Some((rank, name)) = first {
                 let known = aliased.entry(name).or_insert((rank, index));
                 *known = (*known).min((rank, index));
@@ -147,7 +147,7 @@ impl<'a> Targets<'a> {
 }
 
 /// Checks that no two branches of a union have the same column.
-fn check_apart(mut columns: impl Iterator<Item = usize>) -> Decoded {
+fn check_distinct_columns(mut columns: impl Iterator<Item = usize>) -> Decoded {
     let mut seen = HashSet::new();
     if columns.all(|index| seen.insert(index)) { Ok(()) } else { Err(MISFIT) }
 }
@@ -179,7 +179,9 @@ pub(crate) fn whole(
     };
     let Kind::Union(all) = schema.kind(root) else { return top(root).map(Whole::One) };
     let tops = all.iter().map(|id| top(*id)).collect::<Decoded<Vec<Top>>>()?;
-    check_apart(tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None }))?;
+    check_distinct_columns(
+        tops.iter().filter_map(|top| if let Top::Column(index, _) = top { Some(*index) } else { None }),
+    )?;
     Ok(Whole::Union(tops))
 }
 
@@ -189,14 +191,14 @@ pub(crate) fn whole(
 /// The column cannot take its values.
 pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let kind = cells.kind().clone();
-    let of_union = match &kind {
-        DataType::Struct(fields) if fields.first().is_some_and(|it| it.metadata().contains_key(BRANCH)) => {
+    let branch_columns = match &kind {
+        DataType::Struct(fields) if fields.first().is_some_and(|field| field.metadata().contains_key(BRANCH)) => {
             Some(Targets::new(fields))
         }
         _ => None,
     };
     let (union, is_choice) = (id, branches(schema, id).count() > 1);
-    let mut one = |id: TypeId| match (schema.kind(id), &of_union, &mut cells.store) {
+    let mut compile_branch = |id: TypeId| match (schema.kind(id), &branch_columns, &mut cells.store) {
         (Kind::Null, ..) => Ok(Read::Null),
         (kind, Some(targets), Store::Struct(columns)) => {
             let index = targets.branch(kind).ok_or("a union branch has no column")?;
@@ -207,9 +209,11 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
         _ if is_choice => Err(MISFIT),
         _ => single(schema, id, cells),
     };
-    let Kind::Union(all) = schema.kind(id) else { return one(id) };
-    let reads = all.iter().map(|id| one(*id)).collect::<Decoded<Vec<Read>>>()?;
-    check_apart(reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None }))?;
+    let Kind::Union(all) = schema.kind(id) else { return compile_branch(id) };
+    let reads = all.iter().map(|id| compile_branch(*id)).collect::<Decoded<Vec<Read>>>()?;
+    check_distinct_columns(
+        reads.iter().filter_map(|read| if let Read::Branch(index, _) = read { Some(*index) } else { None }),
+    )?;
     Ok(Read::Union(reads))
 }
 
@@ -266,8 +270,8 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
         (Kind::String, Store::Text(_)) | (Kind::String | Kind::Bytes, Store::Binary(_)) => Read::Bytes,
         (Kind::Fixed(fixed), Store::Binary(_)) => Read::Fixed(fixed.size),
         (Kind::Fixed(fixed), Store::Fixed(width, _)) if fixed.size == *width => Read::Fixed(fixed.size),
-        (Kind::Enum(of_symbols), Store::Symbols(_, symbols)) => {
-            Read::Enum(of_symbols.symbols.iter().map(|symbol| symbols.key(symbol)).collect())
+        (Kind::Enum(enum_type), Store::Symbols(_, symbols)) => {
+            Read::Enum(enum_type.symbols.iter().map(|symbol| symbols.key(symbol)).collect())
         }
         (Kind::Array(items), Store::List(_, column)) => Read::Array(Box::new(compile(schema, *items, column)?)),
         (Kind::Map(values), Store::Map(_, _, column)) => Read::Map(Box::new(compile(schema, *values, column)?)),

@@ -88,10 +88,10 @@ impl Input<'_, '_> {
             Kind::String => text(utf8(self.run()?)?, out, depth),
             Kind::Bytes => text(&hex(self.run()?), out, depth),
             Kind::Fixed(fixed) => text(&hex(self.bytes.slice(fixed.size).ok_or(CUT)?), out, depth),
-            Kind::Enum(of_symbols) => {
-                let index = self.index(of_symbols.symbols.len())?;
-                self.budget.grow(of_symbols.symbols[index].len())?;
-                text(&of_symbols.symbols[index], out, depth);
+            Kind::Enum(enum_type) => {
+                let index = self.index(enum_type.symbols.len())?;
+                self.budget.grow(enum_type.symbols[index].len())?;
+                text(&enum_type.symbols[index], out, depth);
             }
             Kind::Union(branches) => {
                 let index = self.index(branches.len())?;
@@ -99,9 +99,9 @@ impl Input<'_, '_> {
             }
             Kind::Array(items) => {
                 out.push(b'[');
-                let mut lead: &[u8] = b"";
+                let mut separator: &[u8] = b"";
                 self.blocks(0, |input| {
-                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    out.extend_from_slice(std::mem::replace(&mut separator, b","));
                     input.json(*items, out, depth + 1)
                 })?;
                 out.push(b']');

@@ -34,12 +34,12 @@ pub(crate) const BRANCH: &str = "avro.branch";
 const MAX_FIXED: usize = 1024;
 
 /// A type of a schema.
-type Of<'a> = (&'a AvroSchema, TypeId);
+type TypeInSchema<'a> = (&'a AvroSchema, TypeId);
 type Records = EnclosingTypes<(usize, TypeId)>;
 
 /// Returns the type of a column for whole values of these schemas.
 pub(crate) fn column_type(schemas: &[&AvroSchema]) -> DataType {
-    let roots: Vec<Of<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
+    let roots: Vec<TypeInSchema<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
     kind_of(&roots, &mut EnclosingTypes::new())
 }
 
@@ -53,7 +53,8 @@ pub(crate) fn columns(schemas: &[&AvroSchema]) -> Fields {
     if schemas.iter().any(|schema| branches(schema, schema.root()).count() > 1) {
         return spread(schemas);
     }
-    let is_record = |it: &&AvroSchema| branches(it, it.root()).any(|id| matches!(it.kind(id), Kind::Record(_)));
+    let is_record =
+        |schema: &&AvroSchema| branches(schema, schema.root()).any(|id| matches!(schema.kind(id), Kind::Record(_)));
     let (records, others): (Vec<&AvroSchema>, Vec<&AvroSchema>) = schemas.iter().copied().partition(is_record);
     joined_fields(&spread(&records), &spread(&others))
 }
@@ -69,26 +70,27 @@ pub(crate) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = 
 
 /// Returns the short and the full name of a branch.
 pub(crate) fn branch_names(kind: &Kind) -> (&str, String) {
-    kind.named().map_or_else(|| (kind.word(), kind.word().to_owned()), |it| (&it.name.name, it.name.to_string()))
+    kind.named()
+        .map_or_else(|| (kind.word(), kind.word().to_owned()), |named| (&named.name.name, named.name.to_string()))
 }
 
 /// Returns the types for each name, in the order in which the names first occur.
-fn grouped<'a>(named: impl Iterator<Item = (String, Of<'a>)>) -> Vec<(String, Vec<Of<'a>>)> {
-    let (mut groups, mut indexes) = (Vec::<(String, Vec<Of<'a>>)>::new(), HashMap::new());
-    for (name, of) in named {
+fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(String, Vec<TypeInSchema<'a>>)> {
+    let (mut groups, mut indexes) = (Vec::<(String, Vec<TypeInSchema<'a>>)>::new(), HashMap::new());
+    for (name, schema_type) in named {
         let index = *indexes.entry(name.clone()).or_insert(groups.len());
         if index == groups.len() {
             groups.push((name, Vec::new()));
         }
-        groups[index].1.push(of);
+        groups[index].1.push(schema_type);
     }
     groups
 }
 
-fn kind_of(types: &[Of<'_>], around: &mut Records) -> DataType {
+fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let all = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
-        return without_union(&all.collect::<Vec<_>>(), around);
+        return without_union(&all.collect::<Vec<_>>(), enclosing);
     }
     // Types of one union that differ only in their namespaces have their full names.
     let mut ambiguous = HashSet::new();
@@ -97,26 +99,26 @@ fn kind_of(types: &[Of<'_>], around: &mut Records) -> DataType {
         let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).0);
         ambiguous.extend(names.filter(|name| !seen.insert(*name)));
     }
-    let groups = grouped(all.map(|of| {
-        let (short, full) = branch_names(of.0.kind(of.1));
-        (if ambiguous.contains(short) { full } else { short.to_owned() }, of)
+    let groups = grouped(all.map(|branch_type| {
+        let (short, full) = branch_names(branch_type.0.kind(branch_type.1));
+        (if ambiguous.contains(short) { full } else { short.to_owned() }, branch_type)
     }));
     // The first type may be a record, which has a key of its own within the union.
     let (address, id) = key(types[0]);
-    around.column((address + 1, id), groups.len(), |around| {
+    enclosing.column((address + 1, id), groups.len(), |enclosing| {
         let fields = groups.iter().map(|(name, types)| {
             let is_full = ambiguous.contains(branch_names(types[0].0.kind(types[0].1)).0);
-            marked(name, without_union(types, around), BRANCH, if is_full { name } else { "" })
+            marked(name, without_union(types, enclosing), BRANCH, if is_full { name } else { "" })
         });
         DataType::Struct(fields.collect())
     })
 }
 
-fn key((schema, id): Of<'_>) -> (usize, TypeId) {
+fn key((schema, id): TypeInSchema<'_>) -> (usize, TypeId) {
     (std::ptr::from_ref(schema) as usize, id)
 }
 
-fn without_union(types: &[Of<'_>], around: &mut Records) -> DataType {
+fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let (mut items, mut values, mut records, mut kinds) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (schema, id) in types.iter().copied() {
         let known = schema.get(id);
@@ -129,34 +131,36 @@ fn without_union(types: &[Of<'_>], around: &mut Records) -> DataType {
         }
     }
     if !items.is_empty() {
-        kinds.push(around.inside(1, |around| list(kind_of(&items, around))));
+        kinds.push(enclosing.inside(1, |enclosing| list(kind_of(&items, enclosing))));
     }
     if !values.is_empty() {
-        kinds.push(around.inside(2, |around| map(DataType::Utf8, kind_of(&values, around))));
+        kinds.push(enclosing.inside(2, |enclosing| map(DataType::Utf8, kind_of(&values, enclosing))));
     }
     if let Some((schema, id, _)) = records.first() {
         let count = records.iter().map(|(_, _, record)| record.fields.len()).max().unwrap_or(0);
-        kinds.push(around.column(key((schema, *id)), count, |around| {
+        kinds.push(enclosing.column(key((schema, *id)), count, |enclosing| {
             let fields = records.iter().flat_map(|(schema, _, record)| {
                 record.fields.iter().map(|field| (field.name.clone(), (*schema, field.schema)))
             });
-            DataType::Struct(grouped(fields).iter().map(|(name, types)| field(name, kind_of(types, around))).collect())
+            DataType::Struct(
+                grouped(fields).iter().map(|(name, types)| field(name, kind_of(types, enclosing))).collect(),
+            )
         }));
     }
     let kind = kinds.iter().fold(DataType::Null, |one, other| joined(&one, other));
-    let is_run = |(schema, id): &Of<'_>| {
+    let is_string_or_bytes = |(schema, id): &TypeInSchema<'_>| {
         let known = schema.get(*id);
         matches!(known.kind, Kind::String | Kind::Bytes | Kind::Fixed(_)) && Logical::of_avro(known).is_none()
     };
     // Bytes hold only strings and bytes. Among times of several units, the unit of a plain number is not known.
-    let is_unclear = match &kind {
-        DataType::Binary => !types.iter().all(is_run),
+    let is_ambiguous = match &kind {
+        DataType::Binary => !types.iter().all(is_string_or_bytes),
         kind if kind.is_temporal() => {
             kinds.iter().any(DataType::is_integer) && kinds.iter().any(|own| own.is_temporal() && own != kind)
         }
         _ => false,
     };
-    if is_unclear { DataType::Utf8 } else { kind }
+    if is_ambiguous { DataType::Utf8 } else { kind }
 }
 
 fn plain(kind: &Kind) -> DataType {

@@ -19,14 +19,14 @@ pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) 
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
     let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);
     let start = (0..bytes.len() - 1).find(|index| !is_extra(*index)).unwrap_or(bytes.len() - 1);
-    let own = &bytes[start..];
+    let significant = &bytes[start..];
     match size {
-        None => run(out, own),
-        Some(size) if own.len() <= size => {
-            out.extend(std::iter::repeat_n(sign, size - own.len()));
-            out.extend_from_slice(own);
+        None => run(out, significant),
+        Some(size) if significant.len() <= size => {
+            out.extend(std::iter::repeat_n(sign, size - significant.len()));
+            out.extend_from_slice(significant);
         }
-        Some(size) => return Err(format!("a decimal needs {} bytes, but its field holds {size}", own.len())),
+        Some(size) => return Err(format!("a decimal needs {} bytes, but its field holds {size}", significant.len())),
     }
     Ok(())
 }

@@ -67,33 +67,35 @@ impl Connect {
         Connect::of_node(schema, schema.root(), 0, &mut { MAX_TYPES }).row()
     }
 
-    fn of_node(schema: &JsonSchema, node: Node<'_>, depth: usize, left: &mut usize) -> Connect {
-        *left = left.saturating_sub(1);
-        if depth > MAX_DEPTH || *left == 0 {
+    fn of_node(schema: &JsonSchema, node: Node<'_>, depth: usize, remaining: &mut usize) -> Connect {
+        *remaining = remaining.saturating_sub(1);
+        if depth > MAX_DEPTH || *remaining == 0 {
             return Connect::Unknown;
         }
-        let own = node.value;
-        let mut inner = |node| Connect::of_node(schema, node, depth + 1, left);
-        if let Some(target) = own["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)) {
+        let json = node.value;
+        let mut inner = |node| Connect::of_node(schema, node, depth + 1, remaining);
+        if let Some(target) = json["$ref"].as_str().and_then(|name| schema.resolve(name, node.document)) {
             return inner(target);
         }
-        if let Some(choices) = own["oneOf"].as_array().or(own["anyOf"].as_array()) {
+        if let Some(choices) = json["oneOf"].as_array().or(json["anyOf"].as_array()) {
             let mut others = choices.iter().filter(|choice| choice["type"] != "null");
             let only = others.next().filter(|_| others.next().is_none());
             return only.map_or(Connect::Unknown, |value| inner(Node { value, ..node }));
         }
-        if let Some(properties) = own["properties"].as_object() {
+        if let Some(properties) = json["properties"].as_object() {
             let fields = properties.iter().map(|(name, value)| (name.clone(), inner(Node { value, ..node })));
             return Connect::Struct(fields.collect());
         }
-        match own["connect.type"].as_str().or(own["type"].as_str()).unwrap_or_default() {
-            "array" => Connect::List(Box::new(inner(Node { value: &own["items"], ..node }))),
-            "map" if own["items"].is_object() => Connect::List(Box::new(inner(Node { value: &own["items"], ..node }))),
+        match json["connect.type"].as_str().or(json["type"].as_str()).unwrap_or_default() {
+            "array" => Connect::List(Box::new(inner(Node { value: &json["items"], ..node }))),
+            "map" if json["items"].is_object() => {
+                Connect::List(Box::new(inner(Node { value: &json["items"], ..node })))
+            }
             "map" | "object" => Connect::map([
                 Connect::Plain(DataType::Utf8),
-                inner(Node { value: &own["additionalProperties"], ..node }),
+                inner(Node { value: &json["additionalProperties"], ..node }),
             ]),
-            kind => Connect::single(kind, &own["title"], &own["connect.parameters"]),
+            kind => Connect::single(kind, &json["title"], &json["connect.parameters"]),
         }
     }
 
@@ -273,7 +275,8 @@ impl Changes {
             let Some(payload) = raw::get(&change, "payload") else { return Ok(None) };
             change = raw::members(payload).ok_or(NO_CHANGE)?;
         }
-        let operation = raw::get(&change, OPERATION).filter(|it| it.starts_with(b"\"")).ok_or(NO_CHANGE)?;
+        let operation =
+            raw::get(&change, OPERATION).filter(|json_value| json_value.starts_with(b"\"")).ok_or(NO_CHANGE)?;
         let mut names = change.iter().map(|(name, _)| &**name);
         let has_row = names.clone().any(|name| matches!(name, "before" | "after"));
         if !has_row && !names.all(|name| ENVELOPE.contains(&name) || DETAILS.contains(&name)) {

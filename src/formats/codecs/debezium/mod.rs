@@ -75,7 +75,8 @@ pub(crate) struct Own {
 
 impl Own {
     pub(crate) fn of(columns: &Fields) -> Own {
-        let find = |role: &str| columns.iter().position(|it| it.metadata().get(OWN).is_some_and(|own| own == role));
+        let find =
+            |role: &str| columns.iter().position(|column| column.metadata().get(OWN).is_some_and(|own| own == role));
         Own { operation: find(OPERATION), time: find(TIME) }
     }
 
@@ -232,7 +233,9 @@ impl Plan {
                         }
                         Step::Operation(id) => match schema.kind(input.branch(*id)?) {
                             Kind::String => operation = Some(input.run()?),
-                            Kind::Enum(it) => operation = Some(it.symbols[input.index(it.symbols.len())?].as_bytes()),
+                            Kind::Enum(enum_type) => {
+                                operation = Some(enum_type.symbols[input.index(enum_type.symbols.len())?].as_bytes())
+                            }
                             Kind::Null => {}
                             _ => return Err(NO_CHANGE),
                         },
@@ -242,11 +245,11 @@ impl Plan {
                 }
                 input.end()?;
                 rows[1] = rows[1].filter(|_| operation != Some(UPDATE));
-                for (start, how) in rows.into_iter().zip([after, before]) {
-                    let (Some((start, id)), Some(how)) = (start, how) else { continue };
+                for (start, row_plan) in rows.into_iter().zip([after, before]) {
+                    let (Some((start, id)), Some(row_plan)) = (start, row_plan) else { continue };
                     input.bytes = start;
-                    if input.branch(id)? == how.record {
-                        input.fields(&how.fields, cells)?;
+                    if input.branch(id)? == row_plan.record {
+                        input.fields(&row_plan.fields, cells)?;
                         break;
                     }
                 }

@@ -209,7 +209,10 @@ impl<'a> Values<'a> {
         let longs = || &column.as_primitive::<Int64Type>().values()[..];
         let members = |members: &'a [Member]| {
             let fields = column.as_struct().columns();
-            members.iter().map(|it| (it.name.as_str(), Cells::new(&it.view, &fields[it.index]))).collect::<Vec<_>>()
+            members
+                .iter()
+                .map(|member| (member.name.as_str(), Cells::new(&member.view, &fields[member.index])))
+                .collect::<Vec<_>>()
         };
         match (view, column.data_type()) {
             (View::Null, _) | (_, Null) => Values::Null,
@@ -236,7 +239,10 @@ impl<'a> Values<'a> {
             }
             (View::Kinds(kinds), Union(..)) => {
                 let union = column.as_union();
-                Values::Kinds(union, kinds.iter().map(|(id, it)| (*id, Cells::new(it, union.child(*id)))).collect())
+                Values::Kinds(
+                    union,
+                    kinds.iter().map(|(id, child_view)| (*id, Cells::new(child_view, union.child(*id)))).collect(),
+                )
             }
             (View::Record(fields), Struct(_)) => Values::Record(members(fields)),
             (View::Entries(fields), Struct(_)) => Values::Entries(members(fields)),

@@ -129,14 +129,14 @@ impl DeclaredSchema {
     /// The text is no schema, or not one of its format.
     pub fn new(declaration: Declaration) -> Result<DeclaredSchema, String> {
         let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
-        let own = language_of(&declaration.text);
-        let kind = named.map_or(own, |named| named.unwrap_or(SchemaType::Json));
+        let detected = language_of(&declaration.text);
+        let kind = named.map_or(detected, |named| named.unwrap_or(SchemaType::Json));
         // Avro would read a JSON Schema as an unknown type, but any Avro record is a JSON Schema that allows anything.
-        if kind != own
-            && (own != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
+        if kind != detected
+            && (detected != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
         {
             let format = declaration.format.unwrap_or_default();
-            return Err(format!("the schema is in {own}, but the format is {format:?}: omit the format"));
+            return Err(format!("the schema is in {detected}, but the format is {format:?}: omit the format"));
         }
         let imports =
             declaration.imports.iter().map(|(path, text)| (path.clone(), Arc::new(Definition::new(kind, text))));
@@ -184,12 +184,12 @@ impl DeclaredSchema {
     ) -> BoxFuture<'a, Result<Option<DeclaredSchema>, Error>> {
         Box::pin(async move {
             let Some(latest) = registry.latest(&subject(registry, topic, is_key, None)).await? else { return Ok(None) };
-            let own = match &*latest.parsed {
+            let latest_kind = match &*latest.parsed {
                 ParsedSchema::Avro(_) => SchemaType::Avro,
                 ParsedSchema::Json(_) => SchemaType::Json,
                 ParsedSchema::Protobuf(_) => SchemaType::Protobuf,
             };
-            if own != kind {
+            if latest_kind != kind {
                 return Ok(None);
             }
             let declared = DeclaredSchema::inferred(latest.parsed, kind, None)?;
@@ -220,8 +220,10 @@ impl DeclaredSchema {
                 let mut definition = Definition::new(self.kind, text);
                 let imports = strandline_registry::protobuf::ProtoFile::from_base64(text)
                     .and_then(|file| Some(file.ok()?.imports));
-                let imported =
-                    imports.iter().flatten().filter_map(|import| known.iter().find(|it| it.name == import.path));
+                let imported = imports
+                    .iter()
+                    .flatten()
+                    .filter_map(|import| known.iter().find(|reference| reference.name == import.path));
                 definition.references = imported.cloned().collect();
                 if registry.settings().registers {
                     id = registry.register(name, &definition).await?;

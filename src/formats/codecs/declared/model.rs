@@ -23,19 +23,19 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
     let kind = match (&mut nodes[id].kind, model["enum"].as_array()) {
         (Type::Record(record), _) => {
             let mut fields = std::mem::take(&mut record.fields);
-            let mut own_names = Vec::new();
-            for (at, field) in fields.iter_mut().enumerate() {
+            let mut python_names = Vec::new();
+            for (index, field) in fields.iter_mut().enumerate() {
                 let property = &model["properties"][&field.name];
                 field.kind = restricted(nodes, field.kind, property);
-                own_names.extend(property["strandline.name"].as_str().map(|name| (name.to_owned(), at)));
+                python_names.extend(property["strandline.name"].as_str().map(|name| (name.to_owned(), index)));
                 if let (Missing::Refused, Some(default)) = (&field.missing, property["strandline.default"].as_str()) {
                     field.missing = Missing::Json(default.to_owned());
                 }
             }
             if let Type::Record(record) = &mut nodes[id].kind {
                 record.fields = fields;
-                for (name, at) in own_names {
-                    record.by_name.entry(name).or_insert(at);
+                for (name, index) in python_names {
+                    record.by_name.entry(name).or_insert(index);
                 }
                 let excluded = model["strandline.excluded"].as_array().into_iter().flatten();
                 record.excluded = excluded.filter_map(Value::as_str).map(str::to_owned).collect();
@@ -62,7 +62,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
             _ => return id,
         },
         (Type::Choice(..), _) | (_, None) => return id,
-        (_, Some(values)) => Type::Choice(id, values.iter().filter(|it| !it.is_null()).cloned().collect()),
+        (_, Some(values)) => Type::Choice(id, values.iter().filter(|value| !value.is_null()).cloned().collect()),
     };
     nodes.push(Node { kind, name: nodes[id].name.clone(), scalar: nodes[id].scalar });
     nodes.len() - 1

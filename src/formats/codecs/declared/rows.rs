@@ -100,9 +100,9 @@ impl DeclaredRows {
 fn columns_by_field(record: &Record, columns: &[(&str, Cells<'_>)]) -> Option<Vec<Option<usize>>> {
     let mut order = vec![None; record.fields.len()];
     for (index, (name, _)) in columns.iter().enumerate() {
-        let at = *record.by_name.get(*name)?;
-        let is_twice = order[at].replace(index).is_some();
-        if is_twice || record.fields[at].oneof.is_some() {
+        let field_index = *record.by_name.get(*name)?;
+        let is_duplicate = order[field_index].replace(index).is_some();
+        if is_duplicate || record.fields[field_index].oneof.is_some() {
             return None;
         }
     }

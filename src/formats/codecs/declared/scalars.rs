@@ -28,14 +28,14 @@ impl Writer<'_> {
                 datum.put_json(self.out)?;
             }
             (Type::Text, Datum::Text(text)) => self.run(text.as_bytes()),
-            (Type::Int(least, greatest), _) => {
+            (Type::Int(min, max), _) => {
                 let number = match datum {
                     Datum::Int(number) => number,
                     Datum::Float(number) if converts && number.fract() == 0.0 && number.abs() < 1e30 => number as i128,
                     Datum::Digits(digits) if converts => number::integer(digits.as_bytes())?,
                     _ => return None,
                 };
-                (*least..=*greatest).contains(&number).then(|| self.integer(node, number))?;
+                (*min..=*max).contains(&number).then(|| self.integer(node, number))?;
             }
             (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
@@ -152,15 +152,15 @@ impl Writer<'_> {
 
     /// Returns a warning if a number may be meant otherwise than its field of times counts.
     pub(super) fn doubt_about(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
-        let of_unit =
+        let unit_warning =
             matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
-        let of_origin = || {
+        let epoch_warning = || {
             format!(
                 "field {field} has the number {number}, which is written as days since 1970: spreadsheets count from \
                  1900, so pass spreadsheet dates in ISO 8601"
             )
         };
-        of_unit.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(of_origin))
+        unit_warning.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(epoch_warning))
     }
 
     /// Writes a date, a time, a timestamp or a duration. A time without a zone is in UTC.

@@ -137,8 +137,10 @@ impl CompiledTypes {
             }
             ParsedSchema::Protobuf(schema) => {
                 let file = schema.file();
-                let path =
-                    declaration.message.as_ref().map_or(Some(vec![0]), |it| path(&file.messages, &file.package, it));
+                let path = declaration
+                    .message
+                    .as_ref()
+                    .map_or(Some(vec![0]), |full_name| path(&file.messages, &file.package, full_name));
                 let found = path.as_ref().and_then(|path| schema.message_at(path));
                 let (name, message) = found.ok_or("the schema has no message")?;
                 (compiler.message(schema, &name, message)?, Some(name), path)
@@ -195,7 +197,7 @@ fn of_column(kind: DataType) -> Type {
 }
 
 fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
-    let by_name = fields.iter().map(|it| it.name.clone()).zip(0..).collect();
+    let by_name = fields.iter().map(|field| field.name.clone()).zip(0..).collect();
     Type::Record(Record { by_name, fields, others, excluded: Vec::new() })
 }
 
@@ -284,7 +286,7 @@ impl Compiler {
                 (_, Kind::Array(items)) => Type::List(this.avro(schema, *items)?),
                 (_, Kind::Map(values)) => Type::Map(TEXT, this.avro(schema, *values)?),
                 (_, Kind::Union(branches)) => {
-                    Type::Union(branches.iter().map(|it| this.avro(schema, *it)).collect::<Result<_, _>>()?)
+                    Type::Union(branches.iter().map(|branch| this.avro(schema, *branch)).collect::<Result<_, _>>()?)
                 }
                 (_, Kind::Record(own)) => {
                     let mut fields = Vec::new();
@@ -329,9 +331,9 @@ impl Compiler {
             let is_message = matches!(schema.type_of(&field.kind, scope), Some((_, ResolvedType::Message(_))));
             let is_many = field.is_repeated() || matches!(field.kind, FieldType::Map(..));
             let missing = match &self.defaults {
-                Some(all) => {
-                    all.get(full(scope, &field.name)).map_or(Missing::Refused, |it| Missing::Json(it.to_string()))
-                }
+                Some(all) => all
+                    .get(full(scope, &field.name))
+                    .map_or(Missing::Refused, |default| Missing::Json(default.to_string())),
                 None if is_required => Missing::Refused,
                 None => Missing::Bytes(Vec::new()),
             };
@@ -360,7 +362,8 @@ impl Compiler {
             }
             (_, Some((name, ResolvedType::Message(message)))) => self.message(schema, name, message)?,
             (_, Some((name, ResolvedType::Enum(own)))) => {
-                let id = self.add(Type::Enum(own.values.iter().map(|it| (it.name.clone(), it.number)).collect()), name);
+                let id = self
+                    .add(Type::Enum(own.values.iter().map(|value| (value.name.clone(), value.number)).collect()), name);
                 self.nodes[id].scalar = Some(Scalar::Int32);
                 id
             }
@@ -422,22 +425,24 @@ impl Compiler {
             ("string", _) if is_generated => Type::Text,
             ("array", _) if value["prefixItems"].is_null() => Type::List(inner(self, &value["items"])?),
             ("object", _) if value["patternProperties"].is_null() => {
-                let others = Some(&value["additionalProperties"]).filter(|it| **it != false);
-                let others = others.map(|it| inner(self, it)).transpose()?;
+                let others = Some(&value["additionalProperties"]).filter(|additional| **additional != false);
+                let others = others.map(|additional| inner(self, additional)).transpose()?;
                 let Some(properties) = value["properties"].as_object() else {
                     return Ok(Type::Map(TEXT, others.unwrap_or(ANY)));
                 };
                 let mut fields = Vec::new();
                 for (name, property) in properties {
                     let kind = inner(self, property)?;
-                    let is_required = value["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+                    let is_required =
+                        value["required"].as_array().is_some_and(|all| all.iter().any(|required| required == name));
                     let missing = match (is_required, is_generated) {
                         (true, _) => Missing::Refused,
                         (false, true) => Missing::Json(property["default"].to_string()),
                         (false, false) => Missing::Bytes(Vec::new()),
                     };
-                    let omits_null =
-                        !is_required && !is_generated && property["type"].as_str().is_some_and(|it| it != "null");
+                    let omits_null = !is_required
+                        && !is_generated
+                        && property["type"].as_str().is_some_and(|type_name| type_name != "null");
                     fields.push(Field { name: name.clone(), kind, missing, omits_null, ..Field::default() });
                 }
                 record(fields, others)

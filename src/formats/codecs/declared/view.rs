@@ -71,8 +71,8 @@ impl View {
             return View::List(Box::new(inner(item)));
         }
         match &kind {
-            DataType::Struct(fields) => View::Record(members(fields, fields.iter().map(|it| inner(it)))),
-            DataType::Union(kinds, _) => View::Kinds(kinds.iter().map(|(id, it)| (id, inner(it))).collect()),
+            DataType::Struct(fields) => View::Record(members(fields, fields.iter().map(|child| inner(child)))),
+            DataType::Union(kinds, _) => View::Kinds(kinds.iter().map(|(id, child)| (id, inner(child))).collect()),
             DataType::Map(entry, _) => match &children(entry.data_type())[..] {
                 [key, value] => View::Map(Box::new([inner(key), inner(value)])),
                 _ => View::Nothing,
@@ -94,21 +94,23 @@ impl View {
         let list = |item: View| View::List(Box::new(item));
         Ok(match (kind, item_of(kind).map(|item| item.data_type())) {
             (DataType::Struct(fields), _) => {
-                let views = fields.iter().map(|it| value(it.data_type())).collect::<Result<Option<Vec<_>>, E>>()?;
+                let views =
+                    fields.iter().map(|field| value(field.data_type())).collect::<Result<Option<Vec<_>>, E>>()?;
                 let entries = views.map(|views| members(fields, views.into_iter()));
                 entries.map(if has_objects { View::Record } else { View::Entries })
             }
             // polars has a map as a list of such structs, and pandas as a list of pairs.
-            (_, Some(DataType::Struct(pair))) if pair.iter().map(|it| it.name()).eq(["key", "value"]) => {
-                value(pair[1].data_type())?.map(|it| list(View::Record(members(pair, [View::Key, it].into_iter()))))
+            (_, Some(DataType::Struct(pair))) if pair.iter().map(|field| field.name()).eq(["key", "value"]) => {
+                value(pair[1].data_type())?
+                    .map(|value_view| list(View::Record(members(pair, [View::Key, value_view].into_iter()))))
             }
             (_, Some(DataType::Null)) => value(&DataType::Null)?.map(|_| list(View::Nothing)),
             (_, Some(pair)) => match item_of(pair) {
-                Some(item) => value(item.data_type())?.map(|it| list(View::Pair(Box::new(it)))),
+                Some(item) => value(item.data_type())?.map(|value_view| list(View::Pair(Box::new(value_view)))),
                 None => None,
             },
             (_, None) => match pair_of(kind) {
-                Some((_, values)) => value(values)?.map(|it| View::Map(Box::new([View::Key, it]))),
+                Some((_, values)) => value(values)?.map(|value_view| View::Map(Box::new([View::Key, value_view]))),
                 None => None,
             },
         })
@@ -118,11 +120,13 @@ impl View {
     pub(crate) fn warnings(&self, field: &str) -> Vec<String> {
         match self {
             View::Text(own) => Vec::from_iter(text_warning(own, field)),
-            View::Record(all) | View::Entries(all) => all.iter().flat_map(|it| it.view.warnings(&it.name)).collect(),
-            View::Choices(all) | View::Branches(all) => all.iter().flat_map(|(_, it)| it.warnings(field)).collect(),
-            View::Kinds(all) => all.iter().flat_map(|(_, it)| it.warnings(field)).collect(),
+            View::Record(all) | View::Entries(all) => {
+                all.iter().flat_map(|member| member.view.warnings(&member.name)).collect()
+            }
+            View::Choices(all) | View::Branches(all) => all.iter().flat_map(|(_, view)| view.warnings(field)).collect(),
+            View::Kinds(all) => all.iter().flat_map(|(_, view)| view.warnings(field)).collect(),
             View::Map(pair) => pair[1].warnings(field),
-            View::List(it) | View::Pair(it) | View::NanAsNull(it) | View::NullAsNan(it) => it.warnings(field),
+            View::List(view) | View::Pair(view) | View::NanAsNull(view) | View::NullAsNan(view) => view.warnings(field),
             _ => Vec::new(),
         }
     }

@@ -69,7 +69,7 @@ pub(super) fn write(
         writer.form = Protobuf;
     }
     let written = writer.value(declared.types.root, datum);
-    writer.note_doubt(VALUE);
+    writer.warn_about_time_unit(VALUE);
     written
 }
 
@@ -88,7 +88,7 @@ pub(super) fn write_row<'c>(
             writer.missing(field, 0, &record.fields)?;
             continue;
         };
-        let written = cells.cell(row, |datum| match writer.unconverted(field, datum) {
+        let written = cells.cell(row, |datum| match writer.try_write_direct(field, datum) {
             true => Ok(()),
             false => writer.field(field, datum, 0, &record.fields),
         });
@@ -140,7 +140,7 @@ impl<'a> Writer<'a> {
 
     /// Turns the doubt about a number into the warning for its field.
     #[inline]
-    fn note_doubt(&mut self, field: &str) {
+    fn warn_about_time_unit(&mut self, field: &str) {
         if let Some((number, kind)) = self.doubt.take()
             && !self.warnings.contains_key(field)
             && let Some(warning) = self.doubt_about(number, &kind, field)
@@ -195,21 +195,23 @@ impl<'a> Writer<'a> {
                 {
                     return Ok(());
                 }
-                self.several(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
+                self.collection(*b"[]", parts, &mut |this, _, part| this.value(*item, part))
             }
-            (Type::Any, Datum::List(parts)) => self.several(*b"[]", parts, &mut |this, _, part| this.value(ANY, part)),
+            (Type::Any, Datum::List(parts)) => {
+                self.collection(*b"[]", parts, &mut |this, _, part| this.value(ANY, part))
+            }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (*keys, key), (*values, part)))
+                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, (*keys, key), (*values, part)))
             }
             (Type::Any, Datum::Map(parts, _)) => {
-                self.several(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (ANY, part)))
+                self.collection(*b"{}", parts, &mut |this, key, part| this.entry(datum, (TEXT, key), (ANY, part)))
             }
             _ => Err(self.misfit(id, datum)),
         }
     }
 
     /// Writes the items of a list or the entries of a map.
-    fn several(
+    fn collection(
         &mut self,
         [open, close]: [u8; 2],
         parts: &dyn CompositeDatum,
@@ -289,10 +291,10 @@ impl<'a> Writer<'a> {
         let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
         match (&node.kind, datum) {
             (Type::List(item), Datum::List(parts)) if wire_type(&self.nodes[*item]) == BYTES => {
-                return self.several([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
+                return self.collection([0; 2], parts, &mut |this, _, part| this.tagged(number, is_group, *item, part));
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
-                return self.several([0; 2], parts, &mut |this, key, part| {
+                return self.collection([0; 2], parts, &mut |this, key, part| {
                     put_varint(this.out, tag | BYTES);
                     let start = this.out.len();
                     this.entry(datum, (*keys, key), (*values, part))?;
@@ -300,7 +302,9 @@ impl<'a> Writer<'a> {
                     Ok(())
                 });
             }
-            (_, Datum::Json(json)) => return self.json(json, &mut |this, it| this.tagged(number, is_group, id, it)),
+            (_, Datum::Json(json)) => {
+                return self.json(json, &mut |this, parsed| this.tagged(number, is_group, id, parsed));
+            }
             _ => {}
         }
         let wire_type = if is_group { GROUP } else { wire_type(node) };
@@ -332,9 +336,9 @@ impl<'a> Writer<'a> {
             let is_next = fields.get(next).is_some_and(|field| field.name == name);
             let (found, from) = (if is_next { Some(next) } else { record.by_name.get(name).copied() }, self.out.len());
             let written = match (found, record.others, part) {
-                (Some(at), ..) if self.unconverted(&fields[at], part) => Ok(()),
+                (Some(at), ..) if self.try_write_direct(&fields[at], part) => Ok(()),
                 (Some(at), ..) => self.field(&fields[at], part, first, fields),
-                (None, ..) if record.excluded.iter().any(|it| it == name) => return Ok(()),
+                (None, ..) if record.excluded.iter().any(|excluded_name| excluded_name == name) => return Ok(()),
                 (None, Some(kind), _) => {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
                 }
@@ -362,7 +366,8 @@ impl<'a> Writer<'a> {
     fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let (bytes, mut written) = (self.out.split_off(start), self.written.split_off(first));
         written.sort_unstable_by_key(|(at, range)| (*at, range.start));
-        let mut written = written.into_iter().map(|(at, it)| (at, &bytes[it.start - start..it.end - start])).peekable();
+        let mut written =
+            written.into_iter().map(|(at, span)| (at, &bytes[span.start - start..span.end - start])).peekable();
         for (at, field) in fields.iter().enumerate() {
             match written.next_if(|(own, _)| *own == at) {
                 Some(_) if written.peek().is_some_and(|(own, _)| *own == at) => {
@@ -383,16 +388,16 @@ impl<'a> Writer<'a> {
                 self.out.extend_from_slice(bytes);
                 Ok(())
             }
-            Missing::Json(json) => {
-                self.field(field, Datum::Json(json), first, fields).map_err(|it| format!(".{}{it}", field.name))
-            }
+            Missing::Json(json) => self
+                .field(field, Datum::Json(json), first, fields)
+                .map_err(|problem| format!(".{}{problem}", field.name)),
             Missing::Refused => Err(format!(".{} is required: expected {}", field.name, self.expected(field.kind))),
         }
     }
 
     /// Writes a field whose value needs no conversion, as most do. Otherwise it returns false and writes nothing.
     #[inline(always)]
-    fn unconverted(&mut self, field: &Field, datum: Datum<'_>) -> bool {
+    fn try_write_direct(&mut self, field: &Field, datum: Datum<'_>) -> bool {
         let Some(direct) = &field.direct else { return false };
         let node = &self.nodes[direct.kind];
         let is_avro = self.form == Avro;
@@ -412,7 +417,7 @@ impl<'a> Writer<'a> {
                 put_varint(self.out, (text.len() as u64) << u8::from(is_avro));
                 self.out.extend_from_slice(text.as_bytes());
             }
-            (Type::Int(least, greatest), Datum::Int(number)) if (*least..=*greatest).contains(&number) => {
+            (Type::Int(min, max), Datum::Int(number)) if (*min..=*max).contains(&number) => {
                 lead(self.out);
                 self.integer(node, number);
             }
@@ -433,10 +438,14 @@ impl<'a> Writer<'a> {
             (Type::Temporal(kind), _) if is_avro => {
                 let number = match (kind, datum) {
                     (DataType::Timestamp(_, None), Datum::Timestamp(_, true)) => None,
-                    (DataType::Timestamp(TimeUnit::Millisecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1_000_000),
-                    (DataType::Timestamp(TimeUnit::Microsecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1_000),
-                    (DataType::Timestamp(TimeUnit::Nanosecond, _), Datum::Timestamp(it, _)) => in_unit(it, 1),
-                    (DataType::Date32, Datum::Date(it)) => in_unit(it, DAY as i64),
+                    (DataType::Timestamp(TimeUnit::Millisecond, _), Datum::Timestamp(nanos, _)) => {
+                        in_unit(nanos, 1_000_000)
+                    }
+                    (DataType::Timestamp(TimeUnit::Microsecond, _), Datum::Timestamp(nanos, _)) => {
+                        in_unit(nanos, 1_000)
+                    }
+                    (DataType::Timestamp(TimeUnit::Nanosecond, _), Datum::Timestamp(nanos, _)) => in_unit(nanos, 1),
+                    (DataType::Date32, Datum::Date(nanos)) => in_unit(nanos, DAY as i64),
                     _ => None,
                 };
                 let Some(number) = number else { return false };
@@ -461,7 +470,7 @@ impl<'a> Writer<'a> {
     /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
     fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let written = self.converted(field, datum, first, fields);
-        self.note_doubt(&field.name);
+        self.warn_about_time_unit(&field.name);
         written
     }
 
@@ -470,8 +479,8 @@ impl<'a> Writer<'a> {
         match (datum, self.form) {
             (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
             (Datum::Null, _) if field.omits_null => Ok(()),
-            (Datum::Float(it), _)
-                if it.is_nan() && field.omits_null && self.fit == TypeCoercion::Exact && !has_floats() =>
+            (Datum::Float(number), _)
+                if number.is_nan() && field.omits_null && self.fit == TypeCoercion::Exact && !has_floats() =>
             {
                 Ok(())
             }
@@ -482,7 +491,8 @@ impl<'a> Writer<'a> {
                 self.value(field.kind, datum).map(|()| self.out.push(b','))
             }
             (_, Protobuf) => {
-                let mut set = self.written[first..].iter().filter(|(_, it)| !it.is_empty()).map(|(at, _)| &fields[*at]);
+                let mut set =
+                    self.written[first..].iter().filter(|(_, span)| !span.is_empty()).map(|(at, _)| &fields[*at]);
                 match field.oneof.and_then(|_| set.find(|other| other.oneof == field.oneof)) {
                     Some(other) => Err(format!(" is {datum}, but {} in the same oneof is also set", other.name)),
                     None => self.tagged(field.number, field.is_group, field.kind, datum),
@@ -494,7 +504,7 @@ impl<'a> Writer<'a> {
     /// Writes a value as the branch that it names, else as the first one of its own kind, else as the first one that takes it.
     fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let (nodes, start, fit) = (self.nodes, self.out.len(), self.fit);
-        let null = branches.iter().position(|it| matches!(nodes[*it].kind, Type::Null));
+        let null = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
         let has_choice = branches.len() > 1 + usize::from(null.is_some());
         let branch = |this: &mut Self, at: usize, datum: Datum<'_>| {
             this.out.truncate(start);
@@ -514,10 +524,10 @@ impl<'a> Writer<'a> {
             _ if has_choice && fit == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
                 let named = |name: &str| {
-                    let names = || branches.iter().map(|it| nodes[*it].name.as_str());
+                    let names = || branches.iter().map(|branch_id| nodes[*branch_id].name.as_str());
                     names()
-                        .position(|it| it == name)
-                        .or_else(|| names().position(|it| it.rsplit('.').next() == Some(name)))
+                        .position(|candidate| candidate == name)
+                        .or_else(|| names().position(|candidate| candidate.rsplit('.').next() == Some(name)))
                 };
                 if let Some(at) = named(class).filter(|_| !class.is_empty()) {
                     return branch(self, at, datum);
@@ -582,14 +592,16 @@ impl<'a> Writer<'a> {
             }
             Type::Decimal(precision, scale, _) => format!("decimal({precision},{scale})"),
             Type::Bytes(Some(size)) => format!("{size} bytes"),
-            Type::Int(least, greatest) if self.form == Json && *least > i64::MIN.into() => {
-                format!("integer from {least} to {greatest}")
+            Type::Int(min, max) if self.form == Json && *min > i64::MIN.into() => {
+                format!("integer from {min} to {max}")
             }
             Type::Union(_) => "of another type".to_owned(),
             _ => node.name.clone(),
         };
         match &self.nodes[id].kind {
-            Type::Union(branches) => branches.iter().map(|it| shown(&self.nodes[*it])).collect::<Vec<_>>().join(" or "),
+            Type::Union(branches) => {
+                branches.iter().map(|branch| shown(&self.nodes[*branch])).collect::<Vec<_>>().join(" or ")
+            }
             _ => shown(&self.nodes[id]),
         }
     }

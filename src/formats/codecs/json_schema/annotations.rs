@@ -60,8 +60,11 @@ fn places(kind: &DataType, column: &DataType) -> Option<Value> {
         (_, column) if column.is_string() => is_any(kind).then_some(Value::Bool(true)),
         (DataType::Struct(known), DataType::Struct(columns)) => {
             let indexes = by_name(known);
-            let each = columns.iter().filter_map(|it| {
-                Some((it.name().clone(), places(known[*indexes.get(it.name().as_str())?].data_type(), it.data_type())?))
+            let each = columns.iter().filter_map(|field| {
+                Some((
+                    field.name().clone(),
+                    places(known[*indexes.get(field.name().as_str())?].data_type(), field.data_type())?,
+                ))
             });
             Some(each.collect::<Map<_, _>>()).filter(|each| !each.is_empty()).map(Value::Object)
         }
@@ -74,7 +77,7 @@ fn places(kind: &DataType, column: &DataType) -> Option<Value> {
 pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bool) -> Value {
     let kind = described(schema);
     match is_alone {
-        true => columns.iter().map(|it| (it.name().clone(), places(&kind, it.data_type()))).collect(),
+        true => columns.iter().map(|column| (column.name().clone(), places(&kind, column.data_type()))).collect(),
         false => places(&kind, &DataType::Struct(columns.clone())).unwrap_or_default(),
     }
 }
@@ -153,7 +156,9 @@ impl Marks {
             match described(schema) {
                 kind if is_single(schema) => names.extend(has_text(&kind).then(|| VALUE.to_owned())),
                 DataType::Struct(fields) => {
-                    names.extend(fields.iter().filter(|it| has_text(it.data_type())).map(|it| it.name().clone()));
+                    names.extend(
+                        fields.iter().filter(|field| has_text(field.data_type())).map(|field| field.name().clone()),
+                    );
                 }
                 _ => {}
             }
@@ -169,13 +174,13 @@ impl Marks {
             _ => names.contains(name).then_some(Mark::Text),
         };
         // A version that is only registered must not change how the declared strings of older ones read.
-        let newest = schemas[..used].last().filter(|it| !has_inferred(it.root().value)).or(schemas.last());
-        let places = newest.map(|it| places_by_name(it, columns, is_single(it))).unwrap_or_default();
+        let newest = schemas[..used].last().filter(|schema| !has_inferred(schema.root().value)).or(schemas.last());
+        let places = newest.map(|schema| places_by_name(schema, columns, is_single(schema))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
             Some(mark) => with_key(&with_key(column, KEY, mark.name()), PLACES, &places[column.name()].to_string()),
             None => column.clone(),
         };
-        let properties = newest.map_or(&Value::Null, |it| &it.root().value["properties"]);
+        let properties = newest.map_or(&Value::Null, |schema| &schema.root().value["properties"]);
         let put_origin = |column: FieldRef| match properties[column.name()][inferred::INFERRED].is_u64() {
             true => with_key(&column, inferred::INFERRED, ""),
             false => column,

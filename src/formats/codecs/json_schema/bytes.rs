@@ -50,7 +50,9 @@ impl ByteColumns {
 /// Returns whether a column has bytes in a place in which the type `own` has none.
 fn has_other_bytes(column: &DataType, own: &DataType) -> bool {
     match column {
-        DataType::Struct(fields) => fields.iter().any(|it| has_other_bytes(it.data_type(), field_of(own, it.name()))),
+        DataType::Struct(fields) => {
+            fields.iter().any(|field| has_other_bytes(field.data_type(), field_of(own, field.name())))
+        }
         DataType::List(_) | DataType::Map(..) => has_other_bytes(content_of(column), content_of(own)),
         column => column.is_binary() && !own.is_binary(),
     }
@@ -72,7 +74,10 @@ fn find_text(value: &[u8], column: &DataType, own: &DataType, path: &mut Path, f
             }
         }
         DataType::List(item) => {
-            raw::items(value).into_iter().flatten().for_each(|it| inner(0, it, item.data_type(), content_of(own)));
+            raw::items(value)
+                .into_iter()
+                .flatten()
+                .for_each(|element| inner(0, element, item.data_type(), content_of(own)));
         }
         DataType::Map(..) => {
             let values = raw::members(value).into_iter().flatten();

@@ -69,7 +69,9 @@ fn of_kinds(column: &Field) -> Value {
         }
         // DuckDB has durations as intervals, whose text would make text of the earlier ones.
         DataType::Interval(_) => return json!({"type": "null"}),
-        DataType::Struct(fields) => fields.iter().for_each(|it| schema["properties"][it.name()] = of_kinds(it)),
+        DataType::Struct(fields) => {
+            fields.iter().for_each(|field| schema["properties"][field.name()] = of_kinds(field))
+        }
         DataType::List(item) | DataType::LargeList(item) => schema["items"] = of_kinds(item),
         _ => {}
     }
@@ -77,28 +79,31 @@ fn of_kinds(column: &Field) -> Value {
 }
 
 /// Returns a schema for the values of both. Each was made for a column, so it names at most one type, and then null.
-fn either(mut known: Value, made: &Value) -> Value {
-    let [one, other] = [&known, made].map(|it| it["type"][0].as_str().or(it["type"].as_str()));
-    let widen = |part: &mut Value, made: &Value| *part = either(part.take(), made);
+fn either(mut known: Value, generated: &Value) -> Value {
+    let [one, other] = [&known, generated].map(|schema| schema["type"][0].as_str().or(schema["type"].as_str()));
+    let widen = |part: &mut Value, generated: &Value| *part = either(part.take(), generated);
     match (one, other) {
         (None, _) | (_, Some("null")) => {}
-        (Some("null"), _) => return made.clone(),
-        _ if scale(&known).zip(scale(made)).is_some_and(|(known, own)| own > known) => return made.clone(),
-        (Some("integer"), _) if scale(made) == Some(0) => {}
+        (Some("null"), _) => return generated.clone(),
+        _ if scale(&known).zip(scale(generated)).is_some_and(|(known, own)| own > known) => return generated.clone(),
+        (Some("integer"), _) if scale(generated) == Some(0) => {}
         // A scan widens the column of a number that has more digits than its mark says.
         (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
-        (Some("string"), Some("string")) if check_strings(&[Node { document: 0, value: &known }], made).is_ok() => {}
-        (Some("string"), Some("string")) | (Some("integer"), Some("number")) => return json!({"type": made["type"]}),
+        (Some("string"), Some("string"))
+            if check_strings(&[Node { document: 0, value: &known }], generated).is_ok() => {}
+        (Some("string"), Some("string")) | (Some("integer"), Some("number")) => {
+            return json!({"type": generated["type"]});
+        }
         // An empty dict does not show that it is a map.
-        (Some("object"), Some("object")) if made["properties"] == json!({}) => {}
-        _ if is_map_as_list(&known, made) => {}
-        _ if one != other || known[EXACT] != made[EXACT] => return json!({}),
-        (Some("array"), _) => widen(&mut known["items"], &made["items"]),
-        _ if made["additionalProperties"].is_object() => {
-            widen(&mut known["additionalProperties"], &made["additionalProperties"]);
+        (Some("object"), Some("object")) if generated["properties"] == json!({}) => {}
+        _ if is_map_as_list(&known, generated) => {}
+        _ if one != other || known[EXACT] != generated[EXACT] => return json!({}),
+        (Some("array"), _) => widen(&mut known["items"], &generated["items"]),
+        _ if generated["additionalProperties"].is_object() => {
+            widen(&mut known["additionalProperties"], &generated["additionalProperties"]);
         }
         _ => {
-            for (name, own) in made["properties"].as_object().into_iter().flatten() {
+            for (name, own) in generated["properties"].as_object().into_iter().flatten() {
                 let all = known["properties"].as_object_mut();
                 let Some(all) = all.filter(|all| all.len() < MANY_FIELDS || all.contains_key(name)) else {
                     return json!({});

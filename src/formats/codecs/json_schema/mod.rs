@@ -142,14 +142,16 @@ pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
 }
 
 /// Returns whether a schema is meant for strings, and maybe null.
-fn is_of_strings(object: &Map<String, Value>) -> bool {
+fn is_string_schema(object: &Map<String, Value>) -> bool {
     let is_string = |value: &Value| value.is_string() || value.is_null();
     match (object.get("type"), object.get("enum"), object.get("const")) {
         (Some(Value::Array(names)), ..) => {
-            names.iter().any(|it| it == "string") && names.iter().all(|it| it == "string" || it == "null")
+            names.iter().any(|name| name == "string") && names.iter().all(|name| name == "string" || name == "null")
         }
         (Some(name), ..) => name == "string",
-        _ if ["$ref", "properties", "allOf", "anyOf", "oneOf"].iter().any(|it| object.contains_key(*it)) => false,
+        _ if ["$ref", "properties", "allOf", "anyOf", "oneOf"].iter().any(|keyword| object.contains_key(*keyword)) => {
+            false
+        }
         (_, Some(Value::Array(values)), _) => values.iter().all(is_string),
         (.., Some(value)) => is_string(value),
         _ => ["pattern", "format", "minLength", "maxLength"].iter().any(|keyword| object.contains_key(*keyword)),
@@ -162,18 +164,21 @@ pub(crate) fn is_single(schema: &JsonSchema) -> bool {
 }
 
 /// Returns whether a schema names a type that is neither an object nor null, also in a choice or by a reference.
-fn allows_other(schema: &JsonSchema, node: Node<'_>, left: &mut usize, depth: usize) -> bool {
-    *left = left.saturating_sub(1);
+fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, depth: usize) -> bool {
+    *remaining = remaining.saturating_sub(1);
     match node.value.get("type") {
-        _ if *left == 0 || depth > 20 => false,
+        _ if *remaining == 0 || depth > 20 => false,
         Some(Value::String(name)) => name != "object" && (depth == 0 || name != "null"),
         Some(Value::Array(names)) => names.iter().all(|name| name != "object"),
         _ => {
-            let target =
-                node.value.get("$ref").and_then(Value::as_str).and_then(|it| schema.resolve(it, node.document));
+            let target = node
+                .value
+                .get("$ref")
+                .and_then(Value::as_str)
+                .and_then(|reference| schema.resolve(reference, node.document));
             let choices = ["anyOf", "oneOf"].into_iter().filter_map(|keyword| node.value.get(keyword)?.as_array());
             let mut inner = choices.flatten().map(|value| Node { value, ..node }).chain(target);
-            inner.any(|inner| allows_other(schema, inner, left, depth + 1))
+            inner.any(|inner| allows_other(schema, inner, remaining, depth + 1))
         }
     }
 }
@@ -187,7 +192,7 @@ fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataTyp
         return kind;
     }
     match object.get("type") {
-        _ if is_of_strings(object) => STRING,
+        _ if is_string_schema(object) => STRING,
         Some(Value::String(name)) if !matches!(name.as_str(), "object" | "array") => named(schema, node, name, around),
         _ => around.column(std::ptr::from_ref(node.value) as usize, size(object), |around| {
             parent(schema, node, object, around)
@@ -197,7 +202,8 @@ fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataTyp
 
 /// Returns how many schemas are directly within one.
 fn size(object: &Map<String, Value>) -> usize {
-    let lists = ["allOf", "anyOf", "oneOf", "prefixItems"].into_iter().filter_map(|it| object.get(it)?.as_array());
+    let lists =
+        ["allOf", "anyOf", "oneOf", "prefixItems"].into_iter().filter_map(|keyword| object.get(keyword)?.as_array());
     lists.map(Vec::len).sum::<usize>() + object.get("properties").and_then(Value::as_object).map_or(0, Map::len)
 }
 
@@ -212,9 +218,9 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
         }
     }
     let names = by_name(observed);
-    let with_mark = |it: &FieldRef| match names.contains_key(it.name().as_str()) {
-        true => annotations::with_key(it, OBSERVED, ""),
-        false => it.clone(),
+    let with_mark = |field: &FieldRef| match names.contains_key(field.name().as_str()) {
+        true => annotations::with_key(field, OBSERVED, ""),
+        false => field.clone(),
     };
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()
 }
@@ -312,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_follow_from_properties() {
+    fn properties_map_to_columns() {
         let text = r##"{"definitions":{"line":{"type":"object","properties":{"n":{"type":"integer"}}}},
             "type":"object","properties":{
                 "id":{"type":"integer"}, "price":{"type":["null","number"]}, "any":{}, "tags":{"type":"array","items":{"type":"string"}},
@@ -327,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_no_object_has_one_column() {
+    fn non_object_schema_maps_to_one_column() {
         let schema = JsonSchema::parse(r#"{"type":["integer","null"]}"#, &[]).unwrap();
         assert!(is_single(&schema));
         assert_eq!(columns(&schema), Fields::from(vec![field(VALUE, DataType::Int64)]));

@@ -162,7 +162,8 @@ impl<'a> Restorer<'a> {
         };
         let root = schema.root();
         let texts = Texts::of(schema, &|| vec![root], &described(schema), &row, &Value::Bool(top == RowLayout::Single));
-        let has_json_value = columns.iter().any(|it| it.name() == VALUE && it.extension_type_name() == Some(JSON));
+        let has_json_value =
+            columns.iter().any(|field| field.name() == VALUE && field.extension_type_name() == Some(JSON));
         let is_needed = texts.is_some() || matches!(top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         is_needed.then_some(Restorer { root, top, texts, has_json_value })
     }
@@ -181,8 +182,8 @@ impl<'a> Restorer<'a> {
             let text = json_in(value).filter(|_| !self.has_json_value);
             let readings = text.as_deref().map(str::as_bytes).into_iter().chain([value]);
             readings
-                .filter(|it| !it.starts_with(b"{"))
-                .find(|it| context.0.check(self.root, it).is_ok())
+                .filter(|reading| !reading.starts_with(b"{"))
+                .find(|reading| context.0.check(self.root, reading).is_ok())
                 .map(<[u8]>::to_vec)
         });
         let problem = "the column \"value\" may have whole values or the property of that name";

@@ -117,15 +117,16 @@ impl Preparer {
         }
     }
 
-    fn fields(&mut self, fields: &Fields, lead: &str) -> HashMap<String, Expected> {
-        let each =
-            fields.iter().map(|it| (it.name().clone(), self.expected(it.data_type(), &format!("{lead}{}", it.name()))));
+    fn fields(&mut self, fields: &Fields, prefix: &str) -> HashMap<String, Expected> {
+        let each = fields.iter().map(|field| {
+            (field.name().clone(), self.expected(field.data_type(), &format!("{prefix}{}", field.name())))
+        });
         each.filter(|(_, expected)| !matches!(expected, Expected::Typed)).collect()
     }
 
     /// Makes it look only at the fields with these columns, and quote strings as the newest version of their scan does.
     pub(crate) fn select(&mut self, columns: &Fields) {
-        for (name, places) in columns.iter().filter_map(|it| Some((it.name(), places_of(it)?))) {
+        for (name, places) in columns.iter().filter_map(|column| Some((column.name(), places_of(column)?))) {
             self.quotes = true;
             match self.alone {
                 None => self.root.allow_any(&Value::from_iter([(name.clone(), places)])),

@@ -79,8 +79,9 @@ pub async fn framing(
     let title = record_name(topic);
     let subject = settings.subjects.subject(topic, &title);
     let latest = registry.latest_version(&subject).await?;
-    let known =
-        latest.as_ref().and_then(|it| if let ParsedSchema::Json(known) = &*it.parsed { Some(known) } else { None });
+    let known = latest
+        .as_ref()
+        .and_then(|version| if let ParsedSchema::Json(known) = &*version.parsed { Some(known) } else { None });
     let top =
         if alone { RowLayout::Alone } else { known.map_or(RowLayout::Object, |known| RowLayout::of(known, columns)) };
     let (mut is_loose, mut changes) = (false, Vec::new());
@@ -112,7 +113,7 @@ pub async fn framing(
         if is_any { any(&own) } else { own }
     });
     let described: Vec<Field> = described.collect();
-    let mut made = match &described[..] {
+    let mut generated = match &described[..] {
         [column] if top.is_alone() => value_schema(column),
         _ if top == RowLayout::Either && !known.is_some_and(declares_value) => {
             object(described.iter().filter(|column| column.name() != VALUE))
@@ -120,15 +121,15 @@ pub async fn framing(
         _ => object(described.iter()),
     };
     for column in columns.iter().filter(|column| is_inferred(column)) {
-        if let Some(property) = made.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
+        if let Some(property) = generated.get_mut("properties").and_then(|all| all.get_mut(column.name())) {
             mark(property, 0);
         }
     }
-    let mut made = made.as_object().cloned().unwrap_or_default();
-    made.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
-    made.insert("title".to_owned(), title.into());
-    let made = Value::Object(made);
-    let schema = JsonSchema::parse(&made.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
+    let mut generated = generated.as_object().cloned().unwrap_or_default();
+    generated.insert("$schema".to_owned(), "http://json-schema.org/draft-07/schema#".into());
+    generated.insert("title".to_owned(), title.into());
+    let generated = Value::Object(generated);
+    let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json).map_err(Error::Invalid)?;
     let invalid = |problem: String| Error::Invalid(format!("the columns do not match subject {subject}: {problem}"));
     let done = |id: i32, reader: Arc<ParsedSchema>| {
         let (mut prefix, roles) = (Vec::new(), SchemaPair { old: "the latest version", new_reads: false });
@@ -140,7 +141,7 @@ pub async fn framing(
         let warning = if let ParsedSchema::Json(reader) = &*reader { warning(reader, columns, top) } else { None };
         Framing { prefix, checked: is_checked.then_some(reader), top, warning }
     };
-    let mut next = (Definition::new(SchemaType::Json, made.to_string()), schema.clone());
+    let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
     if let Some((latest, known)) = latest.as_ref().zip(known) {
         // No row is meant as an object, so no property needs a column.
@@ -148,7 +149,7 @@ pub async fn framing(
             return Ok(done(latest.id, latest.parsed.clone()));
         }
         misfit = "its values have a different type".to_owned();
-        if compare(known, known.root(), &made, &mut changes).map_err(invalid)? {
+        if compare(known, known.root(), &generated, &mut changes).map_err(invalid)? {
             // Rows with only nulls fit the type null as it is.
             changes.retain(|(_, name, _)| name.is_some() || settings.registers);
             let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
@@ -169,11 +170,15 @@ fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<St
     let of_strings = |column: &Field| {
         let DataType::Union(kinds, _) = column.data_type() else { return None };
         let known = parts(schema, inner(&parts(schema, schema.root()), |part| &part["properties"][column.name()])?);
-        let made = kinds.iter().filter(|(_, it)| it.name() != TEXT).map(|(_, it)| value_schema(it));
-        let problem = made.filter(|it| types(it).eq(["string"])).find_map(|it| check_strings(&known, &it).err())?;
+        let made = kinds.iter().filter(|(_, child)| child.name() != TEXT).map(|(_, child)| value_schema(child));
+        let problem = made
+            .filter(|child_schema| types(child_schema).eq(["string"]))
+            .find_map(|child_schema| check_strings(&known, &child_schema).err())?;
         Some(format!("some values of column {:?} will be read with a different type, because {problem}", column.name()))
     };
-    columns.iter().find_map(|it| warning_unless_restored(it, &restored[it.name()]).or_else(|| of_strings(it)))
+    columns
+        .iter()
+        .find_map(|field| warning_unless_restored(field, &restored[field.name()]).or_else(|| of_strings(field)))
 }
 
 /// Returns whether the type of a column is only what Python's objects have in common.
@@ -193,7 +198,7 @@ fn described(column: &Field) -> Field {
             DataType::Utf8 => any(field),
             DataType::Struct(fields) if fields.len() > MANY_FIELDS => any(field),
             DataType::Struct(fields) => {
-                field.clone().with_data_type(DataType::Struct(fields.iter().map(|it| marked(it)).collect()))
+                field.clone().with_data_type(DataType::Struct(fields.iter().map(|child| marked(child)).collect()))
             }
             DataType::List(item) => field.clone().with_data_type(DataType::List(marked(item).into())),
             DataType::Map(entry, sorted) => field.clone().with_data_type(DataType::Map(marked(entry).into(), *sorted)),
@@ -273,8 +278,8 @@ fn meaning(schema: &Value) -> Option<&'static str> {
 
 /// Checks that a column which is written as strings means the same as the strings of these parts. A plain string takes any,
 /// because schemas of other programs and of earlier releases have no marks.
-pub(super) fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), String> {
-    let own = meaning(made);
+pub(super) fn check_strings(parts: &[Node<'_>], generated: &Value) -> Result<(), String> {
+    let own = meaning(generated);
     let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
     let is_plain = |part: &Node<'_>| meaning(part.value).is_none() && types(part.value).any(|name| name == "string");
     let allows_text = marked.is_empty() || parts.iter().any(is_plain);
@@ -288,19 +293,20 @@ pub(super) fn check_strings(parts: &[Node<'_>], made: &Value) -> Result<(), Stri
 }
 
 /// Returns whether a schema is one of maps, and a column may have them as [`pairs`].
-pub(super) fn is_map_as_list(schema: &Value, made: &Value) -> bool {
-    let has_pairs = types(&made["items"]).all(|name| name == "array") || made["items"]["properties"]["key"].is_object();
-    schema[EXACT] == MAP && types(made).eq(["array"]) && has_pairs
+pub(super) fn is_map_as_list(schema: &Value, generated: &Value) -> bool {
+    let has_pairs =
+        types(&generated["items"]).all(|name| name == "array") || generated["items"]["properties"]["key"].is_object();
+    schema[EXACT] == MAP && types(generated).eq(["array"]) && has_pairs
 }
 
 /// Returns whether the schema of a column has bytes at any depth.
-fn has_bytes(made: &Value) -> bool {
-    let properties = made["properties"].as_object().into_iter().flat_map(Map::values);
-    let mut inner = properties.chain(made.get("items")).chain(made.get("additionalProperties"));
-    meaning(made) == Some("bytes") || inner.any(has_bytes)
+fn has_bytes(generated: &Value) -> bool {
+    let properties = generated["properties"].as_object().into_iter().flat_map(Map::values);
+    let mut inner = properties.chain(generated.get("items")).chain(generated.get("additionalProperties"));
+    meaning(generated) == Some("bytes") || inner.any(has_bytes)
 }
 
-/// Returns whether a part of a schema allows the kind of a column, whose own schema is `made`, and adds the properties that
+/// Returns whether a part of a schema allows the kind of a column, whose own schema is `generated`, and adds the properties that
 /// it needs for that.
 ///
 /// # Errors
@@ -309,45 +315,45 @@ fn has_bytes(made: &Value) -> bool {
 fn compare<'a>(
     schema: &'a JsonSchema,
     node: Node<'a>,
-    made: &Value,
+    generated: &Value,
     changes: &mut Vec<Change<'a>>,
 ) -> Result<bool, String> {
     let is_null = |schema: &Value| schema["type"] == "null" || schema["type"] == json!(["null"]);
-    if is_null(node.value) && !is_null(made) && node.document == 0 {
-        changes.push((node.value, None, made.clone()));
+    if is_null(node.value) && !is_null(generated) && node.document == 0 {
+        changes.push((node.value, None, generated.clone()));
         return Ok(true);
     }
-    if is_map_as_list(node.value, made) {
+    if is_map_as_list(node.value, generated) {
         return Ok(true);
     }
     let parts = parts(schema, node);
     let allowed: Vec<&str> = parts.iter().flat_map(|part| types(part.value)).collect();
-    if !allowed.is_empty() && types(made).any(|own| !allowed.contains(&own)) {
-        let is_text = types(made).eq(["string"]) && made[EXACT].is_null();
+    if !allowed.is_empty() && types(generated).any(|own| !allowed.contains(&own)) {
+        let is_text = types(generated).eq(["string"]) && generated[EXACT].is_null();
         return Ok(is_text && json_schema::is_json_text(schema, node));
     }
-    if types(made).eq(["string"]) {
-        check_strings(&parts, made)?;
+    if types(generated).eq(["string"]) {
+        check_strings(&parts, generated)?;
     }
     let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
-    if let Some(values) = values.filter(|_| made["additionalProperties"].is_object()) {
+    if let Some(values) = values.filter(|_| generated["additionalProperties"].is_object()) {
         // Each row is checked for the types of its values.
         let mut own = Vec::new();
-        compare(schema, values, &made["additionalProperties"], &mut own)?;
+        compare(schema, values, &generated["additionalProperties"], &mut own)?;
         changes.extend(own.into_iter().filter(|(_, name, _)| name.is_none()));
     }
-    if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| made["items"].is_object()) {
-        return compare(schema, items, &made["items"], changes);
+    if let Some(items) = inner(&parts, |part| &part["items"]).filter(|_| generated["items"].is_object()) {
+        return compare(schema, items, &generated["items"], changes);
     }
     let objects: Vec<_> = parts
         .iter()
         .filter(|part| part.value["properties"].is_object() || part.value["additionalProperties"] == false)
         .collect();
-    if objects.is_empty() && values.is_none() && meaning(made).is_none() && has_bytes(made) {
+    if objects.is_empty() && values.is_none() && meaning(generated).is_none() && has_bytes(generated) {
         return Err(format!("the column has bytes, which the schema lacks: cast them, or mark them with {EXACT:?}"));
     }
     // Among several objects, each row is checked for the one that it fits.
-    let ([object], Some(columns)) = (&objects[..], made["properties"].as_object()) else { return Ok(true) };
+    let ([object], Some(columns)) = (&objects[..], generated["properties"].as_object()) else { return Ok(true) };
     let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
     if let Some(name) = required.find(|name| !columns.contains_key(*name)) {
         return Err(format!("property {name:?} is required and has no column: add the column"));
@@ -404,11 +410,11 @@ impl<'a> RowValidator<'a> {
             return Ok(());
         }
         let json = buffer.split_off(start);
-        self.mend(Some(root), &json, buffer);
+        self.repair(Some(root), &json, buffer);
         self.validator.check(root, &buffer[start..])
     }
 
-    fn mend(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
+    fn repair(&mut self, node: Option<Node<'a>>, json: &[u8], out: &mut Vec<u8>) {
         let Some(node) = node else { return out.extend_from_slice(json) };
         if let Some(members) = raw::members(json).or_else(|| (node.value[EXACT] == MAP).then(|| pairs(json))?) {
             let parts = parts(self.schema, node);
@@ -418,7 +424,7 @@ impl<'a> RowValidator<'a> {
                 let own = own.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
                 if value != b"null" || own.is_none_or(|own| self.validator.check(own, b"null").is_ok()) {
                     raw::put_name(out, &name);
-                    self.mend(own, value, out);
+                    self.repair(own, value, out);
                 }
             }
             out.push(b'}');
@@ -427,7 +433,7 @@ impl<'a> RowValidator<'a> {
             out.push(b'[');
             for (index, item) in items.into_iter().enumerate() {
                 out.extend((index > 0).then_some(b','));
-                self.mend(own, item, out);
+                self.repair(own, item, out);
             }
             out.push(b']');
         } else if let Some(text) = raw::string(json)

@@ -59,8 +59,8 @@ pub(crate) fn extended(
     let (name, _) = schema.message_at(path).ok_or("its schema has no message")?;
     let owned =
         |columns: &Columns<'_>| columns.iter().map(|(name, kind)| ((*name).to_owned(), flat(kind))).collect::<Vec<_>>();
-    let mut waiting = vec![(name.clone(), owned(columns))];
-    while let Some((scope, columns)) = waiting.pop() {
+    let mut pending = vec![(name.clone(), owned(columns))];
+    while let Some((scope, columns)) = pending.pop() {
         let Some(ResolvedType::Message(message)) = schema.get(&scope) else { continue };
         let mut new = Vec::new();
         for (name, kind) in columns.iter().filter(|_| special(&scope, message).is_none()) {
@@ -70,7 +70,7 @@ pub(crate) fn extended(
                 continue;
             };
             if let (DataType::Struct(fields), Some(name)) = (values_of(kind), message_of(schema, field, &scope)) {
-                waiting.push((name.to_owned(), owned(&named(&fields))));
+                pending.push((name.to_owned(), owned(&named(&fields))));
             }
         }
         match (find(&mut file.messages, &file.package, &scope), new.first()) {
@@ -149,9 +149,13 @@ fn add_fields(
             _ => (label, Vec::new()),
         };
         let versions = || earlier.iter().copied().chain([&*message]);
-        let mut number = versions().flat_map(|it| &it.fields).map(|it| it.number).max().unwrap_or(0).saturating_add(1);
-        let taken =
-            || versions().flat_map(|it| it.reserved.iter().chain(&it.extension_ranges)).chain(&[(19_000, 19_999)]);
+        let mut number =
+            versions().flat_map(|entry| &entry.fields).map(|entry| entry.number).max().unwrap_or(0).saturating_add(1);
+        let taken = || {
+            versions()
+                .flat_map(|version| version.reserved.iter().chain(&version.extension_ranges))
+                .chain(&[(19_000, 19_999)])
+        };
         while let Some((_, last)) = taken().find(|(first, last)| (*first..=*last).contains(&number)) {
             number = last.checked_add(1).ok_or("its message has no free field number")?;
         }

@@ -45,34 +45,35 @@ pub(crate) async fn choose<E: From<Error>>(
     (registry, subject, newest): (&RegistryClient, &str, RecentSchemas<'_, E>),
 ) -> Result<Vec<usize>, E> {
     let all = candidates(schema, fits);
-    let with = |wanted: &dyn Fn(&Candidate<'_>) -> bool| all.iter().filter(|it| wanted(it)).collect::<Vec<_>>();
-    let fitting = with(&|it| it.fits);
+    let matching =
+        |wanted: &dyn Fn(&Candidate<'_>) -> bool| all.iter().filter(|candidate| wanted(candidate)).collect::<Vec<_>>();
+    let fitting = matching(&|candidate| candidate.fits);
     match (&all[..], &fitting[..]) {
         ([] | [_], _) => return Ok(vec![0]),
         (_, [only]) if !only.is_part => return Ok(only.path.clone()),
         _ => {}
     }
     let used = names_of(registry, subject, newest.await?).await?;
-    let lines = [
-        with(&|it| it.fits && used.contains(&it.name)),
-        with(&|it| it.fits && !it.is_part),
-        with(&|it| used.contains(&it.name)),
-        with(&|it| it.fits && it.path == [0]),
-        with(&|it| !it.is_part || it.fits),
-        with(&|it| it.path == [0]),
+    let rules = [
+        matching(&|candidate| candidate.fits && used.contains(&candidate.name)),
+        matching(&|candidate| candidate.fits && !candidate.is_part),
+        matching(&|candidate| used.contains(&candidate.name)),
+        matching(&|candidate| candidate.fits && candidate.path == [0]),
+        matching(&|candidate| !candidate.is_part || candidate.fits),
+        matching(&|candidate| candidate.path == [0]),
     ];
-    let found = lines.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
+    let found = rules.into_iter().find(|found| !found.is_empty()).unwrap_or_default();
     let names: HashSet<&str> = columns.iter().map(|(name, _)| *name).collect();
-    let fit = found.iter().filter(|it| it.fits).count();
-    let rank = |it: &Candidate<'_>| match fit {
-        0 => it.message.fields.iter().filter(|field| names.contains(field.name.as_str())).count(),
-        _ => usize::from(fit == found.len() && it.message.fields.len() == names.len()),
+    let fit = found.iter().filter(|candidate| candidate.fits).count();
+    let rank = |candidate: &Candidate<'_>| match fit {
+        0 => candidate.message.fields.iter().filter(|field| names.contains(field.name.as_str())).count(),
+        _ => usize::from(fit == found.len() && candidate.message.fields.len() == names.len()),
     };
-    let best = found.iter().map(|it| rank(it)).max();
-    match found.iter().filter(|it| Some(rank(it)) == best).collect::<Vec<_>>()[..] {
+    let best = found.iter().map(|candidate| rank(candidate)).max();
+    match found.iter().filter(|candidate| Some(rank(candidate)) == best).collect::<Vec<_>>()[..] {
         [only] => Ok(only.path.clone()),
         ref several => {
-            let names: Vec<&str> = several.iter().take(10).map(|it| it.name.as_str()).collect();
+            let names: Vec<&str> = several.iter().take(10).map(|candidate| candidate.name.as_str()).collect();
             Err(Error::Invalid(format!(
                 "the columns could match any of the messages {} of subject {subject}: add a column for each field of \
                  the intended message, or send a first record with a serializer",
@@ -86,17 +87,17 @@ pub(crate) async fn choose<E: From<Error>>(
 /// Returns the messages of a file, also those within others, without the entries of maps.
 fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
     let (file, mut all, mut parts) = (schema.file(), Vec::new(), HashSet::new());
-    let mut waiting = vec![(Vec::new(), file.package.clone(), &file.messages)];
-    while let Some((around, scope, messages)) = waiting.pop() {
+    let mut pending = vec![(Vec::new(), file.package.clone(), &file.messages)];
+    while let Some((parent_path, scope, messages)) = pending.pop() {
         for (index, message) in messages.iter().enumerate().filter(|(_, message)| !message.is_map_entry()) {
-            let (path, name) = ([&around[..], &[index]].concat(), full(&scope, &message.name));
+            let (path, name) = ([&parent_path[..], &[index]].concat(), full(&scope, &message.name));
             let types = schema.fields(&name, message).filter_map(|field| message_of(schema, field, &name));
-            parts.extend(types.filter(|it| *it != name));
-            waiting.push((path.clone(), name.clone(), &message.messages));
+            parts.extend(types.filter(|type_name| *type_name != name));
+            pending.push((path.clone(), name.clone(), &message.messages));
             all.push(Candidate { fits: fits(&path), path, name, message, is_part: false });
         }
     }
-    all.iter_mut().for_each(|it| it.is_part = parts.contains(it.name.as_str()));
+    all.iter_mut().for_each(|candidate| candidate.is_part = parts.contains(candidate.name.as_str()));
     all
 }
 

@@ -47,7 +47,7 @@ impl<'s> Input<'s> {
     pub(crate) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
-            self.schema.fields(name, message).map(|it| (it.number.unsigned_abs(), it)).collect();
+            self.schema.fields(name, message).map(|field| (field.number.unsigned_abs(), field)).collect();
         let (mut out, mut reader) = (Vec::new(), Reader::new(bytes));
         // The single fields, by their oneof or their own number, each with the bytes of its pieces.
         type Single<'a> = (u32, Value<'a>, Vec<u8>);
@@ -178,8 +178,10 @@ impl<'s> Input<'s> {
             }
             (Read::Name(known), Value::Varint(number), Store::Text(run)) => {
                 let number = number as i32;
-                let name =
-                    known.iter().find(|(known, _)| *known == number).map_or(number.to_string(), |it| it.1.clone());
+                let name = known
+                    .iter()
+                    .find(|(known, _)| *known == number)
+                    .map_or(number.to_string(), |entry| entry.1.clone());
                 self.budget.grow(name.len())?;
                 run.push(name.as_bytes());
             }
@@ -201,7 +203,9 @@ impl<'s> Input<'s> {
                 let unscaled =
                     NumberParts::of(digits).and_then(|number| number.scaled((*scale).into(), (*precision).into()));
                 values.push(
-                    unscaled.and_then(|it| it.parse().ok()).ok_or("a string is not a valid decimal for its column")?,
+                    unscaled
+                        .and_then(|text| text.parse().ok())
+                        .ok_or("a string is not a valid decimal for its column")?,
                 );
             }
             (Read::Overflow, ..) => return cells.overflow(&self.budget),

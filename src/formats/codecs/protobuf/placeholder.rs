@@ -15,12 +15,12 @@ pub(crate) const PREFIX: &str = "strandline_untyped_";
 
 /// Returns whether the field with this name is a placeholder.
 pub(crate) fn is_placeholder(message: &Message, name: &str) -> bool {
-    message.reserved_names.iter().any(|it| it.strip_prefix(PREFIX) == Some(name))
+    message.reserved_names.iter().any(|reserved| reserved.strip_prefix(PREFIX) == Some(name))
 }
 
 /// Makes a placeholder of a field if its column has no type, and otherwise an ordinary field.
 pub(crate) fn mark(message: &mut Message, name: &str, column: &DataType) {
-    message.reserved_names.retain(|it| it.strip_prefix(PREFIX) != Some(name));
+    message.reserved_names.retain(|reserved| reserved.strip_prefix(PREFIX) != Some(name));
     message.reserved_names.extend(values_of(column).is_null().then(|| format!("{PREFIX}{name}")));
 }
 

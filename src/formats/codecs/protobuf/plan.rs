@@ -140,7 +140,7 @@ impl Plan {
             };
             let (shape, read) = match (&field.kind, &mut cells.store) {
                 (_, Store::Text(_)) if !is_single => (Shape::Json, Read::Presence),
-                (FieldType::Map(key, value), Store::Map(_, keys, values)) if takes(keys, *key) => {
+                (FieldType::Map(key, value), Store::Map(_, keys, values)) if can_store(keys, *key) => {
                     (Shape::Map(*key), read(value, values)?)
                 }
                 (kind, Store::List(_, items)) => {
@@ -197,25 +197,27 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
         return Ok(Read::Decimal(*precision, *scale));
     }
     if let FieldType::Scalar(scalar) = kind {
-        return takes(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
+        return can_store(cells, *scalar).then_some(Read::Scalar(*scalar)).ok_or(MISFIT);
     }
     let (values, kind) = match schema.type_of(kind, scope).ok_or(MISFIT)? {
-        (_, ResolvedType::Enum(of_values)) => (of_values.values.iter(), cells.kind().clone()),
+        (_, ResolvedType::Enum(enum_type)) => (enum_type.values.iter(), cells.kind().clone()),
         (name, ResolvedType::Message(message)) => {
             return match (special(name, message), cells.kind()) {
                 (Some(Special::Timestamp), DataType::Timestamp(unit, _))
                 | (Some(Special::Duration), DataType::Duration(unit)) => {
                     Ok(Read::Time(1_000_000_000 / per_second(*unit), range_of(cells.kind())))
                 }
-                (Some(Special::Wrapper(scalar)), _) if takes(cells, scalar) => Ok(Read::Wrapper(scalar)),
+                (Some(Special::Wrapper(scalar)), _) if can_store(cells, scalar) => Ok(Read::Wrapper(scalar)),
                 (None, DataType::Boolean) if schema.fields(name, message).next().is_none() => Ok(Read::Presence),
                 _ => whole(schema, name, message, cells),
             };
         }
     };
     match &mut cells.store {
-        Store::Symbols(_, symbols) => Ok(Read::Enum(values.map(|it| (it.number, symbols.key(&it.name))).collect())),
-        Store::Text(_) => Ok(Read::Name(values.map(|it| (it.number, it.name.clone())).collect())),
+        Store::Symbols(_, symbols) => {
+            Ok(Read::Enum(values.map(|constant| (constant.number, symbols.key(&constant.name))).collect()))
+        }
+        Store::Text(_) => Ok(Read::Name(values.map(|constant| (constant.number, constant.name.clone())).collect())),
         _ if matches!(kind, DataType::Int32 | DataType::Int64) => Ok(Read::Scalar(Scalar::Int32)),
         _ => Err(MISFIT),
     }
@@ -230,7 +232,7 @@ pub(crate) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: 
 }
 
 /// Returns whether a column takes the values of a scalar type.
-fn takes(cells: &Cells, scalar: Scalar) -> bool {
+fn can_store(cells: &Cells, scalar: Scalar) -> bool {
     use DataType::{Boolean, Decimal128, Float32, Float64, Int32, Int64, UInt32, UInt64};
     match (scalar_type(scalar), cells.kind()) {
         _ if matches!(cells.store, Store::Text(_)) => true,

@@ -56,11 +56,13 @@ pub async fn protobuf_rows<E: From<Error>>(
     let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
     let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
     // Compiled readers rely on the numbers, so the nulls that a query makes itself take none, unless there is nothing else.
-    let needs_field = |it: &&FieldRef| {
-        !is_untyped(it) || it.metadata().contains_key(PLACEHOLDER) || fields.iter().all(|it| is_untyped(it))
+    let needs_field = |column: &&FieldRef| {
+        !is_untyped(column)
+            || column.metadata().contains_key(PLACEHOLDER)
+            || fields.iter().all(|column| is_untyped(column))
     };
     let needed: Fields = fields.iter().filter(needs_field).map(|field| merged_field(field)).collect();
-    let (named, of_result) = (named(&needed), fields.iter().all(|it| is_result(it)));
+    let (named, is_pipeline_result) = (named(&needed), fields.iter().all(|column| is_result(column)));
     let compile_at = |schema: &ProtoSchema, path: &[usize]| {
         let (scope, message) = schema.message_at(path).ok_or("its schema has no message")?;
         compile_message(schema, &scope, message, &fields, &DataType::Struct(all.clone()), None)
@@ -86,23 +88,27 @@ pub async fn protobuf_rows<E: From<Error>>(
             let history = registry.history(&subject).await.map_err(Error::from)?;
             let known = schema.message_at(&path).map(|(_, message)| message);
             let typed: Vec<DataType> =
-                fields.iter().filter(needs_field).map(|it| merged_for_field(it.data_type())).collect();
+                fields.iter().filter(needs_field).map(|column| merged_for_field(column.data_type())).collect();
             let exists = |name: &str| {
-                known.is_some_and(|known| known.fields.iter().any(|it| it.name == name) && !is_placeholder(known, name))
+                known.is_some_and(|known| {
+                    known.fields.iter().any(|field| field.name == name) && !is_placeholder(known, name)
+                })
             };
             let named: Vec<_> = named
                 .iter()
                 .zip(&typed)
                 .map(|((name, new), own)| (*name, if exists(name) { own } else { *new }))
                 .collect();
-            let next = extended(schema, &path, &named, &history, of_result).and_then(|text| latest.changed(text));
+            let next =
+                extended(schema, &path, &named, &history, is_pipeline_result).and_then(|text| latest.changed(text));
             (path, next.map_err(Error::Invalid)?)
         }
         _ => {
             check_registers(registry, &subject, "it does not exist")?;
             let empty = ProtoSchema::parse(&format!("syntax = \"proto3\"; message {} {{}}", record_name(topic)), &[]);
-            let text =
-                empty.and_then(|empty| extended(&empty, &[0], &named, &[], of_result)).map_err(Error::Invalid)?;
+            let text = empty
+                .and_then(|empty| extended(&empty, &[0], &named, &[], is_pipeline_result))
+                .map_err(Error::Invalid)?;
             let schema = ProtoSchema::parse(&text, &[]).map_err(Error::Invalid)?;
             (vec![0], (Definition::new(SchemaType::Protobuf, text), ParsedSchema::Protobuf(schema)))
         }
@@ -222,9 +228,9 @@ impl Place<'_> {
         Ok(match (kind, &column) {
             (_, DataType::Null) => Some(View::Nothing),
             (_, DataType::Union(kinds, _)) => {
-                let each = kinds.iter().map(|(id, it)| {
-                    let view = self.compile(kind, is_list, it.data_type(), written_as(it, all))?;
-                    let is_null = it.name() == NAN && (self.is_optional || view.is_none());
+                let each = kinds.iter().map(|(id, child)| {
+                    let view = self.compile(kind, is_list, child.data_type(), written_as(child, all))?;
+                    let is_null = child.name() == NAN && (self.is_optional || view.is_none());
                     Ok((id, if is_null { Some(View::Null) } else { view }))
                 });
                 let each = each.collect::<Result<Vec<_>, String>>()?;
@@ -233,7 +239,9 @@ impl Place<'_> {
                 if !fits && has_mixed_numbers(kinds, all) {
                     return self.compile(kind, is_list, &column, &DataType::Utf8);
                 }
-                fits.then(|| View::Kinds(each.into_iter().map(|(id, it)| (id, it.unwrap_or(View::Nothing))).collect()))
+                fits.then(|| {
+                    View::Kinds(each.into_iter().map(|(id, view)| (id, view.unwrap_or(View::Nothing))).collect())
+                })
             }
             (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top), |kind| {
                 self.compile(value, false, kind, &merged(kind))

@@ -63,15 +63,20 @@ impl Input<'_> {
         let Some(ResolvedType::Message(message)) = self.schema.get(name) else { return Err(MISFIT) };
         let merged = self.merged(name, message, bytes)?;
         let sent = sent(&merged)?;
-        let of = |field: &Field| sent.get(&field.number.unsigned_abs());
+        let values_of = |field: &Field| sent.get(&field.number.unsigned_abs());
         // These messages are JSON values themselves.
         match (name, message.fields.first()) {
             ("google.protobuf.Struct" | "google.protobuf.ListValue", Some(only)) => {
-                return self.field_json(only, name, of(only).map_or(&[], Vec::as_slice), out, depth);
+                return self.field_json(only, name, values_of(only).map_or(&[], Vec::as_slice), out, depth);
             }
             ("google.protobuf.Value", _) => {
                 // The field with number 1 is null.
-                match message.fields.iter().filter(|field| field.number != 1).find_map(|it| Some((it, of(it)?))) {
+                match message
+                    .fields
+                    .iter()
+                    .filter(|field| field.number != 1)
+                    .find_map(|candidate| Some((candidate, values_of(candidate)?)))
+                {
                     Some((field, values)) => self.field_json(field, name, values, out, depth)?,
                     None => out.extend_from_slice(b"null"),
                 }
@@ -80,7 +85,7 @@ impl Input<'_> {
             _ => {}
         }
         out.push(b'{');
-        for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, of(field)?))) {
+        for (field, values) in self.schema.fields(name, message).filter_map(|field| Some((field, values_of(field)?))) {
             self.budget.grow(field.name.len() + STEP)?;
             strandline_json::raw::put_name(out, &field.name);
             self.field_json(field, name, values, out, depth)?;
@@ -94,9 +99,9 @@ impl Input<'_> {
             FieldType::Map(key, value) => self.json_map(*key, value, scope, values, out, depth),
             kind if field.is_repeated() => {
                 out.push(b'[');
-                let mut lead: &[u8] = b"";
+                let mut separator: &[u8] = b"";
                 let mut add = |value| {
-                    out.extend_from_slice(std::mem::replace(&mut lead, b","));
+                    out.extend_from_slice(std::mem::replace(&mut separator, b","));
                     self.json_value(kind, scope, value, out, depth)
                 };
                 let packed = self.number_type(kind, scope);
@@ -151,8 +156,8 @@ impl Input<'_> {
             return scalar_json(*kind, value, out, 1);
         }
         match (self.schema.type_of(kind, scope).ok_or(MISFIT)?, value) {
-            ((_, ResolvedType::Enum(of_values)), Value::Varint(number)) => {
-                match of_values.values.iter().find(|value| value.number == number as i32) {
+            ((_, ResolvedType::Enum(enum_type)), Value::Varint(number)) => {
+                match enum_type.values.iter().find(|value| value.number == number as i32) {
                     Some(known) => self.budget.grow(known.name.len()).map(|()| text(&known.name, out, 1)),
                     None => scalar_json(Scalar::Int32, value, out, 1),
                 }

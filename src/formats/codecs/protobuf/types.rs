@@ -42,18 +42,25 @@ fn fields_of<'a>(
     schema: &'a ProtoSchema,
     name: &'a str,
     message: &'a Message,
-    around: &mut EnclosingTypes<&'a str>,
+    enclosing: &mut EnclosingTypes<&'a str>,
 ) -> Fields {
-    let column = |one: &'a Field| {
-        let single = |around: &mut EnclosingTypes<&'a str>| match (is_placeholder(message, &one.name), &one.kind) {
+    let column = |proto_field: &'a Field| {
+        let single = |enclosing: &mut EnclosingTypes<&'a str>| match (
+            is_placeholder(message, &proto_field.name),
+            &proto_field.kind,
+        ) {
             (true, FieldType::Map(key, value)) if **value == FieldType::Scalar(Scalar::String) => {
                 map(scalar_type(*key), DataType::Null)
             }
             (true, FieldType::Scalar(Scalar::String)) => DataType::Null,
-            (_, kind) => kind_of(schema, kind, name, around),
+            (_, kind) => kind_of(schema, kind, name, enclosing),
         };
-        let kind = if one.is_repeated() { around.inside(1, |around| list(single(around))) } else { single(around) };
-        field(&one.name, kind)
+        let kind = if proto_field.is_repeated() {
+            enclosing.inside(1, |enclosing| list(single(enclosing)))
+        } else {
+            single(enclosing)
+        };
+        field(&proto_field.name, kind)
     };
     // A descriptor may have a name twice.
     let mut names = HashSet::new();
@@ -64,12 +71,12 @@ fn kind_of<'a>(
     schema: &'a ProtoSchema,
     kind: &'a FieldType,
     scope: &'a str,
-    around: &mut EnclosingTypes<&'a str>,
+    enclosing: &mut EnclosingTypes<&'a str>,
 ) -> DataType {
     match kind {
         FieldType::Scalar(scalar) => scalar_type(*scalar),
         FieldType::Map(key, value) => {
-            around.inside(2, |around| map(scalar_type(*key), kind_of(schema, value, scope, around)))
+            enclosing.inside(2, |enclosing| map(scalar_type(*key), kind_of(schema, value, scope, enclosing)))
         }
         FieldType::Named(_) | FieldType::Group(_) => match schema.type_of(kind, scope) {
             Some((_, ResolvedType::Enum(_))) => names(),
@@ -81,8 +88,8 @@ fn kind_of<'a>(
                 None if schema.fields(name, message).next().is_none() && !is_placeholder(message, "") => {
                     fieldless(DataType::Boolean)
                 }
-                None => around.column(name, message.fields.len(), |around| {
-                    DataType::Struct(fields_of(schema, name, message, around))
+                None => enclosing.column(name, message.fields.len(), |enclosing| {
+                    DataType::Struct(fields_of(schema, name, message, enclosing))
                 }),
             },
             None => DataType::Null,

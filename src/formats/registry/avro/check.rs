@@ -19,7 +19,7 @@ impl AvroSchema {
     /// # Errors
     /// A sentence with the place in the schema.
     pub fn check(&self) -> Result<(), String> {
-        let mut left = MAX_STEPS;
+        let mut steps_left = MAX_STEPS;
         for known in &self.types[self.referenced..] {
             let Some(name) = known.kind.named().map(|named| &named.name) else { continue };
             check_length(&name.to_string())?;
@@ -28,15 +28,15 @@ impl AvroSchema {
                 check_name(part, "namespace")?;
             }
             match &known.kind {
-                Kind::Enum(of_symbols) => {
+                Kind::Enum(enum_type) => {
                     let mut seen = HashSet::new();
-                    for symbol in &of_symbols.symbols {
+                    for symbol in &enum_type.symbols {
                         check_name(symbol, "symbol")?;
                         if !seen.insert(symbol) {
                             return Err(format!("enum {name} has symbol {symbol:?} twice"));
                         }
                     }
-                    if let Some(default) = of_symbols.default.as_ref().filter(|default| !seen.contains(default)) {
+                    if let Some(default) = enum_type.default.as_ref().filter(|default| !seen.contains(default)) {
                         return Err(format!(
                             "enum {name} has the default {default:?}, which is not one of its symbols"
                         ));
@@ -45,7 +45,7 @@ impl AvroSchema {
                 Kind::Record(record) => {
                     for field in &record.fields {
                         check_name(&field.name, "field")?;
-                        let checked = self.check_field(field, &mut left);
+                        let checked = self.check_field(field, &mut steps_left);
                         checked.map_err(|problem| format!("field {:?} of {name} {problem}", field.name))?;
                     }
                 }
@@ -55,12 +55,12 @@ impl AvroSchema {
         Ok(())
     }
 
-    fn check_field(&self, field: &Field, left: &mut usize) -> Result<(), String> {
+    fn check_field(&self, field: &Field, steps_left: &mut usize) -> Result<(), String> {
         if let Some(order) = field.order.as_deref().filter(|order| !matches!(*order, "descending" | "ignore")) {
             return Err(format!("has the order {order:?}: it must be ascending, descending or ignore"));
         }
         match &field.default {
-            Some(default) if !self.is_value(field.schema, default, 0, left) => Err(match *left {
+            Some(default) if !self.is_valid_default(field.schema, default, 0, steps_left) => Err(match *steps_left {
                 0 => format!("has a default that takes more than {MAX_STEPS} steps to check: use a simpler one"),
                 _ => format!("has the default {default}, which is not a valid {}", self.described(field.schema)),
             }),
@@ -69,13 +69,13 @@ impl AvroSchema {
     }
 
     /// Returns whether a JSON value is a default for this type.
-    fn is_value(&self, id: TypeId, value: &Value, depth: usize, left: &mut usize) -> bool {
-        if depth > MAX_DEPTH || *left == 0 {
+    fn is_valid_default(&self, id: TypeId, value: &Value, depth: usize, steps_left: &mut usize) -> bool {
+        if depth > MAX_DEPTH || *steps_left == 0 {
             return false;
         }
         let fields = if let Kind::Record(record) = self.kind(id) { record.fields.len() } else { 0 };
-        *left = left.saturating_sub(1 + fields);
-        let mut fits = |id: TypeId, value: &Value| self.is_value(id, value, depth + 1, left);
+        *steps_left = steps_left.saturating_sub(1 + fields);
+        let mut fits = |id: TypeId, value: &Value| self.is_valid_default(id, value, depth + 1, steps_left);
         match self.kind(id) {
             Kind::Null => value.is_null(),
             Kind::Boolean => value.is_boolean(),

@@ -60,7 +60,7 @@ impl Check<'_> {
     }
 
     /// Returns the differences of a pair, apart from those that are known.
-    fn alone(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
+    fn compare_isolated(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
         let (compared, found) = (self.order.len(), std::mem::take(&mut self.found));
         self.types(reader, writer, path);
         // Pairs that are readable need no second comparison. The others need one in each branch.
@@ -141,9 +141,9 @@ impl Check<'_> {
             }
             (ours, theirs) if is_promoted(ours, theirs) => {}
             _ => {
-                let (of_reader, of_writer) = (self.reader.described(reader), self.writer.described(writer));
+                let (reader_type, writer_type) = (self.reader.described(reader), self.writer.described(writer));
                 let problem = format!(
-                    "{} has {of_reader} here, and {} has {of_writer}",
+                    "{} has {reader_type} here, and {} has {writer_type}",
                     self.roles.reader(),
                     self.roles.writer()
                 );
@@ -157,7 +157,7 @@ impl Check<'_> {
         let Kind::Union(branches) = self.reader.kind(reader) else { return };
         // Why a record of the same name does not fit is more useful than that no branch does.
         let named = self.writer.kind(writer).named().map(|named| &named.name.name);
-        let mut of_same = None;
+        let mut same_name_differences = None;
         self.spend(branches.len() / 16);
         for (index, branch) in branches.iter().enumerate() {
             if self.left == 0 {
@@ -168,16 +168,16 @@ impl Check<'_> {
             {
                 continue;
             }
-            let found = self.alone(*branch, writer, &format!("{path}/{index}"));
+            let found = self.compare_isolated(*branch, writer, &format!("{path}/{index}"));
             if found.is_empty() {
                 return;
             }
             let name = self.reader.kind(*branch).named().map(|named| &named.name.name);
             if named.is_some() && name == named {
-                of_same = Some(found);
+                same_name_differences = Some(found);
             }
         }
-        if let Some(found) = of_same {
+        if let Some(found) = same_name_differences {
             return self.found.extend(found);
         }
         self.spend(branches.len());
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_what_to_change() {
+    fn difference_message_suggests_fix() {
         let (old, new) = (record(r#"{"name":"a","type":"int"}"#), record(r#"{"name":"b","type":"int"}"#));
         let backward = differences(&new, &old, SchemaPair { old: "version 3", new_reads: true });
         assert_eq!(
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_in_a_union_is_compared_by_its_name() {
+    fn union_record_is_matched_by_name() {
         let next = |extra: &str| {
             let text =
                 format!(r#"{{"type":"record","name":"T","fields":[{{"name":"next","type":["null","T"]}}{extra}]}}"#);

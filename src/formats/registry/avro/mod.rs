@@ -214,7 +214,7 @@ impl Kind {
     pub fn named(&self) -> Option<&Named> {
         match self {
             Kind::Record(record) => Some(&record.named),
-            Kind::Enum(of_symbols) => Some(&of_symbols.named),
+            Kind::Enum(enum_type) => Some(&enum_type.named),
             Kind::Fixed(fixed) => Some(&fixed.named),
             _ => None,
         }
@@ -223,7 +223,7 @@ impl Kind {
     fn named_mut(&mut self) -> Option<&mut Named> {
         match self {
             Kind::Record(record) => Some(&mut record.named),
-            Kind::Enum(of_symbols) => Some(&mut of_symbols.named),
+            Kind::Enum(enum_type) => Some(&mut enum_type.named),
             Kind::Fixed(fixed) => Some(&mut fixed.named),
             _ => None,
         }

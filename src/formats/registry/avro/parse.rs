@@ -20,9 +20,9 @@ const MAX_FIXED: u64 = 1 << 28;
 const MAX_NAMESPACES: usize = 16 << 20;
 
 /// The attributes that have a meaning of their own, and so are no properties.
-const OF_TYPES: [&str; 10] =
+const TYPE_ATTRIBUTES: [&str; 10] =
     ["type", "name", "namespace", "doc", "fields", "items", "values", "symbols", "size", "aliases"];
-const OF_FIELDS: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
+const FIELD_ATTRIBUTES: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
 
 impl AvroSchema {
     /// Parses a new schema. `references` are the texts of the schemas whose types it names, each after those that it needs
@@ -175,7 +175,7 @@ impl Parser {
             None => return Err("an object has no \"type\"".to_owned()),
         };
         let is_enum = word == "enum";
-        let is_property = |key: &str| !(OF_TYPES.contains(&key) || is_enum && key == "default");
+        let is_property = |key: &str| !(TYPE_ATTRIBUTES.contains(&key) || is_enum && key == "default");
         let properties: Map<String, Value> = object
             .iter()
             .filter(|(key, _)| is_property(key))
@@ -195,7 +195,8 @@ impl Parser {
             "enum" => {
                 let named = self.named(object, namespace)?;
                 let symbols = strings(inner("symbols")?, "symbols")?;
-                let default = object.get("default").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_owned));
+                let default =
+                    object.get("default").map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
                 self.define(Kind::Enum(Enum { named, symbols, default }), properties)
             }
             "fixed" => {
@@ -245,7 +246,9 @@ impl Parser {
         };
         let at = |problem: String| format!("field {name:?} of record {:.200}: {problem}", record.to_string());
         let kind = object.get("type").ok_or_else(|| at("it has no \"type\"".to_owned()))?;
-        let order = object.get("order").map(|it| it.as_str().map_or_else(|| it.to_string(), str::to_ascii_lowercase));
+        let order = object
+            .get("order")
+            .map(|order_value| order_value.as_str().map_or_else(|| order_value.to_string(), str::to_ascii_lowercase));
         Ok(Field {
             name: name.clone(),
             aliases: object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases")).map_err(at)?,
@@ -259,7 +262,7 @@ impl Parser {
             order: order.filter(|order| order != "ascending"),
             properties: object
                 .iter()
-                .filter(|(key, _)| !OF_FIELDS.contains(&key.as_str()))
+                .filter(|(key, _)| !FIELD_ATTRIBUTES.contains(&key.as_str()))
                 .map(|(key, value)| (key.clone(), value.clone()))
                 .collect(),
         })

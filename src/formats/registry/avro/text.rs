@@ -79,9 +79,9 @@ impl Writer<'_> {
             object.insert("doc".to_owned(), doc.as_str().into());
         }
         match kind {
-            Kind::Enum(of_symbols) => {
-                object.insert("symbols".to_owned(), of_symbols.symbols.iter().map(String::as_str).collect());
-                if let Some(default) = &of_symbols.default {
+            Kind::Enum(enum_type) => {
+                object.insert("symbols".to_owned(), enum_type.symbols.iter().map(String::as_str).collect());
+                if let Some(default) = &enum_type.default {
                     object.insert("default".to_owned(), default.as_str().into());
                 }
             }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_is_written_compactly_with_all_its_attributes() {
+    fn text_is_compact_and_preserves_attributes() {
         let text = r#"{ "namespace": "a.b", "type": "record", "name": "R", "doc": "d", "connect.name": "x",
             "aliases": ["Old", "c.Other"],
             "fields": [
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn types_of_references_are_written_by_name() {
+    fn referenced_types_are_written_by_name() {
         let line = r#"{"type":"record","name":"Line","namespace":"a","fields":[{"name":"n","type":"int"}]}"#;
         let order = r#"{"type":"record","name":"Order","namespace":"b","fields":[{"name":"l","type":"a.Line"}]}"#;
         assert!(AvroSchema::parse(order, &[]).unwrap_err().contains("type \"a.Line\" is not defined"));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_that_avro_refuses_are_refused() {
+    fn parse_rejects_invalid_schemas() {
         let field = |field: &str| format!(r#"{{"type":"record","name":"R","fields":[{{"name":"f",{field}}}]}}"#);
         for (text, reason) in [
             ("string".to_owned(), "not valid JSON"),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_may_contain_itself() {
+    fn recursive_record_round_trips() {
         let tree = r#"{"type":"record","name":"T","fields":[{"name":"next","type":["null","T"],"default":null}]}"#;
         assert_eq!(rewritten(tree), tree);
     }

@@ -161,25 +161,25 @@ impl RegistryClient {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
         }
-        let answer = match key {
+        let response = match key {
             SchemaKey::Guid(hash) => self.send("GET", &format!("/schemas/guids/{}", guid(hash)), None).await?,
             SchemaKey::Id(id) if subject.is_empty() => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
             SchemaKey::Id(id) => {
                 match self.send("GET", &format!("/schemas/ids/{id}?subject={}", percent::encode(subject)), None).await {
                     // Some registries refuse a subject that lacks the id, or that the user may not read.
                     Err(RegistryError::Refused { .. }) => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
-                    answer => answer?,
+                    response => response?,
                 }
             }
         };
         let id = if let SchemaKey::Id(id) = key { *id } else { 0 };
         let names_context = self.settings.urls.iter().any(|url| url.path.contains("/contexts/"));
-        let rivals = answer[RIVALS].as_array().filter(|_| !names_context).into_iter().flatten();
+        let rivals = response[RIVALS].as_array().filter(|_| !names_context).into_iter().flatten();
         let rivals: Vec<String> = rivals.filter_map(Value::as_str).map(str::to_owned).collect();
         if !rivals.is_empty() && !is_version {
             return Err(RegistryError::Schema(ambiguous(id, &rivals)));
         }
-        let registered = RegisteredSchema { id, parsed: self.parse(id, &answer, key).await?.parsed };
+        let registered = RegisteredSchema { id, parsed: self.parse(id, &response, key).await?.parsed };
         if rivals.is_empty() {
             self.known.lock().entry(subject.to_owned()).or_default().insert(*key, registered.clone());
         }
@@ -211,8 +211,8 @@ impl RegistryClient {
     }
 
     async fn parsed_version(&self, path: String) -> Result<Arc<ParsedSchema>> {
-        let answer = self.send("GET", &path, None).await?;
-        Ok(self.parse(0, &answer, &SchemaKey::Id(0)).await?.parsed)
+        let response = self.send("GET", &path, None).await?;
+        Ok(self.parse(0, &response, &SchemaKey::Id(0)).await?.parsed)
     }
 
     /// Returns the names of the subjects in all contexts.
@@ -240,10 +240,10 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn version(&self, subject: &str, number: i64) -> Result<(i32, Definition)> {
-        let answer =
+        let response =
             self.send("GET", &format!("/subjects/{}/versions/{number}", percent::encode(subject)), None).await?;
-        let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-        Ok((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, read(&answer)?))
+        let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        Ok((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, read(&response)?))
     }
 
     /// Returns the latest version of a subject; `None` if there is none.
@@ -251,7 +251,7 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
-        let Some((id, _)) = self.latest_answer(subject).await? else { return Ok(None) };
+        let Some((id, _)) = self.fetch_latest(subject).await? else { return Ok(None) };
         self.requested(&SchemaKey::Id(id), subject, true).await.map(Some)
     }
 
@@ -260,19 +260,19 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`]
     pub async fn latest_version(&self, subject: &str) -> Result<Option<LatestVersion>> {
-        let Some((id, answer)) = self.latest_answer(subject).await? else { return Ok(None) };
-        self.parse(id, &answer, &SchemaKey::Id(id)).await.map(Some)
+        let Some((id, response)) = self.fetch_latest(subject).await? else { return Ok(None) };
+        self.parse(id, &response, &SchemaKey::Id(id)).await.map(Some)
     }
 
-    async fn latest_answer(&self, subject: &str) -> Result<Option<(i32, Value)>> {
+    async fn fetch_latest(&self, subject: &str) -> Result<Option<(i32, Value)>> {
         let path = format!("/subjects/{}/versions/latest", percent::encode(subject));
-        let answer = match self.send("GET", &path, None).await {
+        let response = match self.send("GET", &path, None).await {
             // If the address is wrong, the next request reports it.
             Err(RegistryError::Refused { code: 404 | 40401..=40499, .. }) => return Ok(None),
-            answer => answer?,
+            response => response?,
         };
-        let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-        Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, answer)))
+        let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, response)))
     }
 
     /// Returns whether the earlier versions of a subject must be able to read the values of a new one.
@@ -282,7 +282,9 @@ impl RegistryClient {
     pub async fn checks_forward(&self, subject: &str) -> Result<bool> {
         let path = format!("/config/{}?defaultToGlobal=true", percent::encode(subject));
         let config = self.send("GET", &path, None).await?;
-        Ok(config["compatibilityLevel"].as_str().is_some_and(|it| it.starts_with("FORWARD") || it.starts_with("FULL")))
+        Ok(config["compatibilityLevel"]
+            .as_str()
+            .is_some_and(|level| level.starts_with("FORWARD") || level.starts_with("FULL")))
     }
 
     /// Registers a schema, and returns its id.
@@ -295,8 +297,8 @@ impl RegistryClient {
             return Ok(*id);
         }
         let path = format!("/subjects/{}/versions", percent::encode(subject));
-        let answer = self.send("POST", &path, Some(body(schema))).await?;
-        let id = answer.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
+        let response = self.send("POST", &path, Some(body(schema))).await?;
+        let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
         let id = id.ok_or_else(|| RegistryError::Unreachable("the registered schema has no id".to_owned()))?;
         self.registered.lock().insert(key, id);
         Ok(id)
@@ -307,20 +309,21 @@ impl RegistryClient {
     /// # Errors
     /// [`RegistryError`], for example if the subject lacks the schema.
     pub async fn look_up(&self, subject: &str, schema: &Definition) -> Result<(i32, i32)> {
-        let answer = self.send("POST", &format!("/subjects/{}", percent::encode(subject)), Some(body(schema))).await?;
-        let number = |key: &str| answer[key].as_i64().and_then(|number| i32::try_from(number).ok());
+        let response =
+            self.send("POST", &format!("/subjects/{}", percent::encode(subject)), Some(body(schema))).await?;
+        let number = |key: &str| response[key].as_i64().and_then(|number| i32::try_from(number).ok());
         number("id").zip(number("version")).ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))
     }
 
     /// Parses the schema of a response with those that it refers to, which are requested.
-    async fn parse(&self, id: i32, answer: &Value, key: &SchemaKey) -> Result<LatestVersion> {
+    async fn parse(&self, id: i32, response: &Value, key: &SchemaKey) -> Result<LatestVersion> {
         let unusable = |problem: String| RegistryError::Schema(format!("{key} cannot be used: {problem}"));
-        let definition = read(answer)?;
-        let subject = answer.get("subject").and_then(Value::as_str).unwrap_or_default();
+        let definition = read(response)?;
+        let subject = response.get("subject").and_then(Value::as_str).unwrap_or_default();
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
         // A schema is on the stack again until those that it refers to are found.
-        let mut waiting = waiting_for(&definition, subject);
-        while let Some((name, open, reference)) = waiting.pop() {
+        let mut pending = pending_references(&definition, subject);
+        while let Some((name, open, reference)) = pending.pop() {
             if found.iter().any(|(known, _)| *known == name) {
                 continue;
             }
@@ -328,7 +331,7 @@ impl RegistryClient {
                 found.push((name, schema));
                 continue;
             }
-            if found.len() + waiting.len() > MAX_REFERENCES {
+            if found.len() + pending.len() > MAX_REFERENCES {
                 return Err(unusable(format!("it refers to more than {MAX_REFERENCES} schemas")));
             }
             let path = format!(
@@ -338,11 +341,11 @@ impl RegistryClient {
             );
             let schema = match self.send("GET", &path, None).await {
                 Err(error) if error.is_missing() => return Err(unusable(error.to_string())),
-                answer => Arc::new(read(&answer?)?),
+                response => Arc::new(read(&response?)?),
             };
-            let inner = waiting_for(&schema, &reference.subject);
-            waiting.push((name, Some(schema), reference));
-            waiting.extend(inner);
+            let inner = pending_references(&schema, &reference.subject);
+            pending.push((name, Some(schema), reference));
+            pending.extend(inner);
         }
         let parsed = ParsedSchema::read(definition.kind, &definition.text, &found).map_err(unusable)?;
         Ok(LatestVersion { id, parsed: Arc::new(parsed), definition, referenced: found })
@@ -357,23 +360,24 @@ fn body(schema: &Definition) -> String {
 }
 
 /// Returns the references of a schema as they are put on the stack. They are in the context of its subject.
-fn waiting_for(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
+fn pending_references(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
     let context = Subject::parse(subject, DEFAULT_CONTEXT).context;
-    let waiting = schema.references.iter().rev().map(|one| {
-        let subject = match one.subject.starts_with(":.") {
-            true => one.subject.clone(),
-            false => Subject::parse(&one.subject, &context).to_string(),
+    let waiting = schema.references.iter().rev().map(|reference| {
+        let subject = match reference.subject.starts_with(":.") {
+            true => reference.subject.clone(),
+            false => Subject::parse(&reference.subject, &context).to_string(),
         };
-        (one.name.clone(), None, Reference { subject, ..one.clone() })
+        (reference.name.clone(), None, Reference { subject, ..reference.clone() })
     });
     waiting.collect()
 }
 
-fn read(answer: &Value) -> Result<Definition> {
-    let text = |key: &str| answer.get(key).and_then(Value::as_str);
+fn read(response: &Value) -> Result<Definition> {
+    let text = |key: &str| response.get(key).and_then(Value::as_str);
     let kind = text("schemaType").map_or(Some(SchemaType::Avro), SchemaType::named);
-    let kind = kind.ok_or_else(|| RegistryError::Schema(format!("a schema has the type {}", answer["schemaType"])))?;
+    let kind =
+        kind.ok_or_else(|| RegistryError::Schema(format!("a schema has the type {}", response["schemaType"])))?;
     let schema =
         text("schema").ok_or_else(|| RegistryError::Unreachable("the response contains no schema".to_owned()))?;
-    Ok(Definition::new(kind, schema).described_by(answer))
+    Ok(Definition::new(kind, schema).described_by(response))
 }

@@ -9,7 +9,7 @@ use strandline_security::http::{HttpClientResponse, HttpRequestSpec, HttpUrl};
 use super::{RegistryClient, RegistryError, Result};
 
 /// The largest response.
-const LARGEST: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// How many redirects one request follows.
 const MAX_REDIRECTS: usize = 5;
 /// The type of requests.
@@ -18,8 +18,11 @@ const JSON: &str = "application/vnd.schemaregistry.v1+json";
 impl RegistryClient {
     /// Sends a request to the first server that answers.
     pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
-        let content =
-            HttpRequestSpec { method, body: body.as_ref().map(|body| (JSON, body.as_bytes())), largest: LARGEST };
+        let content = HttpRequestSpec {
+            method,
+            body: body.as_ref().map(|body| (JSON, body.as_bytes())),
+            largest: MAX_RESPONSE_BYTES,
+        };
         let retries = self.settings.retries;
         let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
         let mut spent = Duration::ZERO;
@@ -47,14 +50,14 @@ impl RegistryClient {
             };
             for url in &self.settings.urls {
                 let target = HttpUrl { path: format!("{}{path}", url.path.trim_end_matches('/')), ..url.clone() };
-                let answered = tokio::select! {
-                    answered = self.exchange(target, token.as_deref(), content) => answered,
+                let result = tokio::select! {
+                    result = self.exchange(target, token.as_deref(), content) => result,
                     () = self.clock.sleep(self.settings.timeout) => {
                         Err(format!("{}: no response within {:?}", url.authority(), self.settings.timeout))
                     }
                 };
-                match answered {
-                    Ok((response, _)) if !may_pass(response.status) => return understood(url, &response),
+                match result {
+                    Ok((response, _)) if !is_retriable(response.status) => return parse_response(url, &response),
                     Ok((response, headers)) => {
                         let seconds = header(&headers, "retry-after").and_then(|seconds| seconds.parse().ok());
                         requested = requested.max(Duration::from_secs(seconds.unwrap_or(0)));
@@ -106,12 +109,12 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Returns whether the same request may succeed later.
-fn may_pass(status: u16) -> bool {
+fn is_retriable(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
 }
 
 /// Returns the content of a response.
-fn understood(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value> {
+fn parse_response(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value> {
     let at = url.authority();
     let value = serde_json::from_slice::<Value>(&response.body);
     if (200..300).contains(&response.status) {

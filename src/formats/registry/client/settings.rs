@@ -288,8 +288,9 @@ fn number(keys: &Keys<'_>, key: &str, default: f64) -> Result<f64, SecurityConfi
 
 fn proxy(keys: &Keys<'_>) -> Result<Option<HttpProxy>, SecurityConfigError> {
     let given = |key: &str| keys.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
-    let of_java = given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
-    let Some(text) = given("proxy").map(str::to_owned).or(of_java) else { return Ok(None) };
+    let from_host_and_port =
+        given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
+    let Some(text) = given("proxy").map(str::to_owned).or(from_host_and_port) else { return Ok(None) };
     let (plain, user) = without_user(&text);
     let wrong =
         || SecurityConfigError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
@@ -381,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_login_has_several_places() {
+    fn credentials_are_read_from_each_source() {
         let url = ("url", "http://a:8081,http://b/path");
         for (own, kafka, expected) in [
             (vec![url], vec![], ""),
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_are_named_as_by_serializers() {
+    fn subject_name_strategies_match_serializers() {
         let url = ("schema.registry.url", "http://a");
         for (name, expected) in [
             ("io.confluent.kafka.serializers.subject.TopicNameStrategy", "orders-value"),
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_settings_are_named() {
+    fn invalid_settings_are_named_in_errors() {
         for (own, problem) in [
             (vec![("url", "registry:8081")], "must be http://HOST:PORT"),
             (vec![("url", "http://a"), ("basic.auth.credentials.source", "SASL_INHERIT")], "sasl.username"),

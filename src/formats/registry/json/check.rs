@@ -135,7 +135,7 @@ impl JsonSchema {
 }
 
 fn must(kind: Must, value: &Value) -> Option<()> {
-    let is = match kind {
+    let is_valid = match kind {
         Must::Strings => value.as_array().is_some_and(|list| list.iter().all(Value::is_string)),
         Must::Count => value.as_f64().is_some_and(|count| count >= 0.0 && count.fract() == 0.0),
         Must::Number => value.is_number(),
@@ -143,7 +143,7 @@ fn must(kind: Must, value: &Value) -> Option<()> {
         Must::List => value.is_array(),
         Must::Schema | Must::Schemas | Must::SchemaOrSchemas | Must::SchemasByName => false,
     };
-    is.then_some(())
+    is_valid.then_some(())
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_schema_is_refused_with_its_place() {
+    fn invalid_schema_error_includes_location() {
         for (text, place) in [
             ("[]", "# is []"),
             (r#"{"type":"text"}"#, "#/type is \"text\""),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn references_mean_parts_of_this_and_other_schemas() {
+    fn refs_resolve_within_and_across_documents() {
         let text = r##"{"$id":"http://a.b/order.json","definitions":{"a b":{"$anchor":"here","type":"null"}},
             "anyOf":[{"$ref":"#/definitions/a%20b"},{"$ref":"#here"},{"$ref":"line.json#/properties/n"},{"$ref":"#"},
             {"$ref":"http://a.b/order.json"}]}"##;

@@ -106,22 +106,22 @@ impl<'a> Check<'a> {
     }
 
     fn condition(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
-        if written.iter().any(|one| matches!(one, Part::Never)) {
+        if written.iter().any(|constraint| matches!(constraint, Part::Never)) {
             return Vec::new();
         }
         if let Part::Choice { schemas: ours, is_exact: true } = part
             && written
                 .iter()
-                .any(|one| matches!(one, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
+                .any(|constraint| matches!(constraint, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
         {
             let (reader, writer) = (self.roles.reader(), self.roles.writer());
             let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");
             return vec![self.difference("COMBINED_TYPE_CHANGED", path, problem, "keep anyOf", "keep oneOf")];
         }
         // Each value keeps one schema of a choice, so all of them must be valid.
-        let mut of_choice = None;
-        for one in written {
-            let Part::Choice { schemas, .. } = one else { continue };
+        let mut choice_differences = None;
+        for constraint in written {
+            let Part::Choice { schemas, .. } = constraint else { continue };
             let mut found = Vec::new();
             for (index, schema) in schemas.iter().enumerate() {
                 if self.left == 0 {
@@ -133,7 +133,7 @@ impl<'a> Check<'a> {
             if found.is_empty() {
                 return found;
             }
-            of_choice = Some(found);
+            choice_differences = Some(found);
         }
         let found = match part {
             Part::Never => {
@@ -147,16 +147,16 @@ impl<'a> Check<'a> {
                 let found = self.plain(plain, &merged(written), path);
                 let is_one_enough = !found.is_empty()
                     && written.len() > 1
-                    && written.iter().any(|one| match one {
+                    && written.iter().any(|constraint| match constraint {
                         Part::Plain(theirs) => self.plain(plain, theirs, path).is_empty(),
                         _ => false,
                     });
                 if is_one_enough { Vec::new() } else { found }
             }
         };
-        match of_choice {
+        match choice_differences {
             // The condition of the choice says more than those beside it.
-            Some(of_choice) if !found.is_empty() => of_choice,
+            Some(choice_differences) if !found.is_empty() => choice_differences,
             _ => found,
         }
     }
@@ -164,14 +164,14 @@ impl<'a> Check<'a> {
     fn not(&mut self, inner: Node<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
         let excluded: Vec<Node<'a>> = written
             .iter()
-            .filter_map(|one| match one {
+            .filter_map(|constraint| match constraint {
                 Part::Not(theirs) => Some(*theirs),
                 _ => None,
             })
             .collect();
         for theirs in excluded {
             // What is excluded here must be excluded there too, so the roles are exchanged.
-            let mut turned = Check {
+            let mut swapped = Check {
                 reader: self.writer,
                 writer: self.reader,
                 comparing: HashSet::new(),
@@ -181,8 +181,8 @@ impl<'a> Check<'a> {
                 left: self.left,
                 depth: self.depth,
             };
-            let is_excluded = turned.nodes(theirs, inner, path).is_empty();
-            (self.left, self.patterns) = (turned.left, turned.patterns);
+            let is_excluded = swapped.nodes(theirs, inner, path).is_empty();
+            (self.left, self.patterns) = (swapped.left, swapped.patterns);
             if is_excluded {
                 return Vec::new();
             }
@@ -219,7 +219,7 @@ impl<'a> Check<'a> {
             let listed: Option<HashSet<&Value>> = ours.values().map(HashSet::from_iter);
             self.spend((values.len() + listed.as_ref().map_or(0, HashSet::len)) / 16);
             let is_listed = |value: &Value| listed.as_ref().is_none_or(|listed| listed.contains(value));
-            let wrong = values.into_iter().find(|value| !is_listed(value) || !takes(ours, value));
+            let wrong = values.into_iter().find(|value| !is_listed(value) || !allows_type_of(ours, value));
             let difference = wrong.map(|value| {
                 let problem = format!("{writer} allows {value}, and {reader} does not");
                 let code = if ours.values().is_some() { "ENUM_ARRAY_CHANGED" } else { "TYPE_CHANGED" };
@@ -282,7 +282,7 @@ impl<'a> Check<'a> {
                 found.extend(self.nodes(ours, Node { document, value }, &path));
                 continue;
             }
-            let Otherwise(other) = self.of_name(theirs, name);
+            let Otherwise(other) = self.fallback_schema(theirs, name);
             let is_open = other.value.as_bool() == Some(true) || other.value.as_object().is_some_and(Map::is_empty);
             if is_open && self.is_lenient {
                 continue;
@@ -308,7 +308,7 @@ impl<'a> Check<'a> {
                 continue;
             }
             let theirs = Node { document: written.map_or(0, |(document, _)| document), value };
-            let Otherwise(other) = self.of_name(ours, name);
+            let Otherwise(other) = self.fallback_schema(ours, name);
             let path = format!("{path}/properties/{name}");
             let is_closed = other.value.as_bool() == Some(false);
             if is_closed && self.is_lenient {
@@ -347,7 +347,7 @@ impl<'a> Check<'a> {
     }
 
     /// Returns the schema of a property that is not listed: that of a pattern, or the one for all others.
-    fn of_name(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
+    fn fallback_schema(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
         let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
             // Without steps the result has no meaning, so the search ends.
             let mut fits = |pattern| self.patterns.matches(pattern, name, &mut self.left).unwrap_or(self.left == 0);
@@ -477,7 +477,7 @@ fn has_type(types: &[&str], kind: &str) -> bool {
 }
 
 /// Returns whether a listed value has the type of these keywords.
-fn takes(plain: &Plain<'_>, value: &Value) -> bool {
+fn allows_type_of(plain: &Plain<'_>, value: &Value) -> bool {
     let kind = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",

@@ -32,7 +32,7 @@ const NOTES: &[&str] = &[
     "oneOf",
     "not",
 ];
-const OF_OBJECTS: &[&str] = &[
+const OBJECT_KEYWORDS: &[&str] = &[
     "properties",
     "required",
     "additionalProperties",
@@ -45,7 +45,7 @@ const OF_OBJECTS: &[&str] = &[
     "propertyNames",
     "unevaluatedProperties",
 ];
-const OF_ARRAYS: &[&str] = &[
+const ARRAY_KEYWORDS: &[&str] = &[
     "items",
     "prefixItems",
     "additionalItems",
@@ -57,8 +57,8 @@ const OF_ARRAYS: &[&str] = &[
     "minContains",
     "maxContains",
 ];
-const OF_TEXTS: &[&str] = &["minLength", "maxLength", "pattern"];
-const OF_NUMBERS: &[&str] = &["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"];
+const STRING_KEYWORDS: &[&str] = &["minLength", "maxLength", "pattern"];
+const NUMBER_KEYWORDS: &[&str] = &["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"];
 
 /// A condition.
 #[derive(Debug, Clone)]
@@ -98,7 +98,12 @@ impl<'a> Plain<'a> {
             Some(Value::Array(names)) => return Some(names.iter().filter_map(Value::as_str).collect()),
             _ => {}
         }
-        let groups = [(OF_OBJECTS, "object"), (OF_ARRAYS, "array"), (OF_TEXTS, "string"), (OF_NUMBERS, "number")];
+        let groups = [
+            (OBJECT_KEYWORDS, "object"),
+            (ARRAY_KEYWORDS, "array"),
+            (STRING_KEYWORDS, "string"),
+            (NUMBER_KEYWORDS, "number"),
+        ];
         let types: Vec<&str> =
             groups.iter().filter(|(keywords, _)| self.has(keywords)).map(|(_, name)| *name).collect();
         (!types.is_empty()).then_some(types)

@@ -35,25 +35,25 @@ impl<'a> Patterns<'a> {
     }
 
     /// Returns whether a text matches; `None` for a syntax that is not known here. The steps of matching are taken from
-    /// `left`. If there are too few for compiling or matching, `left` becomes 0, and the result has no meaning.
-    pub(super) fn matches(&mut self, pattern: &'a str, text: &str, left: &mut usize) -> Option<bool> {
-        *left = left.saturating_sub(1 + pattern.len() / 256);
-        if *left == 0 {
+    /// `steps_left`. If there are too few for compiling or matching, `steps_left` becomes 0, and the result has no meaning.
+    pub(super) fn matches(&mut self, pattern: &'a str, text: &str, steps_left: &mut usize) -> Option<bool> {
+        *steps_left = steps_left.saturating_sub(1 + pattern.len() / 256);
+        if *steps_left == 0 {
             return None;
         }
         let key = (pattern, text.is_ascii());
         if !self.known.contains_key(&key) {
             let parts = self.parts(pattern, key.1);
             if self.left == 0 {
-                *left = 0;
+                *steps_left = 0;
                 return None;
             }
             self.known.insert(key, parts);
         }
         let parts = self.known.get(&key)?.as_ref()?;
         let size: usize = parts.iter().map(|part| part.size).sum();
-        *left = left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
-        (*left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must))
+        *steps_left = steps_left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
+        (*steps_left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must))
     }
 
     fn parts(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
@@ -98,14 +98,14 @@ impl<'a> Patterns<'a> {
 }
 
 /// Returns the position of the first such sign outside of groups, classes and escapes.
-fn outermost(pattern: &str, sign: u8) -> Option<usize> {
+fn outermost(pattern: &str, delimiter: u8) -> Option<usize> {
     let (mut depth, mut in_class, mut is_escaped) = (0usize, false, false);
     pattern.bytes().position(|byte| {
         match byte {
             _ if is_escaped => is_escaped = false,
             b'\\' => is_escaped = true,
             _ if in_class => in_class = byte != b']',
-            _ if byte == sign && depth == 0 => return true,
+            _ if byte == delimiter && depth == 0 => return true,
             b'[' => in_class = true,
             b'(' => depth += 1,
             b')' => depth = depth.saturating_sub(1),

@@ -89,7 +89,7 @@ impl<'a> Validator<'a> {
         if run.left == 0 {
             return Err("the schema is too complex to check it: use fewer choices and smaller patterns".to_owned());
         }
-        let Err(Broken { path, value, condition }) = valid else { return Ok(()) };
+        let Err(Violation { path, value, condition }) = valid else { return Ok(()) };
         let path: String = path.iter().rev().flat_map(|name| [*name, ": "]).collect();
         let Some((keyword, wanted)) = condition else { return Err(format!("{path}the schema allows no value here")) };
         let value = document.text(value, false, &DocumentEdits::new());
@@ -100,7 +100,7 @@ impl<'a> Validator<'a> {
 
 /// A condition that a value breaks. Most belong to branches that do not count, so the sentence is made at the end.
 #[derive(Clone)]
-struct Broken<'a, 'v> {
+struct Violation<'a, 'v> {
     /// The names of the fields around the value, the innermost first.
     path: Vec<&'v str>,
     value: &'v Value,
@@ -110,7 +110,7 @@ struct Broken<'a, 'v> {
 
 /// The addresses of the items or fields of a value that a schema has evaluated.
 type Evaluated = BTreeSet<usize>;
-type Valid<'a, 'v, T = Evaluated> = Result<T, Broken<'a, 'v>>;
+type Valid<'a, 'v, T = Evaluated> = Result<T, Violation<'a, 'v>>;
 
 /// The check of one value.
 struct Run<'r, 'a, 'v> {
@@ -127,14 +127,14 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         let mut seen = Evaluated::new();
         let keywords = match node.value {
             Value::Object(keywords) if self.left > 0 => keywords,
-            Value::Bool(false) => return Err(Broken { path: Vec::new(), value, condition: None }),
+            Value::Bool(false) => return Err(Violation { path: Vec::new(), value, condition: None }),
             _ => return Ok(seen),
         };
         let ignored = self.validator.ignored;
         for (keyword, wanted) in keywords.iter().filter(|(keyword, _)| !ignored.contains(&keyword.as_str())) {
             let condition = (keyword.as_str(), Node { value: wanted, ..node });
             if !self.applies(node, condition, value, depth + 1, &mut seen)? || !self.holds(node, condition, value) {
-                return Err(Broken { path: Vec::new(), value, condition: Some(condition) });
+                return Err(Violation { path: Vec::new(), value, condition: Some(condition) });
             }
         }
         match value {
@@ -176,8 +176,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 seen.extend(valid?);
             }
             "allOf" => {
-                for one in list {
-                    seen.extend(self.node(inner(one), value, depth)?);
+                for subschema in list {
+                    seen.extend(self.node(inner(subschema), value, depth)?);
                 }
             }
             "anyOf" | "oneOf" => {
@@ -186,7 +186,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     _ if self.validator.collects => usize::MAX,
                     _ => 1,
                 };
-                let valid = list.iter().filter_map(|one| self.node(inner(one), value, depth).ok()).take(enough);
+                let valid =
+                    list.iter().filter_map(|subschema| self.node(inner(subschema), value, depth).ok()).take(enough);
                 let valid: Vec<Evaluated> = valid.collect();
                 seen.extend(valid.iter().flatten());
                 return Ok(valid.len() == 1 || keyword == "anyOf" && !valid.is_empty());
@@ -241,7 +242,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         let numbers = || document.number(value).zip(schema.number(wanted));
         let order = || numbers().map(|(own, limit)| own.compare(&limit));
         match keyword {
-            "type" => list.iter().chain([wanted]).filter_map(Value::as_str).any(|it| has_type(document, value, it)),
+            "type" => list
+                .iter()
+                .chain([wanted])
+                .filter_map(Value::as_str)
+                .any(|type_name| has_type(document, value, type_name)),
             "enum" => list.iter().any(|one| schema.is_equal(one, document, value)),
             "const" => schema.is_equal(wanted, document, value),
             // Draft 4 has a boolean beside the limit.
@@ -250,9 +255,11 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
             "minimum" | "exclusiveMinimum" => order().is_none_or(Ordering::is_gt),
             "maximum" | "exclusiveMaximum" => order().is_none_or(Ordering::is_lt),
             "multipleOf" => numbers().and_then(|(own, step)| own.is_multiple_of(&step)).unwrap_or(true),
-            "pattern" => {
-                value.as_str().zip(wanted.as_str()).and_then(|(text, it)| self.matches(it, text)).unwrap_or(true)
-            }
+            "pattern" => value
+                .as_str()
+                .zip(wanted.as_str())
+                .and_then(|(text, pattern)| self.matches(pattern, text))
+                .unwrap_or(true),
             "required" => has_all(value, wanted),
             "uniqueItems" if wanted == true => {
                 let mut texts = HashSet::new();
@@ -260,7 +267,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     .as_array()
                     .into_iter()
                     .flatten()
-                    .all(|it| texts.insert(document.text(it, true, &DocumentEdits::new())))
+                    .all(|item| texts.insert(document.text(item, true, &DocumentEdits::new())))
             }
             _ => {
                 let size = match (keyword, value) {
@@ -303,7 +310,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 break;
             }
             let named = node.value.get("properties").and_then(|properties| properties.get(name));
-            let matching = patterns.into_iter().flatten().filter(|(it, _)| self.matches(it, name) == Some(true));
+            let matching =
+                patterns.into_iter().flatten().filter(|(pattern, _)| self.matches(pattern, name) == Some(true));
             let mut schemas: Vec<&'a Value> = matching.map(|(_, schema)| schema).chain(named).collect();
             if schemas.is_empty() {
                 let others = || self.get(node, "unevaluatedProperties").filter(|_| !seen.contains(&address(field)));
@@ -332,7 +340,7 @@ fn has_type(document: &Document, value: &Value, name: &str) -> bool {
         Value::Null => name == "null",
         Value::Bool(_) => name == "boolean",
         Value::Number(number) => {
-            let is_integer = || !number.is_f64() || document.number(value).is_some_and(|it| it.is_integer());
+            let is_integer = || !number.is_f64() || document.number(value).is_some_and(|parts| parts.is_integer());
             name == "number" || name == "integer" && is_integer()
         }
         Value::String(_) => name == "string",

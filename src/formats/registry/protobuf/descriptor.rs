@@ -36,14 +36,15 @@ impl ProtoSchema {
         for message in &file.messages {
             put_bytes(&mut out, 4, &writer.message(message, &full(&file.package, &message.name)));
         }
-        for of_values in &file.enums {
-            put_bytes(&mut out, 5, &enum_type(of_values));
+        for enum_def in &file.enums {
+            put_bytes(&mut out, 5, &enum_type(enum_def));
         }
         for service in &file.services {
             put_bytes(&mut out, 6, &writer.service(service));
         }
-        for (of, field) in file.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field))) {
-            put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(of), None));
+        for (extendee, field) in file.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field)))
+        {
+            put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(extendee), None));
         }
         put_options(&mut out, 8, &file.options, Of::File);
         for (index, import) in file.imports.iter().enumerate() {
@@ -66,8 +67,8 @@ impl ProtoSchema {
     }
 }
 
-fn put_options(out: &mut Vec<u8>, number: u32, options: &[ProtoOption], of: Of) {
-    let encoded = options::encode(options, of);
+fn put_options(out: &mut Vec<u8>, number: u32, options: &[ProtoOption], owner: Of) {
+    let encoded = options::encode(options, owner);
     if !encoded.is_empty() {
         put_bytes(out, number, &encoded);
     }
@@ -84,12 +85,12 @@ impl Writer<'_> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, message.name.as_bytes());
         // In proto3 a field with a written `optional` is a oneof of its own, after the others.
-        let mut own_oneofs = Vec::new();
+        let mut synthetic_oneofs = Vec::new();
         for field in &message.fields {
-            let is_own = self.is_proto3 && field.label == Some(Label::Optional);
-            let own = is_own.then(|| {
-                own_oneofs.push(format!("_{}", field.name));
-                message.oneofs.len() + own_oneofs.len() - 1
+            let is_synthetic = self.is_proto3 && field.label == Some(Label::Optional);
+            let own = is_synthetic.then(|| {
+                synthetic_oneofs.push(format!("_{}", field.name));
+                message.oneofs.len() + synthetic_oneofs.len() - 1
             });
             put_bytes(&mut out, 2, &self.field(field, scope, None, own));
         }
@@ -103,15 +104,17 @@ impl Writer<'_> {
                 put_bytes(&mut out, 3, &self.map_entry(field, *key, value, scope));
             }
         }
-        message.enums.iter().for_each(|of_values| put_bytes(&mut out, 4, &enum_type(of_values)));
+        message.enums.iter().for_each(|enum_def| put_bytes(&mut out, 4, &enum_type(enum_def)));
         for (first, last) in &message.extension_ranges {
             put_bytes(&mut out, 5, &range(*first, last.saturating_add(1)));
         }
-        for (of, field) in message.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field))) {
-            put_bytes(&mut out, 6, &self.field(field, scope, Some(of), None));
+        for (extendee, field) in
+            message.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field)))
+        {
+            put_bytes(&mut out, 6, &self.field(field, scope, Some(extendee), None));
         }
         put_options(&mut out, 7, &message.options, Of::Message);
-        let names = message.oneofs.iter().map(|oneof| oneof.name.clone()).chain(own_oneofs);
+        let names = message.oneofs.iter().map(|oneof| oneof.name.clone()).chain(synthetic_oneofs);
         for name in names {
             let mut oneof = Vec::new();
             put_bytes(&mut oneof, 1, name.as_bytes());
@@ -196,18 +199,18 @@ impl Writer<'_> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, service.name.as_bytes());
         for method in &service.methods {
-            let mut one = Vec::new();
+            let mut encoded = Vec::new();
             let package = &self.schema.file().package;
-            put_bytes(&mut one, 1, method.name.as_bytes());
-            put_bytes(&mut one, 2, self.absolute(&method.request.0, package).as_bytes());
-            put_bytes(&mut one, 3, self.absolute(&method.response.0, package).as_bytes());
-            put_options(&mut one, 4, &method.options, Of::Service);
+            put_bytes(&mut encoded, 1, method.name.as_bytes());
+            put_bytes(&mut encoded, 2, self.absolute(&method.request.0, package).as_bytes());
+            put_bytes(&mut encoded, 3, self.absolute(&method.response.0, package).as_bytes());
+            put_options(&mut encoded, 4, &method.options, Of::Service);
             for (number, is_stream) in [(5, method.request.1), (6, method.response.1)] {
                 if is_stream {
-                    put_number(&mut one, number, 1);
+                    put_number(&mut encoded, number, 1);
                 }
             }
-            put_bytes(&mut out, 2, &one);
+            put_bytes(&mut out, 2, &encoded);
         }
         put_options(&mut out, 3, &service.options, Of::Service);
         out
@@ -227,19 +230,19 @@ fn range(start: i32, end: i32) -> Vec<u8> {
     out
 }
 
-fn enum_type(of_values: &Enum) -> Vec<u8> {
+fn enum_type(enum_def: &Enum) -> Vec<u8> {
     let mut out = Vec::new();
-    put_bytes(&mut out, 1, of_values.name.as_bytes());
-    for value in &of_values.values {
-        let mut one = Vec::new();
-        put_bytes(&mut one, 1, value.name.as_bytes());
-        put_number(&mut one, 2, i64::from(value.number) as u64);
-        put_options(&mut one, 3, &value.options, Of::EnumValue);
-        put_bytes(&mut out, 2, &one);
+    put_bytes(&mut out, 1, enum_def.name.as_bytes());
+    for value in &enum_def.values {
+        let mut encoded = Vec::new();
+        put_bytes(&mut encoded, 1, value.name.as_bytes());
+        put_number(&mut encoded, 2, i64::from(value.number) as u64);
+        put_options(&mut encoded, 3, &value.options, Of::EnumValue);
+        put_bytes(&mut out, 2, &encoded);
     }
-    put_options(&mut out, 3, &of_values.options, Of::Enum);
-    of_values.reserved.iter().for_each(|(first, last)| put_bytes(&mut out, 4, &range(*first, *last)));
-    of_values.reserved_names.iter().for_each(|name| put_bytes(&mut out, 5, name.as_bytes()));
+    put_options(&mut out, 3, &enum_def.options, Of::Enum);
+    enum_def.reserved.iter().for_each(|(first, last)| put_bytes(&mut out, 4, &range(*first, *last)));
+    enum_def.reserved_names.iter().for_each(|name| put_bytes(&mut out, 5, name.as_bytes()));
     out
 }
 
@@ -262,13 +265,13 @@ mod tests {
     use crate::protobuf::ProtoFile;
 
     /// Returns a file after it was a descriptor.
-    fn round(text: &str) -> String {
+    fn round_trip(text: &str) -> String {
         let schema = ProtoSchema::parse(text, &[]).unwrap();
         ProtoSchema::parse(&schema.serialized(), &[]).unwrap().text(false)
     }
 
     #[test]
-    fn a_descriptor_has_the_whole_file() {
+    fn proto3_file_round_trips_through_descriptor() {
         let text = r#"syntax = "proto3";
 package shop;
 
@@ -306,19 +309,19 @@ service Orders {
   rpc Get (.shop.Order) returns (stream .shop.Order);
 }
 "#;
-        assert_eq!(round(text), text);
+        assert_eq!(round_trip(text), text);
     }
 
     #[test]
-    fn proto2_keeps_its_labels_defaults_groups_and_extensions() {
+    fn proto2_file_round_trips_through_descriptor() {
         let text = "syntax = \"proto2\";\n\nmessage A {\n  extensions 100 to 200;\n  required int32 a = 1 [default = 5];\n  \
                     optional string b = 2 [default = \"x\"];\n  repeated group Part = 3 {\n    optional string name = 1;\n  }\n}\n\
                     extend .A {\n  optional string more = 100;\n}\n";
-        assert_eq!(round(text), text);
+        assert_eq!(round_trip(text), text);
     }
 
     #[test]
-    fn damaged_descriptors_are_errors() {
+    fn truncated_descriptor_does_not_panic() {
         assert!(ProtoFile::from_base64("syntax = \"proto3\";").is_none());
         let whole = ProtoSchema::parse("syntax = \"proto3\"; message A { int32 a = 1; }", &[]).unwrap().descriptor();
         for cut in 1..whole.len() {

@@ -209,30 +209,30 @@ fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
 }
 
 fn decode_enum(bytes: &[u8]) -> Decoded<Enum> {
-    let mut of_values = Enum::default();
+    let mut enum_def = Enum::default();
     for field in wire::fields(bytes) {
         let (field, Value::Bytes(bytes)) = field? else { continue };
         match field {
-            1 => of_values.name = text(bytes)?,
+            1 => enum_def.name = text(bytes)?,
             2 => {
-                let mut one = EnumValue::default();
+                let mut constant = EnumValue::default();
                 for field in wire::fields(bytes) {
                     match field? {
-                        (1, Value::Bytes(bytes)) => one.name = text(bytes)?,
-                        (2, Value::Varint(value)) => one.number = number(value),
-                        (3, Value::Bytes(bytes)) => one.options = options::decode(bytes, Of::EnumValue)?,
+                        (1, Value::Bytes(bytes)) => constant.name = text(bytes)?,
+                        (2, Value::Varint(value)) => constant.number = number(value),
+                        (3, Value::Bytes(bytes)) => constant.options = options::decode(bytes, Of::EnumValue)?,
                         _ => {}
                     }
                 }
-                of_values.values.push(one);
+                enum_def.values.push(constant);
             }
-            3 => of_values.options = options::decode(bytes, Of::Enum)?,
-            4 => of_values.reserved.push(decode_range(bytes)?),
-            5 => of_values.reserved_names.push(text(bytes)?),
+            3 => enum_def.options = options::decode(bytes, Of::Enum)?,
+            4 => enum_def.reserved.push(decode_range(bytes)?),
+            5 => enum_def.reserved_names.push(text(bytes)?),
             _ => {}
         }
     }
-    Ok(of_values)
+    Ok(enum_def)
 }
 
 fn decode_service(bytes: &[u8]) -> Decoded<Service> {

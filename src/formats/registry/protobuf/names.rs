@@ -101,7 +101,7 @@ impl ProtoSchema {
         own: &[Extension],
         inner: &[Message],
     ) {
-        for (extension, field) in own.iter().flat_map(|it| it.fields.iter().map(move |field| (it, field))) {
+        for (extension, field) in own.iter().flat_map(|block| block.fields.iter().map(move |field| (block, field))) {
             let Some(of) = self.resolve(&extension.of, scope) else { continue };
             let mut field = field.clone();
             if let FieldType::Named(name) | FieldType::Group(name) = &mut field.kind {
@@ -146,7 +146,10 @@ impl ProtoSchema {
     pub fn custom_options(&self) -> Vec<(String, Vec<(String, String)>)> {
         // The descriptor has no option of an extension range, so each counts as a custom one.
         let every = |options: &[ProtoOption]| -> Vec<ProtoOption> {
-            options.iter().map(|it| ProtoOption { name: format!("({})", it.name), value: it.value.clone() }).collect()
+            options
+                .iter()
+                .map(|option| ProtoOption { name: format!("({})", option.name), value: option.value.clone() })
+                .collect()
         };
         let (file, mut found) = (self.file(), Vec::new());
         let mut add = |scope: &str, name: &str, options: &[ProtoOption]| {
@@ -160,12 +163,15 @@ impl ProtoSchema {
             add("", &service.name, &service.options);
             service.methods.iter().for_each(|method| add(&service.name, &method.name, &method.options));
         }
-        let mut waiting = vec![(String::new(), &file.messages, &file.enums, &file.extensions)];
-        while let Some((scope, messages, enums, extensions)) = waiting.pop() {
-            extensions.iter().flat_map(|it| &it.fields).for_each(|field| add(&scope, &field.name, &field.options));
-            for of_values in enums {
-                add(&scope, &of_values.name, &of_values.options);
-                of_values.values.iter().for_each(|value| add(&scope, &value.name, &value.options));
+        let mut pending = vec![(String::new(), &file.messages, &file.enums, &file.extensions)];
+        while let Some((scope, messages, enums, extensions)) = pending.pop() {
+            extensions
+                .iter()
+                .flat_map(|block| &block.fields)
+                .for_each(|field| add(&scope, &field.name, &field.options));
+            for enum_def in enums {
+                add(&scope, &enum_def.name, &enum_def.options);
+                enum_def.values.iter().for_each(|value| add(&scope, &value.name, &value.options));
             }
             for message in messages {
                 let name = full(&scope, &message.name);
@@ -175,7 +181,7 @@ impl ProtoSchema {
                 for (ranges, options) in &message.range_options {
                     add(&name, &format!("extensions {ranges:?}"), &every(options));
                 }
-                waiting.push((name, &message.messages, &message.enums, &message.extensions));
+                pending.push((name, &message.messages, &message.enums, &message.extensions));
             }
         }
         found
@@ -339,8 +345,8 @@ fn collect(
     path: &mut Vec<usize>,
 ) {
     let place = |path: &[usize], index, is_enum| Location { file, path: [path, &[index]].concat(), is_enum };
-    for (index, of_values) in enums.iter().enumerate() {
-        types.entry(full(scope, &of_values.name)).or_insert_with(|| place(path, index, true));
+    for (index, enum_def) in enums.iter().enumerate() {
+        types.entry(full(scope, &enum_def.name)).or_insert_with(|| place(path, index, true));
     }
     for (index, message) in messages.iter().enumerate() {
         let name = full(scope, &message.name);
@@ -356,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_means_the_innermost_type() {
+    fn resolve_prefers_innermost_scope() {
         let text = "syntax = \"proto3\"; package a.b; import \"c.proto\";
                     message M { message M { message N {} M self = 1; N n = 2; c.C c = 3; .a.b.M top = 4; } }";
         let schema = ProtoSchema::parse(text, &[("c.proto", "package a.c; message C {}")]).unwrap();
@@ -371,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_imports_and_types_are_named() {
+    fn missing_import_or_type_is_named_in_error() {
         let problem = |text: &str| ProtoSchema::parse(text, &[]).unwrap_err();
         assert!(problem("import \"x.proto\";").contains("\"x.proto\" is not among the references"));
         assert!(problem("message A { optional B b = 1; }").contains("type B of field b in A is not defined"));

@@ -178,10 +178,10 @@ fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
 }
 
 /// Writes those options that descriptors know.
-pub(super) fn encode(options: &[ProtoOption], of: Of) -> Vec<u8> {
+pub(super) fn encode(options: &[ProtoOption], target: Of) -> Vec<u8> {
     let mut out = Vec::new();
     for option in options {
-        let known = TABLE.iter().find(|(owner, name, ..)| *owner == of && *name == option.name);
+        let known = TABLE.iter().find(|(owner, name, ..)| *owner == target && *name == option.name);
         match (known, &option.value) {
             (Some((_, _, number, Bool)), Constant::Word(word)) => {
                 wire::put_number(&mut out, *number, u64::from(word == "true"));
@@ -201,18 +201,18 @@ pub(super) fn encode(options: &[ProtoOption], of: Of) -> Vec<u8> {
             wire::put_number(&mut features, number, index as u64 + 1);
         }
     }
-    if let Some((number, _)) = of.extras().filter(|_| !features.is_empty()) {
+    if let Some((number, _)) = target.extras().filter(|_| !features.is_empty()) {
         wire::put_bytes(&mut out, number, &features);
     }
     out
 }
 
 /// Reads the options that descriptors know; others are skipped.
-pub(super) fn decode(bytes: &[u8], of: Of) -> Result<Vec<ProtoOption>, &'static str> {
+pub(super) fn decode(bytes: &[u8], target: Of) -> Result<Vec<ProtoOption>, &'static str> {
     let mut options = Vec::new();
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.field()? {
-        match (of.extras(), value) {
+        match (target.extras(), value) {
             (Some((features, _)), Value::Bytes(bytes)) if number == features => {
                 let mut reader = Reader::new(bytes);
                 while let Some((number, value)) = reader.field()? {
@@ -230,7 +230,7 @@ pub(super) fn decode(bytes: &[u8], of: Of) -> Result<Vec<ProtoOption>, &'static 
             }
             _ => {}
         }
-        let known = TABLE.iter().find(|(owner, _, known, _)| *owner == of && *known == number);
+        let known = TABLE.iter().find(|(owner, _, known, _)| *owner == target && *known == number);
         let Some((_, name, _, kind)) = known else { continue };
         let value = match (kind, value) {
             (Bool, Value::Varint(number)) => Constant::Word((number != 0).to_string()),

@@ -62,13 +62,13 @@ impl Parser {
         Ok(token.kind.clone())
     }
 
-    fn is_sign(&mut self, sign: char) -> bool {
+    fn eat_sign(&mut self, sign: char) -> bool {
         let is_next = self.peek() == Some(&TokenKind::Sign(sign));
         self.at += usize::from(is_next);
         is_next
     }
 
-    fn is_word(&mut self, word: &str) -> bool {
+    fn eat_word(&mut self, word: &str) -> bool {
         let is_next = matches!(self.peek(), Some(TokenKind::Word(next)) if next == word);
         self.at += usize::from(is_next);
         is_next
@@ -107,7 +107,7 @@ impl Parser {
     }
 
     fn integer(&mut self) -> Result<i32, String> {
-        let sign = if self.is_sign('-') { "-" } else { "" };
+        let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.next()? {
             TokenKind::Number(number) => {
                 let (digits, radix) = match number.strip_prefix("0x").or_else(|| number.strip_prefix("0X")) {
@@ -124,7 +124,7 @@ impl Parser {
 
     fn file(&mut self) -> Result<ProtoFile, String> {
         let mut file = ProtoFile::default();
-        if self.is_word("syntax") {
+        if self.eat_word("syntax") {
             self.sign('=')?;
             file.syntax = match self.utf8()?.as_str() {
                 "proto2" => Syntax::Proto2,
@@ -132,7 +132,7 @@ impl Parser {
                 other => return Err(format!("syntax is {other:?}: it must be \"proto2\" or \"proto3\"")),
             };
             self.sign(';')?;
-        } else if self.is_word("edition") {
+        } else if self.eat_word("edition") {
             self.sign('=')?;
             file.syntax = Syntax::Edition(self.utf8()?);
             self.sign(';')?;
@@ -140,7 +140,7 @@ impl Parser {
         self.is_proto3 = file.syntax == Syntax::Proto3;
         while self.peek().is_some() {
             let doc = self.doc();
-            if self.is_sign(';') {
+            if self.eat_sign(';') {
                 continue;
             }
             match self.word()?.as_str() {
@@ -149,12 +149,12 @@ impl Parser {
                     self.sign(';')?;
                 }
                 "import" => {
-                    let kind = match (self.is_word("public"), self.is_word("weak")) {
+                    let kind = match (self.eat_word("public"), self.eat_word("weak")) {
                         (true, _) => Some(ImportKind::Public),
                         (_, true) => Some(ImportKind::Weak),
                         _ => {
                             // An import for the options of an edition.
-                            self.is_word("option");
+                            self.eat_word("option");
                             None
                         }
                     };
@@ -203,7 +203,7 @@ impl Parser {
     }
 
     fn constant(&mut self) -> Result<Constant, String> {
-        let sign = if self.is_sign('-') { "-" } else { "" };
+        let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.peek() {
             Some(TokenKind::Text(_)) => self.text().map(Constant::Text),
             Some(TokenKind::Sign('{')) => {
@@ -236,10 +236,10 @@ impl Parser {
 
     fn inline_options(&mut self) -> Result<Vec<ProtoOption>, String> {
         let mut options = Vec::new();
-        if self.is_sign('[') {
+        if self.eat_sign('[') {
             loop {
                 options.push(self.option()?);
-                if self.is_sign(']') {
+                if self.eat_sign(']') {
                     break;
                 }
                 self.sign(',')?;
@@ -259,9 +259,9 @@ impl Parser {
         }
         let mut message = Message { name, doc, ..Message::default() };
         self.sign('{')?;
-        while !self.is_sign('}') {
+        while !self.eat_sign('}') {
             let doc = self.doc();
-            if self.is_sign(';') {
+            if self.eat_sign(';') {
                 continue;
             }
             // A field may have the name of a keyword as its type, so the next tokens decide.
@@ -302,7 +302,7 @@ impl Parser {
                     let first = message.extension_ranges.len();
                     loop {
                         message.extension_ranges.push(self.range()?);
-                        if !self.is_sign(',') {
+                        if !self.eat_sign(',') {
                             break;
                         }
                     }
@@ -327,12 +327,12 @@ impl Parser {
         let index = message.oneofs.len();
         message.oneofs.push(Oneof { name: self.name()?, doc, options: Vec::new() });
         self.sign('{')?;
-        while !self.is_sign('}') {
+        while !self.eat_sign('}') {
             let doc = self.doc();
-            if self.is_sign(';') {
+            if self.eat_sign(';') {
                 continue;
             }
-            if self.is_word("option") {
+            if self.eat_word("option") {
                 let option = self.option_line()?;
                 message.oneofs[index].options.push(option);
                 continue;
@@ -368,7 +368,7 @@ impl Parser {
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
             // Stored schemas may have `group Name name = 1;` in an extension, with the message beside it.
-            let has_body = self.is_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
+            let has_body = self.eat_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
             let number = self.integer()?;
             let options = self.inline_options()?;
             match has_body {
@@ -378,7 +378,7 @@ impl Parser {
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });
         }
-        let kind = if word == "map" && self.is_sign('<') {
+        let kind = if word == "map" && self.eat_sign('<') {
             let key = self.word()?;
             let is_key = |key: &Scalar| !matches!(key, Scalar::Double | Scalar::Float | Scalar::Bytes);
             let key =
@@ -411,9 +411,9 @@ impl Parser {
         let of = self.word()?;
         let mut fields = Vec::new();
         self.sign('{')?;
-        while !self.is_sign('}') {
+        while !self.eat_sign('}') {
             let doc = self.doc();
-            if !self.is_sign(';') {
+            if !self.eat_sign(';') {
                 fields.push(self.field(doc, None, messages, depth)?);
             }
         }
@@ -422,10 +422,10 @@ impl Parser {
 
     fn range(&mut self) -> Result<(i32, i32), String> {
         let first = self.integer()?;
-        if !self.is_word("to") {
+        if !self.eat_word("to") {
             return Ok((first, first));
         }
-        let last = if self.is_word("max") { MAX_NUMBER } else { self.integer()? };
+        let last = if self.eat_word("max") { MAX_NUMBER } else { self.integer()? };
         if last < first { Err(format!("{first} to {last} is not a valid range")) } else { Ok((first, last)) }
     }
 
@@ -436,25 +436,25 @@ impl Parser {
                 Some(TokenKind::Word(_)) => names.push(self.name()?),
                 _ => ranges.push(self.range()?),
             }
-            if !self.is_sign(',') {
+            if !self.eat_sign(',') {
                 return self.sign(';');
             }
         }
     }
 
     fn enum_type(&mut self, doc: String) -> Result<Enum, String> {
-        let mut of_values = Enum { name: self.name()?, doc, ..Enum::default() };
+        let mut enum_def = Enum { name: self.name()?, doc, ..Enum::default() };
         self.sign('{')?;
-        while !self.is_sign('}') {
+        while !self.eat_sign('}') {
             let doc = self.doc();
-            if self.is_sign(';') {
+            if self.eat_sign(';') {
                 continue;
             }
             let is_value = self.tokens.get(self.at + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
-            if !is_value && self.is_word("option") {
-                of_values.options.push(self.option_line()?);
-            } else if !is_value && self.is_word("reserved") {
-                self.reserved(&mut of_values.reserved, &mut of_values.reserved_names)?;
+            if !is_value && self.eat_word("option") {
+                enum_def.options.push(self.option_line()?);
+            } else if !is_value && self.eat_word("reserved") {
+                self.reserved(&mut enum_def.reserved, &mut enum_def.reserved_names)?;
             } else {
                 let name = self.name()?;
                 self.sign('=')?;
@@ -462,45 +462,45 @@ impl Parser {
                 let options = self.inline_options()?;
                 self.sign(';')?;
                 let doc = self.with_trailing(doc);
-                of_values.values.push(EnumValue { name, number, doc, options });
+                enum_def.values.push(EnumValue { name, number, doc, options });
             }
         }
-        let name = &of_values.name;
-        match of_values.values.first() {
+        let name = &enum_def.name;
+        match enum_def.values.first() {
             None => Err(format!("enum {name} has no constants")),
             Some(first) if self.is_proto3 && first.number != 0 => Err(format!(
                 "enum {name} begins with {} = {}: in proto3 the first constant is 0",
                 first.name, first.number
             )),
-            Some(_) => Ok(of_values),
+            Some(_) => Ok(enum_def),
         }
     }
 
     fn service(&mut self, doc: String) -> Result<Service, String> {
         let mut service = Service { name: self.name()?, doc, ..Service::default() };
         self.sign('{')?;
-        while !self.is_sign('}') {
+        while !self.eat_sign('}') {
             let doc = self.doc();
-            if self.is_sign(';') {
+            if self.eat_sign(';') {
                 continue;
             }
-            if self.is_word("option") {
+            if self.eat_word("option") {
                 service.options.push(self.option_line()?);
                 continue;
             }
-            if !self.is_word("rpc") {
+            if !self.eat_word("rpc") {
                 return Err(format!("service {} may contain only rpc and option statements", service.name));
             }
             let mut method = Method { name: self.name()?, doc, ..Method::default() };
             method.request = self.message_name()?;
-            if !self.is_word("returns") {
+            if !self.eat_word("returns") {
                 return Err(format!("rpc {} has no returns", method.name));
             }
             method.response = self.message_name()?;
-            if !self.is_sign(';') {
+            if !self.eat_sign(';') {
                 self.sign('{')?;
-                while !self.is_sign('}') {
-                    if self.is_word("option") {
+                while !self.eat_sign('}') {
+                    if self.eat_word("option") {
                         method.options.push(self.option_line()?);
                     } else {
                         self.sign(';')?;

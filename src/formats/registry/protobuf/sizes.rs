@@ -20,31 +20,31 @@ impl Scope {
     }
 
     /// Returns the bytes that a field takes: the name of its type is looked up in each scope around it.
-    fn of_field(self, field: &Field) -> usize {
+    fn field_cost(self, field: &Field) -> usize {
         match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
-            FieldType::Named(name) | FieldType::Group(name) => self.of_lookup(name),
+            FieldType::Named(name) | FieldType::Group(name) => self.lookup_cost(name),
             _ => self.length,
         }
     }
 
-    fn of_lookup(self, name: &str) -> usize {
+    fn lookup_cost(self, name: &str) -> usize {
         let tries = if name.starts_with('.') { 0 } else { self.parts };
         (self.length / 2 + name.len()).saturating_mul(tries).saturating_add(self.length + name.len())
     }
 
-    fn of_definitions(self, messages: &[Message], enums: &[Enum], extensions: &[Extension]) -> usize {
-        let of_messages = messages.iter().map(|message| {
+    fn definitions_cost(self, messages: &[Message], enums: &[Enum], extensions: &[Extension]) -> usize {
+        let message_costs = messages.iter().map(|message| {
             let inner = self.inner(&message.name);
             let own = inner.length.saturating_mul(1 + message.oneofs.len() + message.range_options.len());
-            let within = inner.of_definitions(&message.messages, &message.enums, &message.extensions);
-            total(message.fields.iter().map(|field| inner.of_field(field)).chain([own, within]))
+            let within = inner.definitions_cost(&message.messages, &message.enums, &message.extensions);
+            total(message.fields.iter().map(|field| inner.field_cost(field)).chain([own, within]))
         });
-        let of_enums = enums.iter().map(|it| self.length.saturating_mul(1 + it.values.len()));
-        let of_extensions = extensions.iter().flat_map(|extension| {
-            let each = self.of_lookup(&extension.of);
-            extension.fields.iter().map(move |field| self.of_field(field).saturating_add(each))
+        let enum_costs = enums.iter().map(|enum_def| self.length.saturating_mul(1 + enum_def.values.len()));
+        let extension_costs = extensions.iter().flat_map(|extension| {
+            let each = self.lookup_cost(&extension.of);
+            extension.fields.iter().map(move |field| self.field_cost(field).saturating_add(each))
         });
-        total(of_messages.chain(of_enums).chain(of_extensions))
+        total(message_costs.chain(enum_costs).chain(extension_costs))
     }
 }
 
@@ -56,27 +56,27 @@ impl ProtoFile {
     /// Returns about how many bytes of full names are created for the file, without creating any.
     pub(super) fn size_of_names(&self) -> usize {
         let scope = Scope { length: 0, parts: 0 }.inner(&self.package);
-        let of_services = self.services.iter().flat_map(|service| {
+        let service_costs = self.services.iter().flat_map(|service| {
             let inner = scope.inner(&service.name);
             let types = service.methods.iter().flat_map(|method| [&method.request.0, &method.response.0]);
-            types.map(move |name| inner.of_lookup(name))
+            types.map(move |name| inner.lookup_cost(name))
         });
-        total(of_services.chain([scope.of_definitions(&self.messages, &self.enums, &self.extensions)]))
+        total(service_costs.chain([scope.definitions_cost(&self.messages, &self.enums, &self.extensions)]))
     }
 
     /// Checks the lengths of the names in a new schema.
     pub(crate) fn check_lengths(&self) -> Result<(), String> {
-        let mut waiting = vec![(self.package.clone(), &self.messages, &self.enums, &self.extensions)];
-        while let Some((scope, messages, enums, extensions)) = waiting.pop() {
+        let mut pending = vec![(self.package.clone(), &self.messages, &self.enums, &self.extensions)];
+        while let Some((scope, messages, enums, extensions)) = pending.pop() {
             check_length(&scope)?;
-            extensions.iter().flat_map(|it| &it.fields).try_for_each(|field| check_length(&field.name))?;
-            for of_values in enums {
-                check_length(&full(&scope, &of_values.name))?;
-                of_values.values.iter().try_for_each(|value| check_length(&value.name))?;
+            extensions.iter().flat_map(|block| &block.fields).try_for_each(|field| check_length(&field.name))?;
+            for enum_def in enums {
+                check_length(&full(&scope, &enum_def.name))?;
+                enum_def.values.iter().try_for_each(|value| check_length(&value.name))?;
             }
             for message in messages {
                 message.fields.iter().try_for_each(|field| check_length(&field.name))?;
-                waiting.push((full(&scope, &message.name), &message.messages, &message.enums, &message.extensions));
+                pending.push((full(&scope, &message.name), &message.messages, &message.enums, &message.extensions));
             }
         }
         Ok(())

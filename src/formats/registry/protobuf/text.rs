@@ -22,7 +22,7 @@ impl ProtoFile {
         self.imports.dedup();
         self.options.sort_by(|a, b| a.name.cmp(&b.name));
         self.messages.iter_mut().for_each(normalize);
-        self.enums.iter_mut().for_each(|of_values| of_values.values.sort_by_key(|value| value.number));
+        self.enums.iter_mut().for_each(|enum_def| enum_def.values.sort_by_key(|value| value.number));
         self
     }
 }
@@ -36,7 +36,7 @@ fn normalize(message: &mut Message) {
     message.fields.sort_by_key(|field| (field.oneof.map_or(field.number, |oneof| firsts[oneof]), field.number));
     message.options.sort_by(|a, b| a.name.cmp(&b.name));
     message.messages.iter_mut().for_each(normalize);
-    message.enums.iter_mut().for_each(|of_values| of_values.values.sort_by_key(|value| value.number));
+    message.enums.iter_mut().for_each(|enum_def| enum_def.values.sort_by_key(|value| value.number));
 }
 
 struct Writer {
@@ -61,7 +61,7 @@ impl<'a> Inner<'a> {
     fn of(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
         let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
         let added =
-            extensions.iter().zip(0..).flat_map(|(it, at)| it.fields.iter().map(move |field| (field, Some(at))));
+            extensions.iter().zip(0..).flat_map(|(block, at)| block.fields.iter().map(move |field| (field, Some(at))));
         let (mut groups, mut bodies) = (HashMap::new(), HashMap::new());
         for (field, extension) in fields.iter().map(|field| (field, None)).chain(added) {
             if let FieldType::Group(name) = &field.kind
@@ -132,9 +132,9 @@ impl Writer {
         self.options(&file.options)?;
         let mut inner = Inner::of(&file.messages, &[], &file.extensions);
         self.messages_before(file.messages.len(), &mut inner)?;
-        for of_values in &file.enums {
+        for enum_def in &file.enums {
             self.text.push('\n');
-            self.enum_type(of_values)?;
+            self.enum_type(enum_def)?;
         }
         self.other_extensions(&inner)?;
         for service in &file.services {
@@ -163,8 +163,10 @@ impl Writer {
         let (mut next, mut with_options) = (0, message.range_options.iter().peekable());
         while next < message.extension_ranges.len() {
             let own = with_options.next_if(|(indexes, _)| indexes.start == next);
-            let (end, options) = own.map_or((next + 1, String::new()), |(indexes, it)| (indexes.end, inline(it)));
-            let ranges = message.extension_ranges[next..end].iter().map(|it| range(*it, ((1 << 29) - 1, "max")));
+            let (end, options) = own
+                .map_or((next + 1, String::new()), |(indexes, shared_options)| (indexes.end, inline(shared_options)));
+            let ranges =
+                message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, ((1 << 29) - 1, "max")));
             writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
             next = end;
         }
@@ -175,7 +177,11 @@ impl Writer {
                 continue;
             }
             let group = match field.oneof {
-                Some(_) => message.fields.iter().filter(|it| it.oneof == field.oneof).find_map(|it| inner.group(it)),
+                Some(_) => message
+                    .fields
+                    .iter()
+                    .filter(|member| member.oneof == field.oneof)
+                    .find_map(|member| inner.group(member)),
                 None => inner.group(field),
             };
             self.messages_before(group.unwrap_or(0), &mut inner)?;
@@ -185,8 +191,8 @@ impl Writer {
             }
         }
         self.messages_before(message.messages.len(), &mut inner)?;
-        for of_values in &message.enums {
-            self.enum_type(of_values)?;
+        for enum_def in &message.enums {
+            self.enum_type(enum_def)?;
         }
         self.other_extensions(&inner)
     }
@@ -252,11 +258,11 @@ impl Writer {
         Ok(())
     }
 
-    fn enum_type(&mut self, of_values: &Enum) -> fmt::Result {
-        self.open(&of_values.doc, &format!("enum {}", of_values.name))?;
-        self.options(&of_values.options)?;
-        self.reserved(&of_values.reserved, &of_values.reserved_names, (i32::MAX, "max"))?;
-        for value in &of_values.values {
+    fn enum_type(&mut self, enum_def: &Enum) -> fmt::Result {
+        self.open(&enum_def.doc, &format!("enum {}", enum_def.name))?;
+        self.options(&enum_def.options)?;
+        self.reserved(&enum_def.reserved, &enum_def.reserved_names, (i32::MAX, "max"))?;
+        for value in &enum_def.values {
             self.doc(&value.doc)?;
             writeln!(self.line(), "{} = {}{};", value.name, value.number, inline(&value.options))?;
         }
@@ -281,8 +287,14 @@ impl Writer {
         self.options(&service.options)?;
         for method in &service.methods {
             self.doc(&method.doc)?;
-            let of = |(name, is_stream): &(String, bool)| format!("{}{name}", if *is_stream { "stream " } else { "" });
-            let head = format!("rpc {} ({}) returns ({})", method.name, of(&method.request), of(&method.response));
+            let type_text =
+                |(name, is_stream): &(String, bool)| format!("{}{name}", if *is_stream { "stream " } else { "" });
+            let head = format!(
+                "rpc {} ({}) returns ({})",
+                method.name,
+                type_text(&method.request),
+                type_text(&method.response)
+            );
             if method.options.is_empty() {
                 writeln!(self.line(), "{head};")?;
             } else {
@@ -295,10 +307,10 @@ impl Writer {
     }
 }
 
-fn range((first, last): (i32, i32), (most, word): (i32, &str)) -> String {
+fn range((first, last): (i32, i32), (max, word): (i32, &str)) -> String {
     match last {
         last if last == first => first.to_string(),
-        last if last == most => format!("{first} to {word}"),
+        last if last == max => format!("{first} to {word}"),
         last => format!("{first} to {last}"),
     }
 }
@@ -382,21 +394,21 @@ service Orders {
 "#;
 
     #[test]
-    fn a_file_is_written_as_it_was_read() {
+    fn proto3_text_round_trips() {
         assert_eq!(ProtoFile::parse(FILE).unwrap().text(), FILE);
         let other = FILE.replace("  ", "\t ").replace("int64 id = 1;", "int64 id = 0x1 ;;/* \n */");
         assert_eq!(ProtoFile::parse(&other).unwrap().text(), FILE);
     }
 
     #[test]
-    fn proto2_has_groups_defaults_and_extensions() {
+    fn proto2_groups_defaults_and_extensions_round_trip() {
         let text = "syntax = \"proto2\";\n\nmessage A {\n  extensions 100 to max;\n  required int32 a = 1 [default = 5];\n  \
                     repeated group Part = 2 {\n    optional string name = 1;\n  }\n}\nextend A {\n  optional string more = 100;\n}\n";
         assert_eq!(ProtoFile::parse(text).unwrap().text(), text);
     }
 
     #[test]
-    fn comments_belong_to_what_they_are_beside() {
+    fn comments_attach_to_adjacent_declarations() {
         let text = "syntax = 'proto3';\n// licence\n\nmessage A {\n int32 a = 1; // the first\n int32 b = 2;\n}";
         let file = ProtoFile::parse(text).unwrap();
         let docs: Vec<&str> = file.messages[0].fields.iter().map(|field| field.doc.as_str()).collect();
@@ -404,7 +416,7 @@ service Orders {
     }
 
     #[test]
-    fn errors_name_the_line() {
+    fn parse_errors_include_line_number() {
         for (body, problem) in [
             ("int32 a = 1;\nint32 b = 1;", "fields a and b of message M both have the number 1"),
             ("int32 a = 19000;", "19000"),

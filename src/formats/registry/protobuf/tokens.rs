@@ -157,8 +157,8 @@ impl Lexer<'_> {
 
 /// Adds the character of an escape to `text`; returns the number of its bytes after the backslash.
 fn escape(rest: &[u8], text: &mut Vec<u8>) -> Option<usize> {
-    let digits = |from: usize, most: usize, radix: u32| {
-        let digits = rest[from..].iter().take(most).take_while(|byte| char::from(**byte).is_digit(radix));
+    let digits = |from: usize, max_digits: usize, radix: u32| {
+        let digits = rest[from..].iter().take(max_digits).take_while(|byte| char::from(**byte).is_digit(radix));
         let count = digits.count();
         let number = std::str::from_utf8(&rest[from..from + count]).ok()?;
         Some((u32::from_str_radix(number, radix).ok()?, from + count))

@@ -180,7 +180,7 @@ mod tests {
     use crate::protobuf::ProtoSchema;
 
     #[test]
-    fn every_file_compiles_with_its_imports() {
+    fn well_known_files_parse_with_their_imports() {
         for (path, ..) in FILES {
             ProtoSchema::parse(&format!("syntax = \"proto3\"; import \"{path}\"; message A {{}}"), &[]).unwrap();
         }

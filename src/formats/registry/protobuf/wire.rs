@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_read_as_they_were_written() {
+    fn fields_round_trip() {
         let mut bytes = Vec::new();
         put_number(&mut bytes, 1, u64::MAX);
         put_bytes(&mut bytes, 500, b"abc");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_values_are_errors() {
+    fn reader_rejects_truncated_and_invalid_fields() {
         for bytes in [&[0x80][..], &[8], &[0x12, 3, 0], &[0x0d, 0], &[7 << 3 | 7], &[0], &[0x0b]] {
             let mut reader = Reader::new(bytes);
             let mut read = || match reader.field() {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn zigzag_goes_both_ways() {
+    fn zigzag_round_trips() {
         for number in [0, -1, 1, i64::MAX, i64::MIN] {
             assert_eq!(unzigzag(zigzag(number)), number);
         }
