@@ -1,5 +1,5 @@
-//! Values in the columns of their own schema alone: one value for a message or the console, and the values of each schema
-//! for a table whose columns must not depend on other records.
+//! Decodes values using only their own schema. Used to show a single value in a message or the console, and to group
+//! values by schema for a table whose columns must not depend on other records.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
@@ -24,18 +24,18 @@ use crate::{SchemaBuilder, columns, infer};
 use strandline_columns::SchemaOrigin;
 use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_children};
 
-/// Returns a value in Avro or Protobuf as an array with one row: a struct, unless the value is no record. Returns `None` for
-/// JSON.
+/// Decodes an Avro or Protobuf value into a one-row array, which is a struct array if the value is a record. Returns
+/// `None` for JSON.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// Returns the reason the value cannot be decoded.
 pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option<ArrayRef>, String> {
     let (indexes, data) = match schema {
         ParsedSchema::Protobuf(_) => framed.message()?,
         ParsedSchema::Avro(_) => (&[][..], framed.data),
         ParsedSchema::Json(_) => return Ok(None),
     };
-    // The column of a key has the whole value.
+    // The key form puts the whole value in a single column.
     let mut fields = columns::columns(schema, indexes, ColumnForm::Key).ok_or(NO_MESSAGE)?;
     loop {
         let (mut cells, mut overflows) = (new_cells(&fields), HashSet::new());
@@ -55,7 +55,7 @@ pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option
     }
 }
 
-/// Returns the type that a scan has for whole values of a JSON Schema; null for another language.
+/// Returns the Arrow type that a scan uses for the values of a JSON Schema, or `Null` for Avro and Protobuf.
 pub fn json_type(schema: &ParsedSchema) -> DataType {
     if let ParsedSchema::Json(schema) = schema {
         columns::resolved(&crate::json_schema::column_type(schema))
@@ -64,7 +64,7 @@ pub fn json_type(schema: &ParsedSchema) -> DataType {
     }
 }
 
-/// Returns a date or a timestamp as text if it is outside the years 1 to 9999, which Python's types have.
+/// Formats a date or timestamp as a string if it falls outside the years 1 to 9999, the range that Python supports.
 pub fn distant_time(kind: &DataType, number: i64) -> Option<String> {
     let (logical, per_day) = match kind {
         DataType::Date32 => (Logical::Date, 1),
@@ -75,22 +75,22 @@ pub fn distant_time(kind: &DataType, number: i64) -> Option<String> {
     if is_near { None } else { logical.shown(number).ok() }
 }
 
-/// The values of some rows of a record batch.
+/// A subset of a record batch's values, with their row indexes.
 #[derive(Debug)]
 pub enum Group<'a> {
-    /// Rows with the same columns.
+    /// Decoded rows that share the same columns.
     Typed(Vec<u32>, Fields, Vec<ArrayRef>),
-    /// Objects in JSON with their rows, and the fields that their schema declares.
+    /// JSON objects with their row indexes, and the fields that their schema declares.
     Json(Vec<(u32, Cow<'a, [u8]>)>, Fields),
-    /// A row that cannot be read, and the reason.
+    /// A row that cannot be decoded, and the reason.
     Bad(u32, String),
 }
 
-/// Returns the values of a record batch, each in the columns of its own schema. No column is nested deeper than `depth`, or
-/// has more than `lists` lists and maps within each other. Times have no coarser unit than microseconds.
+/// Groups the values of a record batch by schema, and decodes each group into that schema's columns. Columns nest at
+/// most `depth` levels deep, of which at most `lists` are lists or maps. Millisecond timestamps become microseconds.
 ///
 /// # Errors
-/// The registry does not answer.
+/// Fails if the schema registry is unavailable.
 pub fn by_schema<'a>(
     schemas: &Arc<ValueSchemas>,
     (values, headers): (&'a BinaryArray, &'a ListArray),
@@ -168,7 +168,8 @@ pub fn by_schema<'a>(
                 }
                 match (&overflowed[..], finished.overflows.len()) {
                     ([], _) => {}
-                    // Only the columns that a value itself needs get wider.
+                    // Retry each row separately if several columns overflowed, so that a value widens only the columns
+                    // it needs.
                     ([_], _) if rows.len() == 1 => {
                         pending.push((overflowed, widened(&fields, &finished.overflows, &wider)))
                     }
@@ -186,7 +187,8 @@ pub fn by_schema<'a>(
     Ok(groups)
 }
 
-/// Returns a type without milliseconds, and with text for what is deeper than this many levels or lists.
+/// Adapts a type for a table: millisecond timestamps become microseconds, and anything nested deeper than `levels`
+/// levels or `lists` lists becomes a string.
 fn for_table(kind: &DataType, levels: usize, lists: usize) -> DataType {
     let list_levels = usize::from(matches!(kind, DataType::List(_) | DataType::Map(..)));
     match kind {

@@ -1,33 +1,34 @@
-//! What one value may cost. A few bytes can mean very many cells: empty records within each other, or a list of null
-//! structs.
+//! Limits the cost of decoding one value. A few bytes can expand to a huge number of cells, for example through nested
+//! empty records or a list of null structs.
 
 use std::cell::Cell;
 
 use crate::decoded::Decoded;
 
-/// The bytes that each value may become, those for each of its own bytes, and the most.
+/// A value may expand to `BASE` bytes plus `PER_BYTE` for each encoded byte, capped at `MAX_EXPANSION` or 16 times its
+/// size, whichever is larger.
 const BASE: usize = 4 << 20;
 const PER_BYTE: usize = 256;
 const MAX_EXPANSION: usize = 256 << 20;
-/// What a field or an item counts for that may take no bytes at all.
+/// The cost in bytes charged for a field or item whose encoding may be empty.
 pub(crate) const STEP: usize = 16;
 
-/// The reason for a value that needs a wider type than its column has.
+/// The error for a value that needs a wider type than its column's.
 pub(crate) const OVERFLOW: &str = "a number or time exceeds the range or precision of its column, or a binary column \
                                    contains text. The type was inferred from other records: use to_pyarrow, to_polars \
                                    or to_pandas, which widen it automatically";
 
-/// The costs of the value that is being read.
+/// The remaining budget of the value being decoded.
 #[derive(Debug)]
 pub(crate) struct Budget {
     left: Cell<usize>,
-    /// The bytes that were added to columns besides one cell of each.
+    /// Bytes added to the columns, beyond one cell per column.
     grown: Cell<usize>,
     overflowed: Cell<bool>,
 }
 
 impl Budget {
-    /// Returns the budget of a value with these bytes.
+    /// Creates the budget for decoding `data`.
     #[inline]
     pub(crate) fn of(data: &[u8]) -> Budget {
         let left = data
@@ -38,7 +39,7 @@ impl Budget {
         Budget { left: Cell::new(left), grown: Cell::new(0), overflowed: Cell::new(false) }
     }
 
-    /// Counts work that takes no memory.
+    /// Charges for work that allocates no memory.
     #[inline]
     pub(crate) fn work(&self, bytes: usize) -> Decoded {
         let left = self.left.get().checked_sub(bytes);
@@ -46,7 +47,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Counts bytes that are about to be added to a column.
+    /// Charges for bytes that are about to be added to a column.
     #[inline]
     pub(crate) fn grow(&self, bytes: usize) -> Decoded {
         self.work(bytes)?;
@@ -54,15 +55,15 @@ impl Budget {
         Ok(())
     }
 
-    /// Notes that a column has overflowed. Reading goes on, so that all such columns are found at once.
+    /// Records that a column overflowed. Decoding continues, so that one pass finds every overflowing column.
     pub(crate) fn overflow(&self) {
         self.overflowed.set(true);
     }
 
-    /// Returns by how many bytes the value has grown its columns.
+    /// Returns the number of bytes by which the value grew the columns.
     ///
     /// # Errors
-    /// [`OVERFLOW`]
+    /// Returns [`OVERFLOW`] if a column overflowed.
     #[inline]
     pub(crate) fn end(&self) -> Decoded<usize> {
         if self.overflowed.get() { Err(OVERFLOW) } else { Ok(self.grown.get()) }

@@ -1,7 +1,7 @@
-//! Decodes the values of a record batch, which may have several schemas, to columns.
+//! Decodes the values of a record batch into columns. The values may use different schemas.
 //!
-//! Each schema is compiled once a record batch, for the columns that are wanted. Then a value is read from its bytes
-//! into the cells, without anything in between. A value that is damaged becomes null in all columns, and is reported.
+//! Each schema is compiled once per record batch for the requested columns. Values are then decoded directly into the
+//! column builders, with no intermediate representation. A corrupt value is reported, and is null in every column.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -27,40 +27,40 @@ use strandline_columns::{BadValue, SchemaOrigin};
 use strandline_columns::{JsonBuilder, MismatchReason, TypeMismatch, count};
 use strandline_json::number::{NumberParts, is_number};
 
-/// How many bytes the cells of one record batch may take besides the bytes of the values.
+/// Maximum memory for the cells of one record batch, excluding the values' own bytes.
 const MAX_GROWN: usize = 1 << 30;
 
-/// The decoded columns.
+/// The result of decoding a record batch.
 pub struct DecodedColumns {
-    /// The columns.
+    /// One array per requested column.
     pub columns: Vec<ArrayRef>,
-    /// In the order of their rows.
+    /// The values that could not be decoded, in row order.
     pub bad: Vec<BadValue>,
-    /// The fields without a column, with the number of records that have them.
+    /// The fields that have no column, and the number of records that contain each.
     pub left_out: BTreeMap<String, u64>,
-    /// Whether a schema has a type that its column cannot take.
+    /// Whether any schema has a type that is incompatible with its column.
     pub outgrown: bool,
-    /// The columns that have a value which their type cannot hold.
+    /// The paths of the columns in which a value overflowed the column's type.
     pub(crate) overflows: HashSet<Path>,
 }
 
-/// Collects the values of a record batch.
+/// Builds columns from the values of a record batch.
 pub struct SchemaBuilder {
     schemas: Arc<ValueSchemas>,
     wanted: SchemaRef,
     inferred: SchemaOrigin,
-    /// The schemas of the values so far, with the part of the table that they are compiled for.
+    /// The schemas seen so far, compiled for the requested columns.
     plans: Vec<Plan>,
     by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
     last: Option<usize>,
     part: Part,
-    /// The columns of earlier parts.
+    /// The finished columns of earlier parts.
     parts: Vec<Vec<ArrayRef>>,
     /// The number of rows before the current part, and in total.
     before: usize,
     rows: usize,
     size: usize,
-    /// The bytes of a row of nulls, and those of all cells besides the bytes of the values.
+    /// The size of a row of nulls. `grown` is the size of all cells, excluding the values' own bytes.
     width: usize,
     grown: usize,
     changes: Changes,
@@ -69,24 +69,24 @@ pub struct SchemaBuilder {
     bad: Vec<BadValue>,
     left_out: BTreeMap<String, u64>,
     outgrown: bool,
-    /// The error that ends the scan: the registry does not answer.
+    /// A fatal error that stops the scan, such as an unavailable registry.
     failed: Option<Error>,
 }
 
-/// The rows that are being collected. JSON is collected apart from the rest.
+/// The builders for the current run of rows. JSON values use a separate builder from Avro and Protobuf values.
 enum Part {
     Cells(Vec<Cells>),
     Json(Box<JsonBuilder>),
 }
 
-/// A schema that is compiled for the columns.
+/// A schema compiled for the requested columns.
 struct Plan {
     key: SchemaKey,
-    /// The indexes of a Protobuf message.
+    /// The Protobuf message indexes, which select a message type in the schema.
     indexes: Vec<u8>,
     schema: Arc<ParsedSchema>,
     read: Result<Read, String>,
-    /// The fields that the schema declares, if its values are JSON and a column has bytes.
+    /// The fields that the schema declares. Only set if the values are JSON and there is a binary column.
     declared: Fields,
     /// The fields without a column.
     left_out: Vec<String>,
@@ -94,7 +94,7 @@ struct Plan {
 }
 
 impl SchemaBuilder {
-    /// Creates a builder of the columns in `wanted`.
+    /// Creates a builder for the columns in `wanted`.
     pub fn new(schemas: &Arc<ValueSchemas>, wanted: SchemaRef, inferred: SchemaOrigin) -> SchemaBuilder {
         let cells = new_cells(wanted.fields());
         SchemaBuilder {
@@ -121,7 +121,7 @@ impl SchemaBuilder {
         }
     }
 
-    /// Returns about how many bytes the values have.
+    /// Returns the approximate size of the values added so far, in bytes.
     pub fn size(&self) -> usize {
         self.size.max(self.grown)
     }
@@ -137,7 +137,7 @@ impl SchemaBuilder {
         self.push_with(value, header);
     }
 
-    /// Adds a value, with the header that may have the id of its schema.
+    /// Adds a value. `header` is the record header that may contain the schema ID.
     #[inline]
     pub(crate) fn push_with(&mut self, value: Option<&[u8]>, header: Option<&[u8]>) {
         self.grown += self.width;
@@ -166,7 +166,7 @@ impl SchemaBuilder {
         let form = self.schemas.form();
         let (key, framed) = match framing::split(value, header) {
             Ok(split) => split,
-            // The usual JSON of Debezium has no schema in a registry.
+            // Debezium's default JSON format does not use a schema registry.
             Err(_) if form == ColumnForm::Debezium => {
                 let change = self.changes.flattened(value, None)?;
                 return self.read_json(change.as_deref(), None);
@@ -217,7 +217,7 @@ impl SchemaBuilder {
         Ok(())
     }
 
-    /// Returns the plan of the last value with its data, if this value has the same schema.
+    /// Returns the previous value's plan index and this value's payload, if both values use the same schema.
     #[inline]
     fn last_plan<'a>(
         &self,
@@ -235,7 +235,7 @@ impl SchemaBuilder {
         Ok((indexes == plan.indexes).then_some((last, data)))
     }
 
-    /// Adds an object in JSON, or a row of nulls. `plan` is the index of its schema, if a registry has one.
+    /// Adds a JSON object, or a row of nulls for `None`. `plan` is the index of the object's registry schema, if any.
     fn read_json(&mut self, object: Option<&[u8]>, plan: Option<usize>) -> Result<(), String> {
         if let Some(object) = object.filter(|_| !self.byte_columns.is_empty()) {
             let beside = self.changes.declared().cloned();
@@ -252,7 +252,7 @@ impl SchemaBuilder {
         Ok(())
     }
 
-    /// Returns the schema with this id. If the registry does not answer, the scan ends.
+    /// Looks up a schema by ID. If the registry is unavailable, also records a fatal error that stops the scan.
     fn schema(&mut self, key: &SchemaKey) -> Result<RegisteredSchema, String> {
         if let Some(failed) = &self.failed {
             return Err(failed.to_string());
@@ -274,7 +274,8 @@ impl SchemaBuilder {
         let (fields, mut left_out, mut spare) = (self.wanted.fields(), Vec::new(), Vec::new());
         let cells = match &mut self.part {
             Part::Cells(cells) => cells,
-            // The cells of the next part have dictionaries of their own.
+            // Compile against temporary cells. The plan is recompiled for the next part, which has its own
+            // dictionaries.
             Part::Json(_) => {
                 spare.extend(new_cells(fields));
                 &mut spare
@@ -305,7 +306,7 @@ impl SchemaBuilder {
         self.plans.len() - 1
     }
 
-    /// Ends the part, and begins one for JSON or for anything else.
+    /// Finishes the current part and starts a new one: for JSON if `to_json` is set, otherwise for Avro and Protobuf.
     fn switch_part(&mut self, to_json: bool) -> Result<(), ArrowError> {
         let next = match to_json {
             true => Part::Json(Box::new(JsonBuilder::exact(&self.wanted, self.inferred))),
@@ -313,7 +314,7 @@ impl SchemaBuilder {
         };
         let part = std::mem::replace(&mut self.part, next);
         self.end_part(part)?;
-        // The plans refer to the dictionaries of the part that has ended.
+        // Recompile the plans, which still refer to the finished part's dictionaries.
         if let Part::Cells(cells) = &mut self.part {
             let (form, fields) = (self.schemas.form(), self.wanted.fields());
             for plan in &mut self.plans {
@@ -341,14 +342,15 @@ impl SchemaBuilder {
                 let decoded = json.finish()?;
                 for bad in decoded.bad {
                     if let MismatchReason::Field(misfit) = &bad.reason {
-                        // A field that no schema names may have got its type from other records.
+                        // A field that no schema declares may have had its type inferred from other records.
                         self.outgrown |= !misfit.is_unreadable;
                         self.overflows.extend(self.overflow_of(misfit));
                     }
                     let reason = MismatchReason::Value(bad.reason.to_string());
                     self.bad.push(BadValue { row: before + bad.row, bytes: bad.bytes, reason });
                 }
-                // If all records were looked at, such an object has too many names for columns.
+                // If inference saw every record, an object with omitted fields has too many distinct keys to be a
+                // struct.
                 let parents = decoded.left_out.keys().filter_map(|field| Some(field.rsplit_once('.')?.0));
                 let parents = parents
                     .collect::<HashSet<_>>()
@@ -363,7 +365,8 @@ impl SchemaBuilder {
         Ok(())
     }
 
-    /// Returns the column of a JSON field whose value is valid for its schema, and too large for the column's type.
+    /// Returns the path of a JSON field's column, if the value is valid under its schema but overflows the column's
+    /// type.
     fn overflow_of(&self, misfit: &TypeMismatch) -> Option<Path> {
         let (path, kind) = types::find(self.wanted.fields(), &misfit.field).filter(|_| !misfit.is_unreadable)?;
         let value = misfit.value.trim_end_matches("...");
@@ -374,16 +377,16 @@ impl SchemaBuilder {
                 matches!(&plan.read, Ok(Read::Json(AsJson::Value(preparer))) if preparer.is_untyped(&misfit.field))
             }),
             DataType::Float64 => is_number(value.as_bytes()),
-            // These types are no conditions of the schema.
+            // The schema does not enforce these types, so a value that violates them is still valid.
             kind => json_schema::without_exact(&kind) != kind && !matches!(kind, DataType::List(_)),
         };
         is_valid.then_some(path)
     }
 
-    /// Returns the columns.
+    /// Finishes decoding and returns the columns.
     ///
     /// # Errors
-    /// The registry does not answer.
+    /// Fails if the registry was unavailable or the columns grew too large.
     pub fn finish(mut self) -> Result<DecodedColumns, Error> {
         if let Some(failed) = self.failed.take() {
             return Err(failed);

@@ -1,4 +1,4 @@
-//! The schemas of a topic's keys or values, requested from a registry when the first record with one is read.
+//! Looks up the schemas of a topic's keys or values. Each schema is fetched from the registry on first use.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,23 +13,23 @@ use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{RegistryApiError, RegistryImage};
 use tokio::runtime::Handle;
 
-/// The topic in which a registry has its schemas.
+/// The topic in which a schema registry stores its schemas.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
-/// What the columns show.
+/// Which part of a record the columns represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ColumnForm {
     /// The fields of the value.
     #[default]
     Value,
-    /// The row after a change that Debezium has recorded, the operation and the time of the change.
+    /// A Debezium change event: the row after the change, the operation and the time of the change.
     Debezium,
     /// The key, as one column.
     Key,
 }
 
 impl ColumnForm {
-    /// Returns the header that has the id of the schema, if it is not in front of the data.
+    /// Returns the name of the header that contains the schema ID when the payload is not prefixed with it.
     pub fn header(self) -> &'static [u8] {
         match self {
             ColumnForm::Value | ColumnForm::Debezium => framing::VALUE_HEADER,
@@ -37,7 +37,7 @@ impl ColumnForm {
         }
     }
 
-    /// Returns the subject of a topic's schema, as most serializers name it.
+    /// Returns the topic's subject name under the default topic name strategy.
     pub(crate) fn subject(self, topic: &str) -> String {
         match self {
             ColumnForm::Value | ColumnForm::Debezium => format!("{topic}-value"),
@@ -46,27 +46,27 @@ impl ColumnForm {
     }
 }
 
-/// Where the schemas are.
+/// The source of the schemas.
 #[derive(Debug)]
 enum Catalog {
-    /// In a registry. Requests run on this runtime.
+    /// A registry client, and the runtime that runs its requests.
     Registry(Arc<RegistryClient>, Handle),
-    /// In a topic that was read whole.
+    /// A registry's state, loaded from its entire schemas topic.
     Topic(Box<RegistryImage>),
-    /// Nowhere: the values are JSON without schemas.
+    /// No registry: the values are JSON without registered schemas.
     Nowhere,
 }
 
-/// The schemas of a topic; see the module.
+/// Resolves and caches the schemas of a topic's keys or values.
 #[derive(Debug)]
 pub struct ValueSchemas {
     catalog: Catalog,
     form: ColumnForm,
-    /// The subject of the topic, which decides in which context ids are meant.
+    /// The topic's subject, which determines the registry context in which schema IDs are resolved.
     subject: OnceLock<String>,
-    /// Ids whose schema the registry does not have, or that cannot be used.
+    /// Cached errors for IDs whose schema is missing from the registry or is unusable.
     missing: Mutex<HashMap<SchemaKey, RegistryError>>,
-    /// The schemas that were downloaded since [`ValueSchemas::take_download_count`].
+    /// The number of schemas downloaded since the last [`ValueSchemas::take_download_count`].
     downloads: AtomicUsize,
 }
 
@@ -79,17 +79,17 @@ impl PartialEq for ValueSchemas {
 impl Eq for ValueSchemas {}
 
 impl ValueSchemas {
-    /// Creates it for a registry. Requests run on this runtime.
+    /// Creates a resolver that queries a registry, running the requests on `runtime`.
     pub fn new(client: Arc<RegistryClient>, runtime: Handle, form: ColumnForm) -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Registry(client, runtime), form)
     }
 
-    /// Creates it for changes in JSON, which need no registry.
+    /// Creates a resolver for Debezium change events in plain JSON, which need no registry.
     pub fn of_plain_changes() -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Nowhere, ColumnForm::Debezium)
     }
 
-    /// Creates it for the content of a registry.
+    /// Creates a resolver backed by an in-memory copy of a registry.
     pub fn of_image(image: RegistryImage, form: ColumnForm) -> Arc<ValueSchemas> {
         ValueSchemas::of(Catalog::Topic(Box::new(image)), form)
     }
@@ -104,12 +104,12 @@ impl ValueSchemas {
         })
     }
 
-    /// Returns what the columns show.
+    /// Returns which part of a record the columns represent.
     pub fn form(&self) -> ColumnForm {
         self.form
     }
 
-    /// Returns the columns for the fields that a user has declared. Changes get the operation and the time too.
+    /// Returns the columns for user-declared fields. For Debezium, adds the operation and source time columns.
     pub fn declared(&self, fields: Schema) -> Schema {
         match self.form {
             ColumnForm::Debezium => Schema::new(crate::debezium::with_own(fields.fields())),
@@ -117,7 +117,7 @@ impl ValueSchemas {
         }
     }
 
-    /// Sets the topic whose records are read; only the first call counts.
+    /// Sets the topic being read. Later calls have no effect.
     pub fn set_topic(&self, topic: &str) {
         self.subject.get_or_init(|| self.form.subject(topic));
     }
@@ -131,11 +131,11 @@ impl ValueSchemas {
         self.subject.get().map_or("", String::as_str)
     }
 
-    /// Returns a schema. If it is not known yet, this blocks until the registry has answered, so it must not be called on
-    /// the runtime's own threads.
+    /// Returns a schema, blocking on a registry request if it is not cached. Must not be called from the runtime's own
+    /// threads.
     ///
     /// # Errors
-    /// The registry does not answer, or lacks the schema.
+    /// Fails if the registry is unavailable or does not contain the schema.
     pub fn get(&self, key: &SchemaKey) -> Result<RegisteredSchema, RegistryError> {
         if let Some(error) = self.missing.lock().get(key) {
             return Err(error.clone());
@@ -161,15 +161,15 @@ impl ValueSchemas {
         self.record_lookup(key, found)
     }
 
-    /// Returns the latest version of a subject; blocks as [`ValueSchemas::get`] does.
+    /// Returns the latest version of a subject. Blocks like [`ValueSchemas::get`].
     pub(crate) fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>, RegistryError> {
         match &self.catalog {
             Catalog::Registry(client, runtime) => {
                 let (client, subject) = (client.clone(), subject.to_owned());
                 match blocking(runtime, async move { client.latest(&subject).await }) {
-                    // The client may read schemas by their ids only.
+                    // The client may only be authorized to read schemas by ID.
                     Err(RegistryError::Refused { .. }) => Ok(None),
-                    // The records that have it are reported when they are read.
+                    // An unusable schema is reported later, when a record that uses it is decoded.
                     Err(RegistryError::Schema(_)) => Ok(None),
                     latest => latest,
                 }
@@ -182,10 +182,10 @@ impl ValueSchemas {
         }
     }
 
-    /// Requests the schemas of these records, so that they can be decoded without waiting.
+    /// Fetches the schemas of these records, so that decoding them does not block.
     ///
     /// # Errors
-    /// The registry does not answer. An id that it does not have is no error yet.
+    /// Fails if the registry is unavailable. An unknown ID is not reported until its record is decoded.
     pub async fn load<'a>(&self, records: impl Iterator<Item = RecordView<'a>>) -> Result<(), RegistryError> {
         let keys = self.unknown(self.keys_of(records));
         for keys in keys.chunks(concurrency(keys.len())) {
@@ -194,11 +194,11 @@ impl ValueSchemas {
         Ok(())
     }
 
-    /// Requests these schemas concurrently; blocks as [`ValueSchemas::get`] does. It stops once an ID is missing, because
+    /// Fetches these schemas concurrently, blocking like [`ValueSchemas::get`]. Stops once an ID is missing, because
     /// arbitrary bytes can look like thousands of IDs.
     ///
     /// # Errors
-    /// The registry does not answer.
+    /// Fails if the registry is unavailable.
     pub fn prefetch(self: &Arc<Self>, keys: impl IntoIterator<Item = SchemaKey>) -> Result<(), RegistryError> {
         let Catalog::Registry(_, runtime) = &self.catalog else { return Ok(()) };
         let keys = self.unknown(keys);
@@ -232,7 +232,7 @@ impl ValueSchemas {
         keys
     }
 
-    /// Returns the distinct IDs that need a request.
+    /// Returns the distinct IDs that are not cached yet.
     fn unknown(&self, keys: impl IntoIterator<Item = SchemaKey>) -> Vec<SchemaKey> {
         let Catalog::Registry(client, _) = &self.catalog else { return Vec::new() };
         let mut keys = BTreeSet::from_iter(keys);
@@ -258,7 +258,7 @@ impl ValueSchemas {
         })
     }
 
-    /// Returns the key or value of a record, and the header that may have the id of its schema.
+    /// Returns a record's key or value, and the header that may contain its schema ID.
     pub fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
         let data = if self.form == ColumnForm::Key { record.key } else { record.value };
         let header = record.headers.into_iter().find(|header| header.key == self.form.header());
@@ -282,7 +282,7 @@ impl ValueSchemas {
     }
 }
 
-/// Waits for a request on a runtime.
+/// Runs a request on `runtime` and blocks until it completes.
 fn blocking<T: Send + 'static>(
     runtime: &Handle,
     request: impl Future<Output = Result<T, RegistryError>> + Send + 'static,
@@ -291,7 +291,7 @@ fn blocking<T: Send + 'static>(
     joined.unwrap_or_else(|_| Err(RegistryError::Unreachable("the client is closed".to_owned())))
 }
 
-/// Returns the error of a registry that is only its topic.
+/// Converts an error from a topic-backed registry into a client error.
 fn refused(problem: RegistryApiError) -> RegistryError {
     if problem.code == 42201 {
         return RegistryError::Schema(problem.message);

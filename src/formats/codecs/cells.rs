@@ -1,7 +1,7 @@
-//! Builds the columns of decoded values, also nested ones.
+//! Column builders for decoded values, including nested types.
 //!
-//! Each column grows by one cell a row. If a value turns out to be damaged, the cells that it has added already are cut
-//! off again.
+//! Each row appends one cell to every column. If a value turns out to be corrupt, the columns are truncated to remove
+//! the cells that it has already appended.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,21 +21,21 @@ use strandline_columns::{byte_array_as, map_array};
 use crate::budget::Budget;
 use crate::decoded::{Decoded, MISFIT};
 
-/// A column that grows.
+/// A builder for one column.
 pub(crate) struct Cells {
     kind: DataType,
     pub(crate) store: Store,
     valid: NullBufferBuilder,
     len: usize,
-    /// How many bytes a null cell takes.
+    /// The size of a null cell, in bytes.
     width: usize,
-    /// Whether a value was too large or too fine for the type.
+    /// Whether a value exceeded the type's range or precision.
     overflowed: bool,
-    /// The fields of the schema that was compiled last which this struct lacks.
+    /// The fields of the most recently compiled schema that are missing from this struct.
     pub(crate) lacks: Vec<String>,
 }
 
-/// The values of a column; null cells have any value.
+/// A column's value buffers. Null cells contain arbitrary values.
 pub(crate) enum Store {
     Null,
     Bool(BooleanBufferBuilder),
@@ -56,14 +56,14 @@ pub(crate) enum Store {
     Struct(Vec<Cells>),
 }
 
-/// Bytes one after the other, with the end of each cell.
+/// Variable-length values: their concatenated bytes, and the end offset of each.
 #[derive(Default)]
 pub(crate) struct Run {
     bytes: Vec<u8>,
     ends: Vec<i32>,
 }
 
-/// The texts of a dictionary.
+/// The values of a string dictionary.
 #[derive(Default)]
 pub(crate) struct Symbols {
     texts: Vec<String>,
@@ -71,7 +71,7 @@ pub(crate) struct Symbols {
 }
 
 impl Symbols {
-    /// Returns the key of a text, which is added if it is new.
+    /// Returns the dictionary key for a string, inserting the string if it is new.
     pub(crate) fn key(&mut self, text: &str) -> i32 {
         if let Some(key) = self.keys.get(text) {
             return *key;
@@ -84,7 +84,7 @@ impl Symbols {
 }
 
 impl Run {
-    /// Adds the bytes of a cell.
+    /// Appends a cell that contains `bytes`.
     #[inline]
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
@@ -98,7 +98,7 @@ impl Run {
 
     #[inline]
     fn end(&mut self) {
-        // More than 2 GiB in one column are reported when it is finished.
+        // The offset saturates here. `finish` reports a column that exceeds 2 GiB.
         self.ends.push(i32::try_from(self.bytes.len()).unwrap_or(i32::MAX));
     }
 
@@ -113,7 +113,7 @@ impl Run {
 }
 
 impl Cells {
-    /// Creates an empty column of a type that decoders produce.
+    /// Creates an empty builder. `kind` must be a type that the decoders produce.
     pub(crate) fn new(kind: &DataType) -> Cells {
         let store = match kind {
             DataType::Boolean => Store::Bool(BooleanBufferBuilder::new(0)),
@@ -149,12 +149,12 @@ impl Cells {
         Cells { kind: kind.clone(), store, valid, len: 0, width, overflowed: false, lacks: Vec::new() }
     }
 
-    /// Returns how many bytes a cell takes at least.
+    /// Returns the minimum size of a cell, in bytes.
     pub(crate) fn width(&self) -> usize {
         self.width
     }
 
-    /// Adds a null cell for a value that the type cannot hold, and notes that the column needs a wider one.
+    /// Appends a null for a value that the type cannot represent, and marks the column as needing a wider type.
     #[cold]
     pub(crate) fn overflow(&mut self, budget: &Budget) -> Decoded {
         budget.overflow();
@@ -172,7 +172,7 @@ impl Cells {
         }
     }
 
-    /// Adds the paths of the columns that have overflowed; `path` leads to this one.
+    /// Collects the paths of the overflowed columns into `found`. `path` is this column's path.
     pub(crate) fn overflows(&mut self, path: &mut Path, found: &mut HashSet<Path>) {
         if self.overflowed {
             found.insert(path.clone());
@@ -184,7 +184,8 @@ impl Cells {
         }
     }
 
-    /// Takes the names of the fields that the structs in this column lack; `name` is its own.
+    /// Moves the dotted names of the fields missing from this column's structs into `found`. `name` is this column's
+    /// name.
     pub(crate) fn take_lacks(&mut self, name: &str, found: &mut Vec<String>) {
         found.extend(self.lacks.drain(..).map(|field| format!("{name}.{field}")));
         let fields = if let DataType::Struct(fields) = &self.kind { fields.clone() } else { Fields::empty() };
@@ -201,19 +202,19 @@ impl Cells {
         self.len
     }
 
-    /// Returns the type.
+    /// Returns the column's Arrow type.
     pub(crate) fn kind(&self) -> &DataType {
         &self.kind
     }
 
-    /// Completes a cell whose value was added to the store.
+    /// Completes a non-null cell after its value has been pushed to the store.
     #[inline]
     pub(crate) fn done(&mut self) {
         self.len += 1;
         self.valid.append_non_null();
     }
 
-    /// Adds a cell of text or bytes.
+    /// Appends a string or binary cell.
     pub(crate) fn push_bytes(&mut self, bytes: &[u8]) -> Decoded {
         match &mut self.store {
             Store::Text(_) if !bytes.is_ascii() && str::from_utf8(bytes).is_err() => {
@@ -226,7 +227,7 @@ impl Cells {
         Ok(())
     }
 
-    /// Completes a list or map whose items were added.
+    /// Completes a list or map cell after its items have been appended.
     pub(crate) fn done_list(&mut self) {
         match &mut self.store {
             Store::List(ends, items) => ends.push(i32::try_from(items.len).unwrap_or(i32::MAX)),
@@ -260,7 +261,7 @@ impl Cells {
         self.valid.append_null();
     }
 
-    /// Cuts the column off after `len` cells; an unfinished cell goes too.
+    /// Truncates the column to `len` cells, discarding any partially written cell.
     pub(crate) fn truncate(&mut self, len: usize) {
         match &mut self.store {
             Store::Null => {}
@@ -347,7 +348,7 @@ fn unexpected(kind: &DataType) -> ArrowError {
     ArrowError::SchemaError(format!("a column of values cannot be {kind}"))
 }
 
-/// Returns the offsets of a column from the end of each cell.
+/// Converts the cells' end offsets into Arrow offsets, which start with 0.
 fn offsets(ends: Vec<i32>) -> Result<Vec<i32>, ArrowError> {
     if ends.last() == Some(&i32::MAX) {
         let sentence = "a column exceeds 2 GiB in one record batch: lower batch_rows".to_owned();

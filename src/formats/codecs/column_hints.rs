@@ -1,8 +1,8 @@
-//! What is known about the columns of a frame that is sent, beyond their types.
+//! Hints about the columns of a DataFrame being sent, stored in Arrow field metadata.
 //!
-//! Python's objects keep their own types: a column of several kinds is a union, in which dicts with different names are
-//! different structs, or one struct with absent cells. Each cell is written by its own type.
-//! Only a new field needs one type for all, which is [`merged`].
+//! Python objects keep their individual types. A mixed-type column becomes a union, in which dicts with different keys
+//! are either separate structs or one struct with absent cells. Each cell is encoded according to its own type. Only a
+//! new schema field needs one type for all cells, which [`merged`] computes.
 
 use std::sync::Arc;
 
@@ -16,43 +16,45 @@ use strandline_registry::SchemaType;
 
 use crate::write_cells::{is_nan, is_null};
 
-/// The key in the metadata of a column that says what its cells were. `python/strandline/_sending/frames.py` sets it.
+/// Metadata key that describes a column's original cells. Set by `python/strandline/_sending/frames.py`.
 const CELLS: &str = "strandline.cells";
-/// The key in the metadata of a column that has only nulls so far.
+/// Metadata key that marks a column that has contained only nulls so far.
 const EMPTY: &str = "strandline.empty";
-/// The key in the metadata of a column of objects whose rows were dicts, and not those of a frame.
+/// Metadata key that marks an object column built from dict rows instead of from a DataFrame.
 const DICTS: &str = "strandline.dicts";
-/// The key in the metadata of a pipeline's column, with the name of the argument that declares its schema.
-/// `python/strandline/pipeline/_outputs.py` sets it and the next two.
+/// Metadata key that marks a pipeline's result column. The value names the argument that declares the result's schema.
+/// `python/strandline/pipeline/_outputs.py` sets this key and the next two.
 const RESULT: &str = "strandline.result";
-/// The key in the metadata of a pipeline's column that may have the type null from a part of an input.
+/// Metadata key that marks a pipeline column whose null type may be a placeholder from part of an input.
 pub(crate) const PLACEHOLDER: &str = "strandline.placeholder";
-/// The key in the metadata of a pipeline's field that has fractions.
+/// Metadata key that marks a pipeline field that contains fractional values.
 const FRACTIONS: &str = "strandline.fractions";
-/// The key in the metadata of a column whose new fields have text in place of the type null.
+/// Metadata key that marks a column for which new fields use the string type instead of the null type.
 const NULL_AS_TEXT: &str = "strandline.null-as-text";
-/// The child of a union for NaN within dicts and lists. It is null unless its field cannot be, and gives no type to a new one.
+/// Name of the union child for NaN inside dicts and lists. NaN is written as null if the field is nullable, and does
+/// not affect the type of a new field.
 pub(crate) const NAN: &str = "nan";
-/// The child of a union that has no cells, and only makes text of a new field.
+/// Name of an empty union child whose only purpose is to give a new field the string type.
 pub(crate) const TEXT: &str = "text";
 
-/// Returns whether a column was made of Python's objects. Its texts are `LargeUtf8`, so `Utf8` in its merged type is a conflict.
+/// Returns whether a column was converted from Python objects. Such a column's strings are `LargeUtf8`, so `Utf8` in
+/// its merged type indicates a type conflict.
 pub(crate) fn has_objects(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "objects") || may_be_text(column)
 }
 
-/// Returns whether a column has objects for which earlier releases made a field of text. Such a field takes their JSON, and
-/// a new field is one of text if the format lacks their type.
+/// Returns whether a column contains objects that earlier releases wrote to a string field. An existing string field
+/// receives the objects as JSON, and a new field is a string if the format cannot represent their type.
 pub(crate) fn may_be_text(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "objects or text")
 }
 
-/// Returns whether the nulls of a column were NaN, as in pandas, so that a field that cannot be null gets NaN.
+/// Returns whether a column's nulls were originally NaN, as in pandas. A non-nullable field then receives NaN.
 pub(crate) fn has_nan_as_null(column: &Field) -> bool {
     column.metadata().get(CELLS).is_some_and(|cells| cells == "nan")
 }
 
-/// Returns whether a column of objects comes from rows that were dicts.
+/// Returns whether an object column was built from dict rows.
 pub(crate) fn is_of_dicts(column: &Field) -> bool {
     column.metadata().contains_key(DICTS)
 }
@@ -62,12 +64,12 @@ pub(crate) fn is_result(column: &Field) -> bool {
     column.metadata().contains_key(RESULT)
 }
 
-/// Marks a column for [`for_new_field`].
+/// Marks a column so that [`for_new_field`] replaces its null types with strings.
 pub(crate) fn set_null_as_text(column: &mut Field) {
     column.metadata_mut().insert(NULL_AS_TEXT.to_owned(), String::new());
 }
 
-/// Returns a type of a column with text in place of null, if the column has that mark.
+/// Replaces the null types in `kind` with strings, if `column` was marked by [`set_null_as_text`].
 pub(crate) fn for_new_field(column: &Field, kind: DataType) -> DataType {
     match (&kind, item_of(&kind)) {
         _ if !column.metadata().contains_key(NULL_AS_TEXT) => kind,
@@ -77,17 +79,19 @@ pub(crate) fn for_new_field(column: &Field, kind: DataType) -> DataType {
     }
 }
 
-/// Returns whether a new version promotes a field of integers, or of lists of them, to doubles for this column.
+/// Returns whether a column contains fractional values, so that a new schema version must promote an integer field, or
+/// a list of integers, to double.
 pub(crate) fn has_fractions(column: &Field) -> bool {
     column.metadata().contains_key(FRACTIONS) || item_of(column.data_type()).is_some_and(|item| has_fractions(item))
 }
 
-/// Returns whether a column has only nulls so far. Its type then says nothing, and it fits each field that may be null.
+/// Returns whether a column has contained only nulls so far. If so, its type is meaningless and matches any nullable
+/// field.
 pub(crate) fn is_empty(column: &Field) -> bool {
     column.metadata().contains_key(EMPTY)
 }
 
-/// Returns the field of a column with a note if its first cells are all null or NaN; the same for the fields of a struct.
+/// Returns `field`, marked as empty if its first batch of cells is all null or NaN. Recurses into struct fields.
 pub fn with_first_cells(field: &Field, cells: &ArrayRef) -> Field {
     let mut field = field.clone();
     let are_gaps = || (0..cells.len()).all(|row| is_null(cells, row) || is_nan(cells, row));
@@ -103,16 +107,16 @@ pub(crate) fn has_union(kind: &DataType) -> bool {
     matches!(kind, DataType::Union(..)) || children(kind).iter().any(|child| has_union(child.data_type()))
 }
 
-/// Returns a type with the join of each union's types in its place.
+/// Replaces each union in a type with the common supertype of its members.
 pub(crate) fn merged(kind: &DataType) -> DataType {
     match (kind, item_of(kind)) {
         (DataType::Union(fields, _), _) => {
             let typed = fields.iter().filter(|(_, field)| field.name() != NAN);
             typed.fold(DataType::Null, |all, (_, field)| match (all, merged(field.data_type())) {
-                // An integer among decimals is one of them, but one among times has no unit.
+                // An integer mixed with decimals is a decimal, but an integer mixed with times has no known unit.
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_decimal() => kind,
                 (DataType::Int64, kind) | (kind, DataType::Int64) if kind.is_temporal() => DataType::Utf8,
-                // A time without a zone is UTC.
+                // A naive timestamp is treated as UTC.
                 (DataType::Timestamp(one, zone), DataType::Timestamp(other, other_zone)) => {
                     DataType::Timestamp(one.max(other), zone.or(other_zone))
                 }
@@ -125,13 +129,13 @@ pub(crate) fn merged(kind: &DataType) -> DataType {
     }
 }
 
-/// Returns whether a union has several kinds of numbers, whose [`merged`] type `all` is that of floats.
+/// Returns whether a union mixes numeric types and its [`merged`] type, `all`, is `Float64`.
 pub(crate) fn has_mixed_numbers(kinds: &UnionFields, all: &DataType) -> bool {
     *all == DataType::Float64
         && kinds.iter().any(|(_, field)| !matches!(field.data_type(), DataType::Null | DataType::Float64))
 }
 
-/// Returns the [`merged`] type for a field that exists, in which objects need not become text.
+/// Returns the [`merged`] type to use for an existing field. Ignores the [`TEXT`] child, which only affects new fields.
 pub(crate) fn merged_for_field(kind: &DataType) -> DataType {
     fn typed(kind: &DataType) -> DataType {
         match (kind, item_of(kind)) {
@@ -154,8 +158,9 @@ pub(crate) fn merged_field(field: &Field) -> Field {
     field.clone().with_data_type(for_new_field(field, merged(field.data_type())))
 }
 
-/// Returns the merged type of a struct's field, or without a name of a list's items. `all` is the merged type at the place
-/// of the struct or list, and `own` is the type of this part in one of its kinds.
+/// Returns the merged type of the struct field `name`, or of a list's items if `name` is `None`. `all` is the merged
+/// type of the enclosing struct or list. If `all` has no such child, falls back to `own`, the child's type in one union
+/// member.
 pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) -> DataType {
     match (flat(all), name) {
         (DataType::Struct(fields), Some(name)) => fields.find(name).map(|(_, field)| field.data_type().clone()),
@@ -165,14 +170,14 @@ pub(crate) fn merged_part(all: &DataType, name: Option<&str>, own: &DataType) ->
     .unwrap_or_else(|| merged(own))
 }
 
-/// Returns the merged type by which a column is written. For UUIDs that is text, so that a field of text gets their digits.
+/// Returns the merged type to encode a column as. UUIDs use `Utf8`, so that a string field receives their hex form.
 pub(crate) fn written_as<'a>(column: &Field, all: &'a DataType) -> &'a DataType {
     if is_uuid(column) { &DataType::Utf8 } else { all }
 }
 
-/// Returns the sentence with which each refusal of inference ends: the declaration of these columns, to be pasted. For Protobuf,
-/// which lacks dates, it has the type to which they are converted. If no declaration is known to work, it says what to do
-/// instead.
+/// Returns the hint appended to every schema inference error: a declaration of these columns, ready to paste. Dates are
+/// declared as timestamps for Protobuf, which has no date type. If no declaration is known to work, the hint suggests
+/// another fix.
 pub fn declaration(columns: &[Field], format: SchemaType) -> String {
     fn fields(all: &mut dyn Iterator<Item = &Field>, is_protobuf: bool) -> String {
         let field =

@@ -1,4 +1,4 @@
-//! The columns of one schema, in any language and any form.
+//! Derives the columns for a single Avro, Protobuf or JSON schema, in any [`ColumnForm`].
 
 use arrow_schema::{DataType, Fields};
 use strandline_registry::avro::AvroSchema;
@@ -13,13 +13,13 @@ use strandline_columns::types::{field, marked, retyped, with_children};
 /// The only field of a [`fieldless`] struct.
 const FIELDLESS: &str = "strandline.fieldless";
 
-/// Returns the type of a message or an object without fields. Its column has the type `alone`, unless it is joined with
-/// a version that has fields.
+/// Returns a placeholder type for a message or object without fields. The placeholder resolves to `alone` unless it is
+/// joined with a schema version that has fields.
 pub(crate) fn fieldless(alone: DataType) -> DataType {
     DataType::Struct(vec![marked(FIELDLESS, alone, FIELDLESS, "")].into())
 }
 
-/// Returns a type in which each [`fieldless`] struct has its final type.
+/// Replaces each [`fieldless`] placeholder in a type with its final type.
 pub(crate) fn resolved(kind: &DataType) -> DataType {
     match kind {
         DataType::Struct(fields) => match &fields[..] {
@@ -30,7 +30,7 @@ pub(crate) fn resolved(kind: &DataType) -> DataType {
     }
 }
 
-/// Returns a type in which each [`fieldless`] struct is a struct without fields.
+/// Replaces each [`fieldless`] placeholder in a type with an empty struct.
 pub(crate) fn with_empty_structs(kind: &DataType) -> DataType {
     match kind {
         DataType::Struct(all) if all.iter().all(|field| field.metadata().contains_key(FIELDLESS)) => {
@@ -46,7 +46,7 @@ pub(crate) fn resolved_fields(fields: &Fields) -> Fields {
     own.map(|field| retyped(field, resolved(field.data_type()))).collect()
 }
 
-/// Returns the columns of a schema; `indexes` lead to the message of a Protobuf value. Those of a change are of its row.
+/// Returns a schema's columns. `indexes` select the Protobuf message. For Debezium, returns the changed row's columns.
 pub(crate) fn columns(schema: &ParsedSchema, indexes: &[u8], form: ColumnForm) -> Option<Fields> {
     joinable_columns(schema, indexes, form).as_ref().map(resolved_fields)
 }
@@ -76,7 +76,7 @@ pub(crate) fn joinable_columns(schema: &ParsedSchema, indexes: &[u8], form: Colu
     }
 }
 
-/// Returns the columns of all versions of an Avro schema.
+/// Returns the columns that cover all given versions of an Avro schema.
 pub(crate) fn avro_columns(schemas: &[&AvroSchema], form: ColumnForm) -> Option<Fields> {
     match form {
         ColumnForm::Value => Some(avro::types::columns(schemas)),

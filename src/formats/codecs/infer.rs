@@ -1,8 +1,9 @@
-//! The columns of a topic whose records have schemas: those of all schemas in a sample of its records, and of the latest
-//! version of its subject.
+//! Infers the columns of a topic whose records use registered schemas. The columns cover every schema in a sample of
+//! the records, plus the latest version of the topic's subject.
 //!
-//! The fields of the newest schema come first, in its order, and then those that only older ones have. Last are the fields
-//! of JSON values that no schema names. The values of the sample are then read once, because some may need a wider type.
+//! The newest schema's fields come first, in schema order, followed by the fields that only older schemas have, and
+//! then by undeclared fields found in JSON values. The sampled values are then decoded to find the columns that need a
+//! wider type.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -27,28 +28,28 @@ use strandline_columns::types::{content_of, field_of, retyped, widened, wider, w
 use strandline_columns::{Inference, SchemaOrigin};
 use strandline_registry::client::RegisteredSchema;
 
-/// How many bytes of a sample are kept, and how many bytes of cells are built at once to try the types.
+/// Size limit in bytes for the retained sample, and for the cells built at one time when testing column types.
 pub const PIECE: usize = 32 << 20;
 
-/// A schema of the sample, and how its values become JSON if they do.
+/// A sampled schema, and the conversion to JSON if its values go through the JSON decoder.
 type Found = (Arc<ParsedSchema>, Option<AsJson>);
 
-/// A schema if the registry has it, and what was found for each index of a Protobuf message.
+/// A schema, if the registry has it, and an entry for each set of Protobuf message indexes seen with it.
 type SeenSchema = (Option<Arc<ParsedSchema>>, BTreeMap<Vec<u8>, Found>);
 
-/// What a sample of records has.
+/// The schemas and fields seen in a sample of records.
 pub struct Sample<'a> {
     schemas: &'a Arc<ValueSchemas>,
     latest: Option<RegisteredSchema>,
-    /// The schemas that the registry has, with the indexes of Protobuf messages.
+    /// The schemas that the sampled records reference, by ID.
     found: BTreeMap<SchemaKey, SeenSchema>,
-    /// The fields of values in JSON.
+    /// Infers the fields of JSON values.
     objects: Inference,
     changes: Changes,
     marks: Marks,
-    /// The fields that schemas beside the payloads of changes declare; `None` if there was no change in JSON.
+    /// The fields declared by the embedded schemas of change events. `None` until a JSON value has been seen.
     declared: Option<Fields>,
-    /// Why a record has no schema.
+    /// The reason for the first record that has no usable schema.
     other: Option<String>,
 }
 
@@ -59,10 +60,10 @@ impl<'a> Sample<'a> {
         Sample { schemas, latest: None, found, objects, changes, marks, declared: None, other: None }
     }
 
-    /// Adds the value of a record, with the header that may have the id of its schema.
+    /// Adds a record's value. `header` is the record header that may contain the schema ID.
     ///
     /// # Errors
-    /// The registry does not answer.
+    /// Fails if the registry is unavailable.
     pub fn add(&mut self, data: &[u8], header: Option<&[u8]>) -> Result<(), Error> {
         let (form, before) = (self.schemas.form(), Arc::as_ptr(&self.changes.row));
         let object = match framing::split(data, header) {
@@ -74,7 +75,7 @@ impl<'a> Sample<'a> {
                 if !self.found.contains_key(&key) {
                     let schema = match self.schemas.get(&key) {
                         Ok(schema) => Some(schema.parsed),
-                        // Its records are reported when they are read.
+                        // Records with this schema are reported later, when they are decoded.
                         Err(error) if error.is_of_schema() => None,
                         Err(error) => return Err(error.into()),
                     };
@@ -93,7 +94,7 @@ impl<'a> Sample<'a> {
                     self.marks.see(framed.data);
                 }
                 match as_json {
-                    // Only the fields that the schema lacks count here, and those of an object need no preparation.
+                    // Only undeclared fields matter here, and an object needs no preparation to infer those.
                     AsJson::Value(preparer) if preparer.keeps_plain() && framed.data.starts_with(b"{") => {
                         Ok(Some(framed.data.into()))
                     }
@@ -115,7 +116,7 @@ impl<'a> Sample<'a> {
         Ok(())
     }
 
-    /// Returns the columns of all schemas, the newest first; `None` if none gives any.
+    /// Returns the combined columns of all schemas, newest first, or `None` if no schema defines columns.
     fn columns(&self, latest: Option<(SchemaKey, &ParsedSchema)>) -> Option<Fields> {
         let form = self.schemas.form();
         let mut all: Vec<(&ParsedSchema, &[u8])> = Vec::new();
@@ -141,7 +142,7 @@ impl<'a> Sample<'a> {
         });
         let join = if is_protobuf { joined_messages } else { joined_fields };
         let fields = resolved_fields(&each.chain(self.declared.clone()).reduce(|one, other| join(&one, &other))?);
-        // A string of JSON in a column of another language's bytes would count as hexadecimal digits.
+        // When JSON is mixed with another format, avoid binary columns: a JSON string would be parsed as hex.
         let of_json = all.iter().filter(|(parsed, _)| matches!(parsed, ParsedSchema::Json(_))).count();
         let is_mixed = form != ColumnForm::Debezium && of_json > 0 && of_json < all.len();
         let texts = || fields.iter().map(|field| retyped(field, without_bytes(field.data_type()))).collect();
@@ -156,25 +157,26 @@ fn without_bytes(kind: &DataType) -> DataType {
     }
 }
 
-/// Gets the value of a record, and the header that may have the id of its schema.
+/// A callback that receives a record's value and the header that may contain its schema ID.
 pub type SampleVisitor<'a> = &'a mut dyn FnMut(&[u8], Option<&[u8]>) -> Result<(), Error>;
 
-/// Returns a type of times or decimals with more digits after the point, and any other type as it is.
+/// Increases the fractional precision of a temporal or decimal type. Other types are unchanged.
 fn finer(kind: &DataType) -> DataType {
     let next =
         |unit: &TimeUnit| if *unit < TimeUnit::Microsecond { TimeUnit::Microsecond } else { TimeUnit::Nanosecond };
     match kind {
         DataType::Timestamp(unit, zone) => DataType::Timestamp(next(unit), zone.clone()),
         DataType::Time32(unit) | DataType::Time64(unit) => DataType::Time64(next(unit)),
-        // A decimal with fewer digits more likely lacks them before the point. With all 38, DuckDB would round other
-        // decimals to its scale.
+        // A decimal with low precision more likely overflowed in its integer digits. Also avoid growing to the full 38
+        // digits, where DuckDB would round other decimals to this scale.
         DataType::Decimal128(digits @ 18..=36, scale @ ..=8) => DataType::Decimal128(digits + 2, scale + 2),
         DataType::Duration(unit) => DataType::Duration(next(unit)),
         kind => kind.clone(),
     }
 }
 
-/// Returns whether one schema has numbers for a column of times. They would mean other times in a finer unit.
+/// Returns whether a schema's type `own` stores plain numbers in a temporal column. A finer unit would change what
+/// those numbers mean.
 fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
     match column {
         DataType::Struct(all) => {
@@ -185,15 +187,15 @@ fn has_numbers_as_times(own: &DataType, column: &DataType) -> bool {
     }
 }
 
-/// Returns the same columns with types that hold all values that `each` passes on. If `has_text_times` returns true, a
-/// time may have more digits than its schema says.
+/// Widens `fields` until they can store every value that `each` yields. If `has_text_times` returns true, a time may
+/// have more fractional digits than its schema declares.
 fn widen_to_fit<E: From<Error>>(
     schemas: &Arc<ValueSchemas>,
     mut fields: Fields,
     has_text_times: impl Fn(&Fields) -> bool,
     each: impl Fn(SampleVisitor<'_>) -> Result<(), E>,
 ) -> Result<Fields, E> {
-    // `wider` leads back from nanoseconds, so the finer units are tried first and only once.
+    // `wider` moves from nanoseconds back to coarser units, so try finer units first and never return to them.
     let mut refines = true;
     loop {
         let new = || SchemaBuilder::new(schemas, Arc::new(Schema::new(fields.clone())), SchemaOrigin::Types);
@@ -215,20 +217,20 @@ fn widen_to_fit<E: From<Error>>(
 }
 
 impl Sample<'_> {
-    /// Looks up the latest version of a topic's subject, which has the columns of a topic without records. Returns whether
-    /// a schema is known; with `counts_changes`, also one beside the payload of a change.
+    /// Looks up the latest version of the topic's subject, which defines the columns even if the topic is empty.
+    /// Returns whether any schema is known. With `counts_changes`, a change event's embedded schema also counts.
     ///
     /// # Errors
-    /// The registry does not answer.
+    /// Fails if the registry is unavailable.
     pub fn has_schema(&mut self, topic: &str, counts_changes: bool) -> Result<bool, Error> {
         self.latest = self.schemas.latest(&self.schemas.form().subject(topic))?;
         Ok(self.latest.is_some() || !self.found.is_empty() || counts_changes && self.declared.is_some())
     }
 
-    /// Returns the columns for a table of this many rows. Their types hold all values that `each` passes on.
+    /// Returns the columns for a table of `rows` rows, with types wide enough for every value that `each` yields.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there are records, and none has a schema; the errors of `each`.
+    /// Returns [`Error::Invalid`] if there are records but none has a schema, and propagates errors from `each`.
     pub fn finish<E: From<Error>>(
         mut self,
         (topic, rows): (&str, u64),
@@ -236,7 +238,8 @@ impl Sample<'_> {
     ) -> Result<Schema, E> {
         let (schemas, form, latest) = (self.schemas, self.schemas.form(), self.latest.take());
         let declared = self.columns(latest.as_ref().map(|latest| (SchemaKey::Id(latest.id), &*latest.parsed)));
-        // Among changes in JSON, a value that begins with 0 is only a damaged record.
+        // Among JSON change events, a value that starts with a zero byte is just a corrupt record. Only report the
+        // missing registry if no columns were found.
         if let Some(key) = self.found.keys().next().filter(|_| declared.is_none() && schemas.is_nowhere()) {
             schemas.get(key).map_err(Error::from)?;
         }
@@ -255,7 +258,7 @@ impl Sample<'_> {
             .into());
         }
         let all = self.found.values().filter_map(|(schema, _)| schema.as_deref());
-        // The latest version has a smaller id than older ones if another subject has registered it first.
+        // The latest version can have a smaller ID than older versions if another subject registered it first.
         let is_latest_used = latest.as_ref().is_some_and(|version| self.found.contains_key(&SchemaKey::Id(version.id)));
         let used = all.clone().count() + usize::from(is_latest_used);
         let all = all.chain(latest.as_ref().map(|version| &*version.parsed));
@@ -280,7 +283,7 @@ impl Sample<'_> {
     }
 }
 
-/// Returns the header that has the id of a schema.
+/// Returns the value of the header `name` in `row`.
 pub fn header<'a>(headers: &'a ListArray, row: usize, name: &[u8]) -> Option<&'a [u8]> {
     if headers.value_length(row) == 0 {
         return None;

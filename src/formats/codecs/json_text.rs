@@ -1,4 +1,4 @@
-//! One whole value as JSON, in any language.
+//! Renders a whole Avro, Protobuf or JSON Schema value as JSON.
 
 use strandline_registry::ParsedSchema;
 use strandline_registry::avro::Kind;
@@ -10,7 +10,7 @@ use crate::{avro, protobuf, texts};
 /// Returns a value as JSON.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// Returns the reason the value cannot be decoded.
 pub fn json_text(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<String, &'static str> {
     let mut out = Vec::new();
     match schema {

@@ -1,19 +1,19 @@
-//! Values and keys with a schema in a registry as Arrow columns, and back: Avro, Protobuf and JSON Schema.
+//! Converts between Arrow columns and keys or values that use a registered Avro, Protobuf or JSON schema.
 //!
-//! | folder or file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `avro`, `protobuf`, [`json_schema`] | one format each: its columns (`types`), reading (`plan`), its schema for a frame (`schema_proposal`, `evolve`) |
-//! | `debezium` | changes of a database: the row, the operation and the time |
-//! | [`declared`] | the one writer of Avro and Protobuf, and that of JSON under a declared schema |
-//! | [`catalog`] | the schemas, which are requested when the first value with one is read |
-//! | `columns`, [`infer`] | the columns of one schema, and of a topic: those of all its schemas |
-//! | `builder`, `plan`, `cells` | from the values of a record batch to these columns: [`SchemaBuilder`] |
-//! | `decoded`, `budget` | what all decoders share, and what a value may cost |
-//! | `logical`, `texts`, `json_text` | dates, times and decimals; values as JSON |
-//! | [`alone`] | one value, or the values of each schema, in the columns of that schema alone |
-//! | [`column_hints`], `write_cells` | the columns of a frame that is sent, and their casts |
-//! | `presets` | the defaults of a model, for the fields that a schema lacks |
-//! | `results` | the columns of a pipeline that have had no value |
+//! | `avro`, `protobuf`, [`json_schema`] | one per format: column types (`types`), decoding (`plan`), and schemas for DataFrames (`schema_proposal`, `evolve`) |
+//! | `debezium` | database change events: the row, the operation and the source time |
+//! | [`declared`] | the encoder for Avro, Protobuf, and JSON with a declared schema |
+//! | [`catalog`] | schema lookup, fetching each schema on first use |
+//! | `columns`, [`infer`] | the columns for one schema, and for all schemas in a topic |
+//! | `builder`, `plan`, `cells` | decoding a record batch's values into columns: [`SchemaBuilder`] |
+//! | `decoded`, `budget` | definitions shared by the decoders, and per-value resource limits |
+//! | `logical`, `texts`, `json_text` | dates, times and decimals; rendering values as JSON |
+//! | [`alone`] | decoding values using only their own schema |
+//! | [`column_hints`], `write_cells` | hints and casts for the columns of a DataFrame being sent |
+//! | `presets` | a model's defaults for fields that a schema is missing |
+//! | `results` | pipeline result columns that have contained only nulls |
 
 pub mod alone;
 mod avro;
@@ -50,13 +50,13 @@ pub use self::protobuf::schema_proposal::{RecentSchemas, protobuf_rows};
 pub use self::results::written_columns;
 pub use self::write_cells::recast;
 
-/// An error that concerns more than one value.
+/// An error that affects a whole operation instead of a single value.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The columns and the schemas do not go together.
+    /// The columns and schemas are incompatible.
     #[error("{0}")]
     Invalid(String),
-    /// The schema registry did not answer, or refused a request.
+    /// The schema registry is unavailable or rejected a request.
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// An Arrow error.
@@ -64,8 +64,8 @@ pub enum Error {
     Arrow(#[from] ArrowError),
 }
 
-/// Checks that the client may register a new version of a subject. `misfit` is the reason why the columns do not fit the
-/// latest one.
+/// Checks that the client may register a new version of `subject`. `misfit` explains why the columns do not match the
+/// latest version.
 fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Result<(), Error> {
     match registry.settings().registers {
         true => Ok(()),
@@ -78,8 +78,8 @@ fn check_registers(registry: &RegistryClient, subject: &str, misfit: &str) -> Re
 #[cfg(test)]
 mod tests;
 
-/// Returns whether the subject of a topic refuses a version with wider types. A writer needs no right to read its
-/// compatibility, so a registry that does not show it counts as one with the default, `BACKWARD`.
+/// Returns whether the topic's subject rejects versions that widen types. A writer may lack permission to read the
+/// compatibility level, so an unreadable level is treated as the default, `BACKWARD`.
 async fn fixes_types(registry: &RegistryClient, topic: &str) -> bool {
     let subject = registry.settings().subjects.subject(topic, &avro::schema_proposal::record_name(topic));
     registry.checks_forward(&subject).await.unwrap_or(false)

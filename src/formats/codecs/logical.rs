@@ -1,4 +1,4 @@
-//! What a number or bytes mean: Avro's logical types, and the same types as Kafka Connect and Debezium name them.
+//! Logical types: Avro's, and their equivalents in Kafka Connect and Debezium.
 
 use arrow_schema::{DataType, TimeUnit};
 use strandline_registry::avro::{Kind, Type};
@@ -12,18 +12,19 @@ use strandline_columns::types::MAX_DIGITS;
 pub(crate) enum Logical {
     Date,
     Time(TimeUnit),
-    /// With whether it is in UTC; otherwise it has no zone.
+    /// The flag is true for a UTC timestamp and false for a naive one.
     Timestamp(TimeUnit, bool),
     Decimal {
         precision: i64,
         scale: i64,
     },
-    /// 16 bytes.
+    /// A UUID stored as 16 fixed bytes.
     Uuid,
 }
 
 impl Logical {
-    /// Returns the logical type of an Avro type. One that does not fit its type has no effect, as Avro specifies.
+    /// Returns an Avro type's logical type. As the Avro specification requires, a logical type that is invalid for its
+    /// underlying type is ignored.
     pub(crate) fn of_avro(known: &Type) -> Option<Logical> {
         use TimeUnit::{Microsecond, Millisecond, Nanosecond};
         if known.properties.is_empty() {
@@ -57,7 +58,7 @@ impl Logical {
         fits.then_some(logical)
     }
 
-    /// Returns the date or time with this name in Kafka Connect.
+    /// Returns the temporal type for a Kafka Connect or Debezium schema name.
     pub(crate) fn of_connect(name: &str) -> Option<Logical> {
         use TimeUnit::{Microsecond, Millisecond, Nanosecond};
         Some(match name {
@@ -73,7 +74,7 @@ impl Logical {
         })
     }
 
-    /// Returns the type of its column. polars and DuckDB have no decimals of more than 38 digits.
+    /// Returns the Arrow column type. Decimals are limited to 38 digits, the most that Polars and DuckDB support.
     pub(crate) fn column(self) -> DataType {
         match self {
             Logical::Date => DataType::Date32,
@@ -88,7 +89,7 @@ impl Logical {
         }
     }
 
-    /// Returns a date or a time as text.
+    /// Formats a date, time or timestamp as a string.
     pub(crate) fn shown(self, number: i64) -> Decoded<String> {
         match self {
             Logical::Date => {

@@ -1,4 +1,4 @@
-//! How the values of one schema become the columns of a scan, in any language and any form.
+//! Decoding plans that turn one schema's values into a scan's columns, for every format and [`ColumnForm`].
 
 use std::borrow::Cow;
 
@@ -19,28 +19,28 @@ use crate::{avro, debezium, json_schema, protobuf};
 
 const OTHER_TYPE: &str = "its schema type differs from that of the other records";
 
-/// A schema that is compiled for columns.
+/// A schema compiled for the target columns.
 pub(crate) enum Read {
     Avro(Whole),
     Change(debezium::Plan),
     Message(protobuf::plan::Plan),
-    /// The whole message in the first column.
+    /// Decodes the whole message into the first column.
     SingleMessage(protobuf::plan::Read),
     Json(AsJson),
 }
 
-/// How a value becomes an object for the decoder of JSON.
+/// How to convert a value into an object for the JSON decoder.
 pub(crate) enum AsJson {
-    /// It has a JSON Schema.
+    /// A value with a JSON Schema.
     Value(Preparer),
-    /// It is a change in JSON, with rows of this type.
+    /// A JSON change event whose rows have the given type.
     Change(Connect),
-    /// It is a change in Avro or Protobuf whose rows are texts with JSON.
+    /// An Avro or Protobuf change event whose rows are JSON strings.
     Documents,
 }
 
 impl AsJson {
-    /// Returns how the values of a schema become objects; `None` if they are read into cells.
+    /// Returns the conversion for a schema's values, or `None` if they are decoded directly into cells.
     pub(crate) fn of(schema: &ParsedSchema, form: ColumnForm, indexes: &[u8]) -> Option<AsJson> {
         match (schema, form) {
             (ParsedSchema::Json(schema), ColumnForm::Key) => Some(AsJson::Value(Preparer::new(schema, Some(KEY)))),
@@ -57,7 +57,7 @@ impl AsJson {
         }
     }
 
-    /// Returns the object of a value; `None` for a tombstone.
+    /// Converts a value to a JSON object. Returns `None` for a tombstone.
     pub(crate) fn object<'a>(
         &self,
         schema: &ParsedSchema,
@@ -77,7 +77,7 @@ impl AsJson {
 }
 
 impl Read {
-    /// Compiles a schema for these columns. The fields of the value that have none are added to `lacks`.
+    /// Compiles a schema for `columns`. The names of fields without a column are appended to `lacks`.
     pub(crate) fn compile(
         schema: &ParsedSchema,
         form: ColumnForm,
@@ -124,7 +124,7 @@ impl Read {
         }
     }
 
-    /// Reads a value into the next row of the columns. Returns by how many bytes it has grown them besides that row.
+    /// Decodes a value into the next row. Returns the number of bytes by which the columns grew, beyond one cell each.
     #[inline]
     pub(crate) fn decode(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         match (schema, self) {

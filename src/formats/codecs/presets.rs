@@ -1,4 +1,4 @@
-//! The default of a model's field, as the cell for the values whose schema lacks that field.
+//! Default values of a model's fields, used for records whose schema is missing the field.
 
 use arrow_array::cast::AsArray;
 use arrow_array::{Array, ArrayRef};
@@ -7,7 +7,7 @@ use strandline_columns::model;
 
 use crate::cells::{Cells, Store};
 
-/// A cell of one of the types that a model has.
+/// A default value, in one of the types that a model supports.
 #[derive(Debug)]
 pub(crate) enum Preset {
     Null,
@@ -23,7 +23,7 @@ pub(crate) enum Preset {
 }
 
 impl Preset {
-    /// Returns the default of a column; null if it has none.
+    /// Returns a column's default, or `Null` if it has none.
     pub(crate) fn of(column: &Field) -> Preset {
         model::default_cell(column).map_or(Preset::Null, |cell| Preset::at(&cell, 0))
     }
@@ -55,7 +55,7 @@ impl Preset {
         }
     }
 
-    /// Adds it to its column.
+    /// Appends this default to `cells`.
     pub(crate) fn push(&self, cells: &mut Cells) {
         match (self, &mut cells.store) {
             (Preset::Bool(value), Store::Bool(values)) => values.append(*value),
@@ -76,7 +76,7 @@ impl Preset {
             }
             _ => return cells.push_null(),
         }
-        // This completes a cell of any type.
+        // `done_list` also completes cells that are not lists.
         cells.done_list();
     }
 }

@@ -1,8 +1,8 @@
-//! The parts of a pipeline's result that have had no value, and so have the type null.
+//! Handles pipeline result columns and nested fields that have contained only nulls, and so have the null type.
 //!
-//! Such a part is written as null if the schema has its field. A new field has the type null if a later version can widen
-//! that. Otherwise a whole column gets no field until its first value, if one can be added then, and any other part gets text.
-//! Protobuf has placeholders instead, which a later version can always replace.
+//! They are written as null if the schema already has the field. A new field gets the null type if a later version can
+//! widen it. Otherwise, a top-level column is omitted until its first value, provided that it can be added then, and
+//! anything else becomes a string. Protobuf uses placeholders instead, which a later version can always replace.
 
 use arrow_schema::Field;
 use strandline_columns::types::children;
@@ -14,10 +14,11 @@ use crate::catalog::ColumnForm;
 use crate::column_hints::{is_result, set_null_as_text};
 use crate::{Error, fixes_types};
 
-/// Returns the columns that are written, each with its index, and marks those whose new fields have text for null.
+/// Returns the columns to write, each with its index, marking those whose new fields must use strings instead of null
+/// types.
 ///
 /// # Errors
-/// The registry does not answer.
+/// Fails if the registry is unavailable.
 pub async fn written_columns(
     registry: &RegistryClient,
     (topic, kind): (&str, SchemaType),
@@ -44,7 +45,7 @@ pub async fn written_columns(
     Ok(columns)
 }
 
-/// Returns whether a whole column of a result has had no value.
+/// Returns whether a top-level result column has contained only nulls.
 pub(crate) fn is_untyped(column: &Field) -> bool {
     is_result(column) && column.data_type().is_null()
 }

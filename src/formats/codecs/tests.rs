@@ -1,4 +1,4 @@
-//! Values of all kinds, from their bytes to columns and to JSON.
+//! Tests for decoding Avro and Protobuf values into columns and JSON.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ fn parsed(kind: SchemaType, text: &str) -> ParsedSchema {
     ParsedSchema::of(kind, text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
-/// Returns the bytes of a value without an id in front.
+/// Wraps `data` as a payload whose schema ID is in a header instead of a prefix.
 fn framed(data: &[u8]) -> FramedPayload<'_> {
     framing::split(data, Some(b"\x01a GUID of 16 byt\0")).unwrap().1
 }
@@ -63,7 +63,7 @@ fn protobuf_renders_as_json() {
 
 #[test]
 fn nested_types_do_not_expand_exponentially() {
-    // Each message has two of the next: all together would be 2^60 columns.
+    // Each message has two fields of the next type, so full expansion would need 2^60 columns.
     let mut text = "syntax = \"proto3\";".to_owned();
     for level in 0..60 {
         let next = level + 1;
@@ -75,12 +75,13 @@ fn nested_types_do_not_expand_exponentially() {
 }
 
 proptest! {
-    /// Damaged values are an error or other values, but never a panic, and what is read is one row.
+    /// Corrupt input never panics. It either fails or decodes to exactly one row.
     #[test]
     fn arbitrary_bytes_decode_or_fail_without_panic(data in prop::collection::vec(any::<u8>(), 0..60), small in any::<bool>()) {
-        // Small numbers are more often valid lengths and branches.
+        // Small bytes are more likely to be valid lengths and branch indexes.
         let data: Vec<u8> = data.into_iter().map(|byte| if small { byte % 8 } else { byte }).collect();
-        // A message without fields has no column, so a table skips damage in it that its JSON would report.
+        // Column decoding skips the contents of an empty message, so it would miss corruption that JSON rendering
+        // reports.
         let proto = PROTO.replace("Empty {}", "Empty { int32 one = 1; }");
         for (kind, text) in [(SchemaType::Avro, AVRO), (SchemaType::Protobuf, &proto)] {
             let schema = parsed(kind, text);

@@ -1,4 +1,4 @@
-//! Single values as JSON, with all their digits.
+//! Formats scalar values as JSON without losing precision.
 
 use arrow_schema::TimeUnit;
 use strandline_common::datetime;
@@ -6,16 +6,16 @@ use strandline_common::datetime;
 use crate::decoded::Decoded;
 use strandline_columns::types::per_second;
 
-/// The largest decimal in bytes, and its largest scale. The time to write a decimal grows with the square of its size.
+/// Limit on a decimal's size in bytes and on its scale. Formatting time is quadratic in the size.
 const MAX_DECIMAL: usize = 1024;
 
-/// Returns the text of a string in Avro or Protobuf.
+/// Validates an Avro or Protobuf string as UTF-8.
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Decoded<&str> {
     str::from_utf8(bytes).map_err(|_| "a string is not UTF-8")
 }
 
-/// Writes a text, with quotes unless it is the whole value.
+/// Writes a string, quoted unless `depth` is 0.
 pub(crate) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
     if depth == 0 {
         return out.extend_from_slice(text.as_bytes());
@@ -23,7 +23,7 @@ pub(crate) fn text(text: &str, out: &mut Vec<u8>, depth: usize) {
     strandline_json::write::text(text, out);
 }
 
-/// Writes a floating point number. One that is not finite is a text, as in Protobuf's JSON.
+/// Writes a floating-point number. Non-finite values are written as strings, as in Protobuf's JSON mapping.
 pub(crate) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mut Vec<u8>, depth: usize) {
     match number.into() {
         // Writing to a Vec cannot fail.
@@ -33,19 +33,20 @@ pub(crate) fn number<T: Into<f64> + Copy + serde::Serialize>(number: T, out: &mu
     }
 }
 
-/// Returns bytes as hexadecimal digits, as in the JSON of all tables.
+/// Formats bytes as hex, which is how all tables represent bytes in JSON.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// Returns a decimal from its unscaled number, which is big-endian in two's complement.
+/// Formats a decimal from its unscaled value, a big-endian two's complement integer.
 pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     if bytes.len() > MAX_DECIMAL || scale.unsigned_abs() > MAX_DECIMAL as u64 {
         return Err("a decimal has more than 1024 bytes, or a scale above 1024");
     }
     let is_negative = bytes.first().is_some_and(|first| first & 0x80 != 0);
-    // The magnitude in groups of nine digits, the lowest first. That of a negative number is its complement plus one.
+    // Compute the magnitude in base 10^9, least significant group first. For a negative number, invert the bits and add
+    // one.
     let mut groups = vec![0u64];
     let steps = bytes.iter().map(|byte| (256, if is_negative { !byte } else { *byte }));
     for (factor, byte) in steps.chain([(1, u8::from(is_negative))]) {
@@ -64,14 +65,14 @@ pub(crate) fn decimal(bytes: &[u8], scale: i64) -> Decoded<String> {
     Ok(format!("{}{whole}{}{fraction}", if is_negative { "-" } else { "" }, if scale > 0 { "." } else { "" }))
 }
 
-/// Returns the digits after the point for this part of a second: three, six or nine, as many as it needs.
+/// Formats a fraction of a second with three, six or nine digits, whichever is the shortest exact form.
 pub(crate) fn fraction(nanos: u64) -> String {
     let digits = format!("{nanos:09}");
     let needed = digits.trim_end_matches('0').len().max(1).next_multiple_of(3);
     digits[..needed].to_owned()
 }
 
-/// Returns a time in UTC without a zone, from its nanoseconds since 1970.
+/// Formats nanoseconds since the Unix epoch as a UTC date and time, without a zone suffix.
 pub(crate) fn moment(nanos: i128) -> Decoded<String> {
     let millis = i64::try_from(nanos.div_euclid(1_000_000)).map_err(|_| "a time is out of range")?;
     // The calendar repeats every 400 years, and `show` ends at the year 260,000.
@@ -83,14 +84,14 @@ pub(crate) fn moment(nanos: i128) -> Decoded<String> {
     Ok(format!("{year:04}-{seconds}.{}", fraction(nanos.rem_euclid(1_000_000_000) as u64)))
 }
 
-/// Returns a time of day. MySQL's may be negative, or longer than a day.
+/// Formats a time of day. MySQL times may be negative or longer than a day.
 pub(crate) fn time_of_day(nanos: i128) -> String {
     let (sign, seconds) = (if nanos < 0 { "-" } else { "" }, nanos.unsigned_abs() / 1_000_000_000);
     let fraction = fraction((nanos.unsigned_abs() % 1_000_000_000) as u64);
     format!("{sign}{:02}:{:02}:{:02}.{fraction}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
-/// Returns a number of a unit in nanoseconds.
+/// Converts `number` from `unit` to nanoseconds.
 pub(crate) fn nanos(number: i64, unit: TimeUnit) -> i128 {
     i128::from(number) * i128::from(1_000_000_000 / per_second(unit))
 }

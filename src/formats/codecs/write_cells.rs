@@ -1,7 +1,8 @@
-//! Prepares the columns of a frame for the writer.
+//! Prepares a DataFrame's columns for the encoder.
 //!
-//! A column is cast to the widest type of its kind, which loses nothing. Whether a value fits its field is decided
-//! row by row: Python's integers are int64 and its times are microseconds, whatever the topic's schema has.
+//! Each column is losslessly cast to the widest type of its kind. Whether a value fits its field is then decided row by
+//! row, because Python integers are always int64 and Python times are always in microseconds, regardless of the topic's
+//! schema.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use strandline_json::write::Style;
 
 use crate::column_hints::has_union;
 
-/// Returns the type to which a column is cast. Dates and times become their numbers.
+/// Returns the widest type of a column's kind. Dates and times become their underlying integers.
 pub(crate) fn widest(kind: &DataType) -> DataType {
     use DataType::*;
     let kind = flat(kind);
@@ -42,15 +43,15 @@ pub(crate) fn widest(kind: &DataType) -> DataType {
     }
 }
 
-/// Casts a column, also the children of its unions. A value that does not fit is an error, not a null.
+/// Casts a column, including the children of unions. An out-of-range value is an error instead of becoming null.
 ///
 /// # Errors
-/// A value does not fit, or the types have no cast.
+/// Fails if a value is out of range or the cast is unsupported.
 pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError> {
     if column.data_type() == kind {
         return Ok(column.clone());
     }
-    // Arrow's cast would do the same, but `pip install .` does not optimize it.
+    // Arrow's cast gives the same result, but is compiled without optimizations by `pip install .`.
     match (column.data_type(), kind) {
         (DataType::Int32, DataType::Int64) => {
             return Ok(Arc::new(column.as_primitive::<Int32Type>().unary::<_, Int64Type>(i64::from)));
@@ -73,7 +74,7 @@ pub fn recast(column: &ArrayRef, kind: &DataType) -> Result<ArrayRef, ArrowError
     data.into_builder().data_type(kind.clone()).child_data(parts).build().map(make_array)
 }
 
-/// Returns a cell in the column of its own type.
+/// Follows unions down to the child array and row that store a cell.
 fn resolved(mut column: &ArrayRef, mut row: usize) -> (&ArrayRef, usize) {
     while let Some(union) = column.as_union_opt() {
         (column, row) = (union.child(union.type_id(row)), union.value_offset(row));
@@ -81,18 +82,19 @@ fn resolved(mut column: &ArrayRef, mut row: usize) -> (&ArrayRef, usize) {
     (column, row)
 }
 
-/// Returns whether a cell is null, also in a column of the type null.
+/// Returns whether a cell is null, including in unions and null-typed columns.
 pub(crate) fn is_null(column: &ArrayRef, row: usize) -> bool {
     let (column, row) = resolved(column, row);
     column.data_type().is_null() || column.is_null(row)
 }
 
-/// Returns a cell as text: a string as it is, and any other value as JSON. `own` is the type of the cell before its cast.
+/// Converts a cell to a string: strings are unchanged, and other values become JSON. `own` is the cell's type before
+/// casting.
 pub(crate) fn as_text(column: &ArrayRef, row: usize, own: &DataType) -> Result<Option<String>, String> {
     let cell = recast(&column.slice(row, 1), own).map_err(|error| error.to_string())?;
     let field = Field::new("", own.clone(), true).with_metadata([("ARROW:extension:name", UUID)]);
     let mut format = Format::from(Style::Value);
-    // As null, an infinite number would be lost.
+    // Allow non-finite floats, which would otherwise be written as null and lost.
     format.options.allow_nan = own.is_floating();
     let mut json = Vec::new();
     Encoder::new(&field, &cell, format)
@@ -102,14 +104,15 @@ pub(crate) fn as_text(column: &ArrayRef, row: usize, own: &DataType) -> Result<O
     Ok(text.map(String::from))
 }
 
-/// Returns whether a cell is NaN, which is null in an optional field without floats.
+/// Returns whether a cell is NaN, which counts as null in a nullable non-float field.
 pub(crate) fn is_nan(column: &ArrayRef, row: usize) -> bool {
     let (column, row) = resolved(column, row);
     column.as_primitive_opt::<Float64Type>().is_some_and(|floats| floats.value(row).is_nan())
         || column.as_primitive_opt::<Float32Type>().is_some_and(|floats| floats.value(row).is_nan())
 }
 
-/// Returns whether a field of integers takes a column. Those of pandas may be floats, and the sums of DuckDB are decimals.
+/// Returns whether a column may be written to an integer field. pandas may store integers as floats, and DuckDB returns
+/// sums as decimals.
 pub(crate) fn may_be_whole(kind: &DataType) -> bool {
     kind.is_numeric() && !matches!(widest(kind), DataType::Decimal128(_, 1..) | DataType::Decimal256(_, 1..))
 }

@@ -1,10 +1,10 @@
-//! Avro files with one record schema, as far as Iceberg's lists of files need them.
+//! A minimal reader and writer for Avro container files, covering what Iceberg manifests and manifest lists need.
 //!
 //! ```text
-//! "Obj" 1 | metadata: a map with avro.schema, avro.codec and Iceberg's own keys | 16 bytes of a mark
-//! number of records | bytes | the records | the same mark        once for each block
+//! "Obj" 1 | metadata: a map with avro.schema, avro.codec and Iceberg's own keys | 16-byte sync marker
+//! record count | size in bytes | the records | the sync marker        once for each block
 //! ```
-//! Readers find columns by the field ids in the schema, so a file may leave out optional fields.
+//! Readers locate columns by the field IDs in the schema, so a file may omit optional fields.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use strandline_registry::protobuf::wire::{Reader, put_varint, unzigzag, zigzag};
 
 use super::IcebergError;
 
-/// The first bytes of a file.
+/// The magic bytes that start an Avro container file.
 const MAGIC: &[u8] = b"Obj\x01";
 
 /// Writes values in Avro's binary encoding.
@@ -58,7 +58,8 @@ impl Encoder {
     }
 }
 
-/// Returns a file with these records. `mark` separates blocks: any 16 bytes that the records do not contain.
+/// Builds a container file from encoded records. `mark` is the sync marker: any 16 bytes that do not occur in the
+/// records.
 pub(super) fn file(
     schema: &str,
     metadata: &[(&str, String)],
@@ -146,19 +147,19 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// A file that was opened.
+/// A parsed container file.
 #[derive(Debug)]
 pub(super) struct Opened<'a> {
-    /// Its metadata.
+    /// The key-value metadata from the file header.
     pub(super) metadata: BTreeMap<String, &'a [u8]>,
     blocks: Vec<(i64, &'a [u8])>,
 }
 
 impl<'a> Opened<'a> {
-    /// Opens a file that [`file`] has written.
+    /// Parses a file written by [`file`].
     ///
     /// # Errors
-    /// [`IcebergError::File`] if it is damaged, or compressed.
+    /// Returns [`IcebergError::File`] if the file is corrupt or compressed.
     pub(super) fn new(bytes: &'a [u8]) -> Result<Opened<'a>> {
         let mut input = Decoder(Reader::new(bytes));
         if input.take(MAGIC.len())? != MAGIC {
@@ -180,10 +181,10 @@ impl<'a> Opened<'a> {
         Ok(Opened { metadata, blocks })
     }
 
-    /// Returns the records.
+    /// Decodes every record with `read`.
     ///
     /// # Errors
-    /// [`IcebergError::File`] if one is damaged.
+    /// Returns [`IcebergError::File`] if a record is corrupt.
     pub(super) fn records<T>(&self, mut read: impl FnMut(&mut Decoder<'a>) -> Result<T>) -> Result<Vec<T>> {
         let mut records = Vec::new();
         for (count, block) in &self.blocks {

@@ -1,4 +1,4 @@
-//! Writes rows to data files in Parquet, one for each partition of the table, and a new one when a file is full.
+//! Writes rows to Parquet data files, using one file per table partition and rolling over when a file is full.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,31 +26,31 @@ use super::metadata::{Partitioning, TIMESTAMP};
 use super::schema::{FIELD_ID, PrimitiveType, Schema, Type, is_untyped};
 use super::{IcebergError, RowLimits, WrittenDataFile};
 
-/// How many files are written at a time. Timestamps come from clients, so there may be any number of partitions.
+/// Maximum number of files open at once. Clients choose the timestamps, so the number of partitions is unbounded.
 const MAX_OPEN: usize = 16;
-/// How many rows of a file are merged at a time.
+/// Number of rows read per batch when rewriting files.
 const MERGED_ROWS: usize = 1 << 16;
-/// The longest text in the statistics of a column.
+/// Maximum length of a string in column statistics.
 const LONGEST_BOUND: usize = 16;
 
-/// Writes rows to files; see the module.
+/// Writes rows to partitioned Parquet files in memory.
 #[derive(Debug)]
 pub struct DataWriter {
     schema: Schema,
     arrow: SchemaRef,
     by: Partitioning,
-    /// The size from which on a file is full.
+    /// The target file size in bytes. A file is closed once it reaches this size.
     full: usize,
     options: ArrowWriterOptions,
-    /// The files that are being written, the one with the oldest rows first.
+    /// The open files, least recently written first.
     open: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
     done: Vec<WrittenDataFile>,
-    /// The names that arrays have for columns within others, if they differ.
+    /// By field ID, the names that input arrays use for nested fields whose table name differs.
     sources: BTreeMap<i32, String>,
 }
 
 impl DataWriter {
-    /// Creates a writer of files with these columns, of about `full` bytes each.
+    /// Creates a writer for `schema` that produces files of about `full` bytes.
     pub fn new(schema: Schema, by: Partitioning, full: usize) -> DataWriter {
         let mut properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default()))
@@ -59,7 +59,7 @@ impl DataWriter {
         for field in &schema.fields {
             let path = ColumnPath::from(field.name.clone());
             match field.kind {
-                // They differ from row to row, so a dictionary would only cost time.
+                // These values differ in every row, so dictionary encoding would only cost time.
                 Type::Plain(PrimitiveType::Long | PrimitiveType::Timestamptz) if field.id <= TIMESTAMP => {
                     properties = properties
                         .set_column_dictionary_enabled(path.clone(), false)
@@ -76,15 +76,15 @@ impl DataWriter {
         DataWriter { arrow: schema.to_arrow(), schema, by, full, options, open, done, sources }
     }
 
-    /// Returns the same writer for arrays that have these names for columns within others.
+    /// Sets the names that input arrays use for nested fields, by field ID.
     pub fn with_sources(self, sources: BTreeMap<i32, String>) -> DataWriter {
         DataWriter { sources, ..self }
     }
 
-    /// Writes rows, whose columns are given by their ids. Missing columns are null.
+    /// Writes rows from columns keyed by field ID. Missing columns are null.
     ///
     /// # Errors
-    /// [`IcebergError::Arrow`] if a column has another type that cannot be converted.
+    /// Returns [`IcebergError::Arrow`] if a column cannot be cast to the table's type.
     pub fn write(&mut self, columns: &BTreeMap<i32, ArrayRef>, rows: usize) -> Result<(), IcebergError> {
         let converted =
             self.schema.fields.iter().zip(self.arrow.fields()).map(|(field, arrow)| match columns.get(&field.id) {
@@ -131,7 +131,7 @@ impl DataWriter {
             return self.close(partition, writer);
         }
         self.open.push((partition, writer));
-        // All of them are in memory.
+        // Open files are buffered in memory, so limit their total size.
         while self.open.iter().map(|(_, writer)| size(writer)).sum::<usize>() >= 2 * self.full {
             let (oldest, writer) = self.open.remove(0);
             self.close(oldest, writer)?;
@@ -153,15 +153,15 @@ impl DataWriter {
         Ok(())
     }
 
-    /// Returns the files that are complete.
+    /// Removes and returns the completed files.
     pub fn take_done(&mut self) -> Vec<WrittenDataFile> {
         std::mem::take(&mut self.done)
     }
 
-    /// Completes all files, and returns those that were not taken yet.
+    /// Closes all open files, and returns every file that has not been taken yet.
     ///
     /// # Errors
-    /// [`IcebergError::Parquet`].
+    /// Returns [`IcebergError::Parquet`] if a file cannot be finished.
     pub fn finish(mut self) -> Result<Vec<WrittenDataFile>, IcebergError> {
         for (partition, writer) in std::mem::take(&mut self.open) {
             self.close(partition, writer)?;
@@ -170,7 +170,7 @@ impl DataWriter {
     }
 }
 
-/// Returns about how many bytes a file has so far.
+/// Returns the approximate current size of a file, in bytes.
 fn size(writer: &ArrowWriter<Vec<u8>>) -> usize {
     writer.bytes_written() + writer.in_progress_size()
 }
@@ -179,8 +179,8 @@ fn id(field: &FieldRef) -> Option<i32> {
     field.metadata().get(FIELD_ID)?.parse().ok()
 }
 
-/// Returns an array in another type. The fields of structs are found by their ids, or by their names if they have none;
-/// missing ones are null.
+/// Converts an array to type `kind`. Struct fields are matched by field ID, or by name if they have no ID. Missing
+/// fields are null.
 fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -> Result<ArrayRef, ArrowError> {
     let conform = |array: &ArrayRef, kind: &DataType| conform(array, kind, sources);
     match (kind, array.data_type()) {
@@ -221,7 +221,7 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
     }
 }
 
-/// Returns the JSON of each cell that is not null.
+/// Converts each non-null cell to a JSON string.
 fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
     let field = Field::new("", array.data_type().clone(), true);
     let encoder =
@@ -234,10 +234,10 @@ fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
     (0..array.len()).map(text).collect()
 }
 
-/// Writes the rows of several data files to new ones, with the current columns.
+/// Compacts several data files into new files that use the current schema.
 ///
 /// # Errors
-/// [`IcebergError::Parquet`] if a file is damaged.
+/// Returns [`IcebergError::Parquet`] if a file is corrupt.
 pub fn merge(
     files: Vec<Bytes>,
     schema: Schema,
@@ -247,10 +247,10 @@ pub fn merge(
     rewrite(files, DataWriter::new(schema, by, full), Ok)
 }
 
-/// Writes those rows of a data file to new ones that are within `limits`.
+/// Rewrites a data file, keeping only the rows within `limits`.
 ///
 /// # Errors
-/// [`IcebergError::Parquet`] if the file is damaged.
+/// Returns [`IcebergError::Parquet`] if the file is corrupt.
 pub fn rows_before(
     file: Bytes,
     limits: &RowLimits,
@@ -278,7 +278,7 @@ pub fn rows_before(
     })
 }
 
-/// Writes the rows of data files that `select` returns.
+/// Rewrites data files, keeping the rows that `select` returns for each batch.
 fn rewrite(
     files: Vec<Bytes>,
     mut writer: DataWriter,
@@ -300,7 +300,7 @@ fn rewrite(
     writer.finish()
 }
 
-/// Returns what a data file's footer says about its columns.
+/// Extracts per-column statistics from a data file's footer.
 fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
     let mut found: BTreeMap<i32, ColumnSummary> = BTreeMap::new();
     for group in metadata.row_groups() {
@@ -321,7 +321,7 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
                 (false, Some(before), Some(nulls)) => Some(before + nulls),
                 _ => None,
             };
-            // Parquet has numbers as Iceberg does, except for decimals.
+            // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
             let kind = column.column_descr().physical_type();
             let is_plain = match kind {
                 Physical::INT32 | Physical::INT64 | Physical::FLOAT | Physical::DOUBLE | Physical::BOOLEAN => {
@@ -348,7 +348,7 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
     found
 }
 
-/// Compares two values of a physical type.
+/// Returns whether `one` is less than `other`, both encoded as the Parquet physical type `kind`.
 fn is_less(kind: Physical, one: &[u8], other: &[u8]) -> bool {
     fn number<const N: usize, T: PartialOrd>(one: &[u8], other: &[u8], read: fn([u8; N]) -> T) -> bool {
         match (one.try_into(), other.try_into()) {

@@ -1,4 +1,4 @@
-//! Which column of a table has which field of the records' values, and the names of columns.
+//! Maps the fields of record values to table columns, and chooses the column names.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::metadata::{FIELDS, NOTES, PARTITION_COLUMNS};
 use super::schema::{Field, Schema, Type};
 
-/// The names of columns that engines add to each table.
+/// The names of the metadata columns that query engines add to every table.
 const RESERVED: [&str; 10] = [
     "_file",
     "_pos",
@@ -20,50 +20,50 @@ const RESERVED: [&str; 10] = [
     "_change_ordinal",
     "_commit_snapshot_id",
 ];
-/// The longest name of a new column, in characters.
+/// Maximum length of a new column's name, in characters.
 const LONGEST_NAME: usize = 200;
 
-/// The columns of the values' fields.
+/// The mapping from value fields to table columns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FieldColumns {
-    /// The columns of each field at the top, the latest one last.
+    /// The column IDs for each top-level field, oldest first.
     pub top: BTreeMap<String, Vec<i32>>,
-    /// What the schema does not say about columns.
+    /// Column information that the Iceberg schema cannot express.
     pub notes: ColumnAnnotations,
 }
 
-/// What the schema of a table does not say about its columns, by their ids.
+/// Column information that the Iceberg schema cannot express, keyed by field ID.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ColumnAnnotations {
-    /// The field of each column within another one, if their names differ.
+    /// The source field name of each nested column that was renamed.
     pub sources: BTreeMap<i32, String>,
-    /// The columns that do not simply have the values of their type.
+    /// The columns that have a special role.
     pub roles: BTreeMap<i32, ColumnRole>,
 }
 
-/// What a column is for.
+/// The special role of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ColumnRole {
-    /// The values of a field that have no type, as JSON.
+    /// Stores a field's untyped values as JSON.
     Json,
-    /// The fields of an object that have no column, as one object in JSON.
+    /// Stores an object's fields that have no column of their own, as one JSON object.
     Others,
-    /// Lists or records that were all empty so far. Iceberg needs a type for such items and records, so that is string.
+    /// Lists or records that have only been empty so far. Iceberg requires a type for them, so they use string.
     Empty,
-    /// Such a column, after the values got another type, and with it another column.
+    /// A former `Empty` column, replaced by a new column once the values got a real type.
     Replaced,
 }
 
 impl ColumnAnnotations {
-    /// Returns the name that the values have for a column within another one.
+    /// Returns a nested column's field name in the record values.
     pub fn source<'a>(&'a self, field: &'a Field) -> &'a str {
         self.sources.get(&field.id).unwrap_or(&field.name)
     }
 }
 
 impl FieldColumns {
-    /// Reads them with their notes from the table's properties.
+    /// Loads the mapping and annotations from the table properties.
     pub fn of(properties: &BTreeMap<String, String>) -> FieldColumns {
         let text = |name: &str| properties.get(name).map_or("", String::as_str);
         FieldColumns {
@@ -72,9 +72,9 @@ impl FieldColumns {
         }
     }
 
-    /// Writes them with their notes to the table's properties.
+    /// Stores the mapping and annotations in the table properties.
     pub fn store(&self, properties: &mut BTreeMap<String, String>) {
-        // A map with texts as keys can always be written.
+        // Serializing a map with string keys cannot fail.
         properties.insert(FIELDS.to_owned(), serde_json::to_string(&self.top).unwrap_or_default());
         if self.notes != ColumnAnnotations::default() || properties.contains_key(NOTES) {
             properties.insert(NOTES.to_owned(), serde_json::to_string(&self.notes).unwrap_or_default());
@@ -83,9 +83,9 @@ impl FieldColumns {
 }
 
 impl ColumnAnnotations {
-    /// Gives the columns from the id `first_new` on names that all engines keep apart, at every depth. A dot in a name
-    /// would mean a field within a column, and many engines do not distinguish upper and lower case. An older column is
-    /// only renamed if its name makes the table unreadable.
+    /// Gives columns with IDs starting at `first_new` names that every engine can distinguish, at every depth. Engines
+    /// read a dot as a nested field access, and many are case-insensitive. An older column is renamed only if its name
+    /// makes the table unreadable.
     pub fn settle_names(&mut self, schema: &mut Schema, first_new: i32) {
         self.settle(&mut schema.fields, first_new, true);
     }
@@ -125,7 +125,7 @@ impl ColumnAnnotations {
     }
 }
 
-/// Returns what the name of a further column for a field ends with.
+/// Returns the type suffix used to name an additional column for a field.
 pub fn short_name(kind: &Type) -> String {
     match kind {
         Type::Plain(plain) => plain.name().chars().take_while(char::is_ascii_alphabetic).collect(),

@@ -1,20 +1,20 @@
-//! Tables in the format of Apache Iceberg, version 2: which files a table consists of, and how it changes.
+//! The Apache Iceberg table format, version 2: the files that make up a table, and how commits change them.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | [`schema`] | columns, their types, and the same types in Arrow |
-//! | [`fields`] | which column has which field of the values, and the names of columns |
-//! | [`metadata`] | the metadata of a table: versions of its columns, snapshots, properties; each commit makes a new one |
-//! | [`manifest`] | the lists of data files |
-//! | [`merges`] | which small data files become one |
-//! | [`rest`] | requests that send a table to another catalog |
-//! | `avro` | the format of these lists |
-//! | [`data`] | from Arrow arrays to data files in Parquet |
+//! | [`schema`] | columns, their types, and the equivalent Arrow types |
+//! | [`fields`] | the mapping from value fields to columns, and column naming |
+//! | [`metadata`] | table metadata: schema versions, snapshots and properties, rewritten by each commit |
+//! | [`manifest`] | manifests and manifest lists |
+//! | [`merges`] | compaction planning for small data files |
+//! | [`rest`] | REST requests that sync a table to an external catalog |
+//! | `avro` | the Avro container format that manifests use |
+//! | [`data`] | writing Arrow arrays to Parquet data files |
 //!
 //! ```text
 //! v7.metadata.json -> snapshot -> manifest list (Avro) -> manifests (Avro) -> data files (Parquet)
 //! ```
-//! Nothing here reads or writes a store: functions take and return bytes.
+//! This crate does no I/O: its functions accept and return bytes.
 
 mod avro;
 #[cfg_attr(not(feature = "parquet"), path = "without_parquet.rs")]
@@ -26,34 +26,35 @@ pub mod metadata;
 pub mod rest;
 pub mod schema;
 
-/// A written data file without its URL.
+/// An encoded data file that has not been assigned a URL yet.
 #[derive(Debug)]
 pub struct WrittenDataFile {
-    /// Its content.
+    /// The file's contents.
     pub bytes: Vec<u8>,
-    /// Its description.
+    /// The file's manifest entry data.
     pub file: manifest::DataFile,
 }
 
 /// A selection of a table's rows.
 #[derive(Debug, Clone, Default)]
 pub struct RowLimits {
-    /// By partition, the offset before which rows are selected. Other partitions have no selected rows.
+    /// The exclusive end offset for each partition. No rows are selected from unlisted partitions.
     pub ends: std::collections::BTreeMap<i32, i64>,
-    /// By partition, an offset and a time in milliseconds: from this offset on, only older rows are selected.
+    /// An offset and a timestamp in milliseconds for each partition. Starting at that offset, only rows older than the
+    /// timestamp are selected.
     pub older: std::collections::BTreeMap<i32, (i64, i64)>,
 }
 
-/// Why a table cannot be read or written.
+/// An error reading or writing an Iceberg table.
 #[derive(Debug, thiserror::Error)]
 pub enum IcebergError {
-    /// The metadata cannot be used.
+    /// The table metadata is invalid.
     #[error("the table's metadata cannot be used: {0}")]
     Metadata(String),
-    /// A list of files is damaged.
+    /// A manifest or manifest list is corrupt.
     #[error("a list of the table's files cannot be read: {0}")]
     File(String),
-    /// Rows cannot be converted to the columns.
+    /// Rows cannot be converted to the table's column types.
     #[error("rows cannot be written to the table's columns: {0}")]
     Arrow(#[from] arrow_schema::ArrowError),
     /// This build cannot write data files.

@@ -1,9 +1,9 @@
-//! The lists of a table's data files: manifests, and the manifest list of a snapshot.
+//! Reads and writes manifests, which list data files, and manifest lists, which list a snapshot's manifests.
 //!
 //! ```text
 //! metadata -> snapshot -> manifest list -> manifests -> data files
 //! ```
-//! Both are Avro files whose fields are known by their ids. Optional fields that no reader needs are left out.
+//! Both are Avro files whose fields are identified by ID. Optional fields that no reader needs are omitted.
 
 use std::collections::BTreeMap;
 
@@ -14,78 +14,78 @@ use super::avro::{Decoder, Encoder, Opened, file};
 use super::metadata::PartitionSpec;
 use super::schema::Schema;
 
-/// Whether a data file was added, was there before, or was removed by a snapshot.
+/// The status of a data file in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// It was there before.
+    /// Carried over from an earlier snapshot.
     Existing = 0,
-    /// The snapshot has added it.
+    /// Added by this snapshot.
     Added = 1,
-    /// The snapshot has removed it.
+    /// Removed by this snapshot.
     Deleted = 2,
 }
 
-/// A data file in Parquet.
+/// A Parquet data file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DataFile {
-    /// Its URL.
+    /// The file's URL.
     pub path: String,
-    /// The value of the partition column; `None` if it is null or the table has no partitions.
+    /// The partition value, or `None` if it is null or the table is unpartitioned.
     pub partition: Option<i32>,
     /// The number of rows.
     pub rows: i64,
     /// The size in bytes.
     pub bytes: i64,
-    /// What is known of its columns, by their ids.
+    /// Column statistics, keyed by field ID.
     pub columns: BTreeMap<i32, ColumnSummary>,
 }
 
-/// What is known of a column in a data file.
+/// Statistics for one column in a data file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ColumnSummary {
-    /// Its size in bytes.
+    /// The compressed size in bytes.
     pub bytes: i64,
-    /// The number of values, with nulls.
+    /// The number of values, including nulls.
     pub values: i64,
     /// The number of nulls.
     pub nulls: Option<i64>,
-    /// The smallest and the largest value, or limits for them, in Iceberg's encoding.
+    /// Lower and upper bounds on the values, in Iceberg's binary encoding.
     pub bounds: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// A data file in a manifest.
+/// A manifest entry, which tracks one data file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its status.
+    /// Whether the file was added, carried over or removed.
     pub status: Status,
-    /// The snapshot that has added or removed it; `None` for that of the manifest.
+    /// The ID of the snapshot that added or removed the file. `None` inherits the manifest's snapshot ID.
     pub snapshot: Option<i64>,
-    /// The number of the commit that has added it; `None` for that of the manifest.
+    /// The sequence number of the commit that added the file. `None` inherits the manifest's sequence number.
     pub sequence: Option<i64>,
     /// The file.
     pub file: DataFile,
 }
 
-/// A manifest in a manifest list.
+/// A manifest's entry in a manifest list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Manifest {
-    /// Its URL.
+    /// The manifest's URL.
     pub path: String,
-    /// Its size in bytes.
+    /// The manifest's size in bytes.
     pub length: i64,
-    /// The number of the partition spec of its files.
+    /// The ID of the partition spec that the manifest's files use.
     pub spec: i32,
-    /// The number of the commit that has added it.
+    /// The sequence number of the commit that added the manifest.
     pub sequence: i64,
-    /// The smallest number of a commit that has added one of its files.
+    /// The smallest sequence number among the manifest's files.
     pub min_sequence: i64,
-    /// The snapshot that has added it.
+    /// The ID of the snapshot that added the manifest.
     pub snapshot: i64,
     /// The number of files with each status: added, existing, deleted.
     pub files: [i32; 3],
-    /// The number of their rows.
+    /// The number of rows in those files, in the same order.
     pub rows: [i64; 3],
-    /// Whether a file has no partition value, and the smallest and the largest value.
+    /// Whether any file has a null partition value, and the minimum and maximum partition values.
     pub partitions: Option<(bool, Option<(i32, i32)>)>,
 }
 
@@ -99,7 +99,7 @@ fn required(id: i32, name: &str, kind: Value) -> Value {
     json!({"name": name, "type": kind, "field-id": id})
 }
 
-/// Returns the type of a map from field ids, which Avro has as a list of pairs.
+/// Returns the Avro type of a map keyed by field ID, which Iceberg encodes as an array of pairs.
 fn by_column(key: i32, value: i32, kind: &str) -> Value {
     let fields = [required(key, "key", "int".into()), required(value, "value", kind.into())];
     let pair = json!({"type": "record", "name": format!("k{key}_v{value}"), "fields": fields});
@@ -165,7 +165,7 @@ fn list_schema() -> Value {
     json!({"type": "record", "name": "manifest_file", "fields": fields})
 }
 
-/// Writes a map from the ids of those columns for which `get` returns a value.
+/// Writes a map from field ID to the statistic that `get` returns, skipping columns that have none.
 fn write_map<'a, T>(
     out: &mut Encoder,
     file: &'a DataFile,
@@ -181,9 +181,9 @@ fn write_map<'a, T>(
     });
 }
 
-/// Returns the bytes of a manifest, and its row in a manifest list without path and numbers of commits.
+/// Encodes a manifest. Also returns its manifest list entry, with the path, snapshot ID and sequence numbers unset.
 ///
-/// `mark` is any 16 bytes that are not in the file.
+/// `mark` is the Avro sync marker: any 16 bytes that do not occur in the file.
 pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, mark: [u8; 16]) -> (Vec<u8>, Manifest) {
     let mut out = Encoder::default();
     let mut manifest = Manifest { spec: spec.spec_id, ..Manifest::default() };
@@ -194,7 +194,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         out.optional(entry.snapshot, Encoder::long);
         out.optional(entry.sequence, Encoder::long);
         out.optional(entry.sequence, Encoder::long);
-        // Data, not deletions.
+        // Content type 0 is a data file, as opposed to a delete file.
         out.long(0);
         out.text(&file.path);
         out.text("PARQUET");
@@ -237,10 +237,10 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
     (bytes, manifest)
 }
 
-/// Returns the files of a manifest that [`write_manifest`] has written.
+/// Decodes the entries of a manifest written by [`write_manifest`].
 ///
 /// # Errors
-/// [`IcebergError::File`].
+/// Returns [`IcebergError::File`] if the manifest is corrupt.
 pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
     let opened = Opened::new(bytes)?;
     let spec = opened.metadata.get("partition-spec").copied().unwrap_or(b"[]");
@@ -280,7 +280,7 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
     })
 }
 
-/// Returns the bytes of a manifest list.
+/// Encodes a manifest list.
 pub fn write_list(
     manifests: &[Manifest],
     snapshot: i64,
@@ -317,10 +317,10 @@ pub fn write_list(
     file(&list_schema().to_string(), &metadata, mark, manifests.len(), &out)
 }
 
-/// Returns the manifests of a list that [`write_list`] has written.
+/// Decodes a manifest list written by [`write_list`].
 ///
 /// # Errors
-/// [`IcebergError::File`].
+/// Returns [`IcebergError::File`] if the list is corrupt.
 pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
     let limit = |input: &mut Decoder<'_>| {
         let bytes = input.optional(Decoder::bytes)?;

@@ -1,24 +1,24 @@
-//! Decides which data files become one, because many small files make queries slow.
+//! Plans the compaction of small data files, which slow down queries.
 //!
-//! Files of about the same size are merged when there are [`ENOUGH`] of them in a partition. So each row is written again a
-//! few times only, however small the commits are: eight files of 100 KB become one of 800 KB, and eight of these one of
-//! 6.4 MB.
+//! Files of similar size are merged once a partition has [`MIN_FILES_TO_MERGE`] of them. Each row is therefore
+//! rewritten only a few times, however small the commits are: eight 100 KB files become one 800 KB file, and eight of
+//! those become one 6.4 MB file.
 
 use std::collections::BTreeMap;
 
 use super::manifest::DataFile;
 
-/// How many files of about the same size are merged.
+/// The number of similarly sized files that triggers a merge.
 pub const ENOUGH: usize = 8;
 
-/// The files of each partition and class of sizes: their indexes and sizes.
+/// The indexes and sizes of the files in each partition and size class.
 type SizeClasses = BTreeMap<(Option<i32>, u32), Vec<(usize, i64)>>;
 
-/// Returns groups of files, by their indexes, each of which can become one file of at most about `full` bytes.
+/// Returns groups of file indexes. Each group can be merged into one file of at most about `full` bytes.
 pub fn plan<'a>(files: impl Iterator<Item = &'a DataFile>, full: i64) -> Vec<Vec<usize>> {
     let mut alike = SizeClasses::new();
     for (index, file) in files.enumerate().filter(|(_, file)| file.bytes < full / 2) {
-        // Each class of sizes is eight times as large as the one before it.
+        // Each size class is eight times as large as the previous one.
         let class = u64::try_from(file.bytes).unwrap_or(0).max(1).ilog2() / ENOUGH.ilog2();
         alike.entry((file.partition, class)).or_default().push((index, file.bytes));
     }

@@ -1,7 +1,7 @@
-//! The metadata of a table. Each commit writes a new file with all of it.
+//! Table metadata. Each commit writes a complete new metadata file.
 //!
-//! The next offset of each partition of the topic is a property of the table, so one commit adds records and notes that
-//! they are there.
+//! The next offset of each topic partition is stored as a table property, so a commit atomically adds the records and
+//! advances the offsets.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,33 +17,33 @@ use super::schema::Schema;
 
 /// The name of the branch that readers see.
 const MAIN: &str = "main";
-/// The names of partition columns, which other columns must not have.
+/// The names of the partition columns, which are reserved.
 pub const PARTITION_COLUMNS: [&str; 2] = ["timestamp_day", "timestamp_hour"];
-/// The property with the next offset of each partition: `0:1234,1:99`.
+/// The table property that stores each partition's next offset, such as `0:1234,1:99`.
 pub const OFFSETS: &str = "strandline.next-offsets";
-/// The property with the leader epoch up to which each partition was read: `0:7,1:3`.
+/// The table property that stores the leader epoch up to which each partition was read, such as `0:7,1:3`.
 pub const EPOCHS: &str = "strandline.leader-epochs";
-/// The property with the columns of each field of the values.
+/// The table property that maps each value field to its columns.
 pub const FIELDS: &str = "strandline.fields";
-/// The property with the fields of columns within others, and with the columns that have a role.
+/// The table property that stores the source names of nested columns, and the column roles.
 pub const NOTES: &str = "strandline.column-notes";
-/// The number of earlier metadata files that the metadata names.
+/// The number of previous metadata files kept in the metadata log.
 pub const KEPT_VERSIONS: usize = 100;
 
-/// How rows are divided into data files, by the column `timestamp`.
+/// How the table is partitioned on the `timestamp` column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Partitioning {
-    /// Not at all.
+    /// Unpartitioned.
     None,
-    /// By the hour.
+    /// One partition per hour.
     Hour,
-    /// By the day.
+    /// One partition per day.
     #[default]
     Day,
 }
 
 impl Partitioning {
-    /// Returns the spec with the number `id`; the column `timestamp` has the field id [`TIMESTAMP`].
+    /// Returns the partition spec with ID `id`. Its source column is `timestamp`, with field ID [`TIMESTAMP`].
     pub fn spec(self, id: i32) -> PartitionSpec {
         let transform = match self {
             Partitioning::None => return PartitionSpec { spec_id: id, fields: Vec::new() },
@@ -55,7 +55,7 @@ impl Partitioning {
         PartitionSpec { spec_id: id, fields: vec![field] }
     }
 
-    /// Reads `iceberg.partition.spec`.
+    /// Parses the `iceberg.partition.spec` config value.
     pub fn parse(text: &str) -> Partitioning {
         match text {
             "(hour(timestamp))" => Partitioning::Hour,
@@ -64,7 +64,7 @@ impl Partitioning {
         }
     }
 
-    /// Returns the partition of a time in microseconds.
+    /// Returns the partition value for a timestamp in microseconds.
     pub fn of(self, micros: i64) -> Option<i32> {
         let length = match self {
             Partitioning::None => return None,
@@ -75,16 +75,16 @@ impl Partitioning {
     }
 }
 
-/// The field id of the column `timestamp`, by which tables are partitioned.
+/// The field ID of the `timestamp` column, on which tables are partitioned.
 pub const TIMESTAMP: i32 = 3;
 
-/// The partition columns of data files.
+/// An Iceberg partition spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct PartitionSpec {
-    /// Its number.
+    /// The spec's ID.
     pub spec_id: i32,
-    /// The columns.
+    /// The partition columns.
     pub fields: Vec<PartitionField>,
 }
 
@@ -92,13 +92,13 @@ pub struct PartitionSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct PartitionField {
-    /// Its name.
+    /// The partition column's name.
     pub name: String,
-    /// What is done with the value.
+    /// The transform applied to the source column, such as `day`.
     pub transform: String,
-    /// The id of the column with the value.
+    /// The field ID of the source column.
     pub source_id: i32,
-    /// Its own id.
+    /// The partition column's own field ID.
     pub field_id: i32,
 }
 
@@ -106,25 +106,25 @@ pub struct PartitionField {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Snapshot {
-    /// Its id.
+    /// The snapshot's ID.
     pub snapshot_id: i64,
-    /// The one before it.
+    /// The ID of the previous snapshot.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub parent_snapshot_id: Option<i64>,
-    /// The number of the commit.
+    /// The commit's sequence number.
     pub sequence_number: i64,
     /// The time of the commit.
     pub timestamp_ms: Timestamp,
-    /// The URL of its manifest list.
+    /// The URL of the snapshot's manifest list.
     pub manifest_list: String,
-    /// What the commit did.
+    /// The commit's operation, and its file, row and byte counts.
     pub summary: BTreeMap<String, String>,
-    /// The version of the columns.
+    /// The ID of the schema that was current at the commit.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub schema_id: Option<i32>,
 }
 
-/// An earlier metadata file.
+/// A metadata log entry, which refers to a previous metadata file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct OldMetadata {
@@ -132,7 +132,7 @@ pub struct OldMetadata {
     metadata_file: String,
 }
 
-/// The snapshot that was the current one from a time on.
+/// A snapshot log entry: the time at which a snapshot became current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct SnapshotLogEntry {
@@ -140,48 +140,48 @@ pub struct SnapshotLogEntry {
     snapshot_id: i64,
 }
 
-/// The metadata of a table, as its file has it.
+/// The contents of a table metadata file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct TableMetadata {
-    /// The version of the format.
+    /// The Iceberg format version.
     pub format_version: i32,
-    /// The id of the table.
+    /// The table's UUID.
     pub table_uuid: String,
-    /// The URL of its folder.
+    /// The table's base URL.
     pub location: String,
-    /// The number of the last commit that changed files.
+    /// The sequence number of the latest snapshot.
     pub last_sequence_number: i64,
     /// The time of the last commit.
     pub last_updated_ms: Timestamp,
-    /// The last id that a column got.
+    /// The highest field ID assigned to a column.
     pub last_column_id: i32,
-    /// All versions of the columns.
+    /// All schema versions.
     pub schemas: Vec<Schema>,
-    /// The current one.
+    /// The ID of the current schema.
     pub current_schema_id: i32,
-    /// All versions of the partition columns.
+    /// All partition specs.
     pub partition_specs: Vec<PartitionSpec>,
-    /// The current one.
+    /// The ID of the current partition spec.
     pub default_spec_id: i32,
-    /// The last id that a partition column got.
+    /// The highest field ID assigned to a partition column.
     pub last_partition_id: i32,
-    /// Settings.
+    /// The table properties.
     #[serde(default)]
     pub properties: BTreeMap<String, String>,
-    /// The current snapshot.
+    /// The ID of the current snapshot.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub current_snapshot_id: Option<i64>,
-    /// The snapshots that can be read.
+    /// The snapshots that have not expired.
     #[serde(default)]
     pub snapshots: Vec<Snapshot>,
-    /// When each was the current one.
+    /// The history of when each snapshot became current.
     #[serde(default)]
     pub snapshot_log: Vec<SnapshotLogEntry>,
-    /// Earlier files.
+    /// The previous metadata files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub metadata_log: Vec<OldMetadata>,
-    /// Unused: rows have no order.
+    /// Unused, because rows are unsorted.
     pub sort_orders: Vec<Value>,
     /// Unused.
     pub default_sort_order_id: i32,
@@ -190,12 +190,12 @@ pub struct TableMetadata {
     pub refs: BTreeMap<String, Value>,
 }
 
-/// The files of a new snapshot.
+/// The description of a snapshot to add.
 #[derive(Debug, Clone)]
 pub struct NewSnapshot {
-    /// Its id.
+    /// The snapshot's ID.
     pub id: i64,
-    /// The URL of its manifest list.
+    /// The URL of the snapshot's manifest list.
     pub manifest_list: String,
     /// `append`, or `replace` if the rows stay the same.
     pub operation: &'static str,
@@ -205,7 +205,7 @@ pub struct NewSnapshot {
     pub removed: [i64; 3],
 }
 
-/// The names of totals in a snapshot's summary: what was added, what was removed, and what there is.
+/// The snapshot summary keys for files, rows and bytes. Each has an added, a removed and a total count.
 const TOTALS: [[&str; 3]; 3] = [
     ["added-data-files", "deleted-data-files", "total-data-files"],
     ["added-records", "deleted-records", "total-records"],
@@ -246,10 +246,10 @@ impl TableMetadata {
         }
     }
 
-    /// Reads a metadata file.
+    /// Parses a metadata file.
     ///
     /// # Errors
-    /// [`IcebergError::Metadata`].
+    /// Returns [`IcebergError::Metadata`] if the file is invalid, or is missing its current schema or partition spec.
     pub fn parse(bytes: &[u8]) -> Result<TableMetadata, IcebergError> {
         let metadata: TableMetadata =
             serde_json::from_slice(bytes).map_err(|error| IcebergError::Metadata(error.to_string()))?;
@@ -261,25 +261,25 @@ impl TableMetadata {
         }
     }
 
-    /// Returns the bytes of the metadata file.
+    /// Serializes the metadata file.
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Maps with texts as keys can always be written.
+        // Serializing maps with string keys cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// Returns the current columns.
+    /// Returns the current schema.
     pub fn schema(&self) -> Schema {
         let current = self.schemas.iter().find(|schema| schema.id == self.current_schema_id);
         current.cloned().unwrap_or_default()
     }
 
-    /// Returns the current partition columns.
+    /// Returns the current partition spec.
     pub fn spec(&self) -> PartitionSpec {
         let current = self.partition_specs.iter().find(|spec| spec.spec_id == self.default_spec_id);
         current.cloned().unwrap_or_else(|| Partitioning::None.spec(0))
     }
 
-    /// Returns how new rows are divided.
+    /// Returns how new rows are partitioned.
     pub fn partitioning(&self) -> Partitioning {
         match self.spec().fields.first().map(|field| field.transform.as_str()) {
             Some("day") => Partitioning::Day,
@@ -294,7 +294,7 @@ impl TableMetadata {
         self.snapshots.iter().find(|snapshot| snapshot.snapshot_id == id)
     }
 
-    /// Returns the next offset of each partition of the topic that has one.
+    /// Returns the next offset of each topic partition that the table tracks.
     pub fn offsets(&self) -> BTreeMap<i32, Offset> {
         self.by_partition(OFFSETS)
     }
@@ -304,7 +304,7 @@ impl TableMetadata {
         self.set_by_partition(OFFSETS, offsets);
     }
 
-    /// Returns the leader epoch up to which each partition was read, as far as it is known.
+    /// Returns the leader epoch up to which each partition was read, where known.
     pub fn epochs(&self) -> BTreeMap<i32, LeaderEpoch> {
         self.by_partition(EPOCHS)
     }
@@ -328,7 +328,7 @@ impl TableMetadata {
         self.properties.insert(property.to_owned(), pairs.join(","));
     }
 
-    /// Makes these the current columns, as a new version if they are others.
+    /// Makes `schema` the current schema, adding a new version if it differs.
     pub fn set_schema(&mut self, mut schema: Schema, last_column_id: i32) {
         schema.id = self.current_schema_id;
         if schema == self.schema() {
@@ -340,7 +340,8 @@ impl TableMetadata {
         self.schemas.push(schema);
     }
 
-    /// Renames the columns whose names make the table unreadable, in all versions of the columns: engines parse them all.
+    /// Renames columns whose names make the table unreadable. Applies to every schema version, because engines parse
+    /// them all.
     pub fn settle_names(&mut self) {
         let (mut fields, before) = (FieldColumns::of(&self.properties), self.schemas.clone());
         self.schemas.iter_mut().for_each(|schema| fields.notes.settle_names(schema, i32::MAX));
@@ -349,16 +350,16 @@ impl TableMetadata {
         }
     }
 
-    /// Begins the next version of the metadata: `before` is the URL of the current file.
+    /// Starts the next metadata version. `before` is the URL of the current metadata file.
     pub fn begin_version(&mut self, before: &str, now: Timestamp) {
         self.metadata_log.push(OldMetadata { timestamp_ms: self.last_updated_ms, metadata_file: before.to_owned() });
         let first = self.metadata_log.len().saturating_sub(KEPT_VERSIONS);
         self.metadata_log.drain(..first);
-        // The clock may have been set back, or be another broker's.
+        // Never move backward: the clock may have been set back, or the last commit may come from another broker.
         self.last_updated_ms = now.max(self.last_updated_ms);
     }
 
-    /// Makes a new snapshot the current one.
+    /// Adds a snapshot and makes it current.
     pub fn add_snapshot(&mut self, new: &NewSnapshot) {
         let last = self.snapshot().map(|last| last.summary.clone()).unwrap_or_default();
         let mut summary = BTreeMap::from([("operation".to_owned(), new.operation.to_owned())]);
@@ -384,7 +385,7 @@ impl TableMetadata {
         self.refs.insert(MAIN.to_owned(), json!({"snapshot-id": new.id, "type": "branch"}));
     }
 
-    /// Removes the oldest snapshots until `kept` are left. Returns the removed ones, the oldest first.
+    /// Expires the oldest snapshots until `kept` remain. Returns the expired snapshots, oldest first.
     pub fn expire_snapshots(&mut self, kept: usize) -> Vec<Snapshot> {
         let removed: Vec<_> = self.snapshots.drain(..self.snapshots.len().saturating_sub(kept.max(1))).collect();
         let is_left = |logged: &SnapshotLogEntry| !removed.iter().any(|gone| gone.snapshot_id == logged.snapshot_id);

@@ -1,14 +1,14 @@
-//! The requests that bring another catalog's copy of a table to the same state, by Iceberg's REST protocol.
+//! Builds the Iceberg REST requests that keep an external catalog's copy of a table in sync.
 //!
-//! The copy has the same files, columns and snapshots. A condition on its current snapshot lets only one of several
-//! senders succeed.
+//! The copy has the same files, columns and snapshots. Each update asserts the copy's current snapshot, so only one of
+//! several concurrent writers succeeds.
 
 use serde_json::{Value, json};
 
 use super::metadata::{OFFSETS, TableMetadata};
 use super::schema::Schema;
 
-/// Returns the request that stages a table: the catalog checks it, and waits for the commit of [`create`].
+/// Returns the request that stages a table. The catalog validates the table, and then waits for the [`create`] commit.
 pub fn stage(name: &str, own: &TableMetadata) -> Value {
     json!({
         "name": name,
@@ -20,8 +20,7 @@ pub fn stage(name: &str, own: &TableMetadata) -> Value {
     })
 }
 
-/// Returns the request that creates a table without rows, with the id that it got when it was staged. Its columns keep
-/// their ids.
+/// Returns the commit that creates an empty table with the UUID assigned at staging. Field IDs are preserved.
 pub fn create(own: &TableMetadata, uuid: &str) -> Value {
     json!({
         "requirements": [{"type": "assert-create"}],
@@ -40,26 +39,27 @@ pub fn create(own: &TableMetadata, uuid: &str) -> Value {
     })
 }
 
-/// Whose table the other catalog has under a name.
+/// The owner of the table that the external catalog has under a given name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TableOwner<'a> {
-    /// This topic's, or that of another program.
+    /// This topic, or another application.
     Other,
-    /// That of an earlier topic with the same name: it was deleted, or its cluster was replaced.
+    /// An earlier topic with the same name, which was deleted or whose cluster was replaced.
     EarlierTopic,
-    /// That of a topic whose name differs only in letters that the catalog lacks.
+    /// A topic whose name differs only in characters that the catalog does not support.
     OtherTopic,
-    /// That of a topic with the same name in the cluster with this folder, which may still run.
+    /// A topic with the same name in another cluster, which may still be running. Contains that cluster's directory
+    /// name.
     OtherCluster(&'a str),
 }
 
-/// Returns whose table `copy` is. `replaced` is the folder of a cluster whose tables count as those of the own one.
+/// Determines who owns `copy`. `replaced` is the directory name of a cluster whose tables count as this cluster's own.
 ///
-/// The location of a table ends with `<cluster>/<topic>-<topic id>`, and with `-dlq` for the second one.
+/// A table's location ends with `<cluster>/<topic>-<topic id>`, plus `-dlq` for the dead-letter table.
 pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option<&str>) -> TableOwner<'a> {
-    /// The length of a topic id with the dash before it.
+    /// The length of a topic ID, including the preceding dash.
     const ID: usize = 23;
-    /// Returns the cluster, the name of the table, and the topic id.
+    /// Splits a location into the cluster, the topic name with a dead-letter flag, and the topic ID.
     fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
         let mut segments = location.rsplit('/');
         let (directory, cluster) = (segments.next()?, segments.next()?);
@@ -77,15 +77,15 @@ pub fn origin<'a>(own: &TableMetadata, copy: &'a TableMetadata, replaced: Option
     }
 }
 
-/// Returns the request that adds what `copy` lacks; `None` if it lacks nothing.
+/// Returns the request that brings `copy` up to date, or `None` if it already is.
 ///
 /// # Errors
-/// Another program has changed the copy.
+/// Fails if `copy` is a different table, or if another application has changed it.
 pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>, String> {
     if own.location != copy.location {
         return Err(format!("the external catalog has another table with this name, in {}", copy.location));
     }
-    // Some catalogs write -1 for none.
+    // Some catalogs use -1 for "no snapshot".
     let current = copy.current_snapshot_id.filter(|id| *id != -1);
     let is_ours = |id: i64| own.snapshots.iter().any(|snapshot| snapshot.snapshot_id == id);
     let is_older = own.snapshots.first().is_some_and(|first| first.sequence_number > copy.last_sequence_number);
@@ -101,14 +101,14 @@ pub fn update(own: &TableMetadata, copy: &TableMetadata) -> Result<Option<Value>
         updates.push(json!({"action": "add-schema", "schema": schema, "last-column-id": own.last_column_id}));
         updates.push(json!({"action": "set-current-schema", "schema-id": -1}));
     }
-    // Catalogs refuse snapshots from before their last change.
+    // Catalogs reject snapshots that are older than the table's last update.
     let mut time = copy.last_updated_ms;
     for snapshot in own.snapshots.iter().filter(|snapshot| snapshot.sequence_number > copy.last_sequence_number) {
         time = snapshot.timestamp_ms.max(time + 1);
         let mut sent = json!(snapshot);
         sent["timestamp-ms"] = time.into();
         if let Some(fields) = sent.as_object_mut() {
-            // The versions of the columns have other numbers there.
+            // The external catalog assigns its own schema IDs.
             fields.remove("schema-id");
         }
         updates.push(json!({"action": "add-snapshot", "snapshot": sent}));

@@ -1,6 +1,7 @@
-//! The columns of a table, their types, and the same types in Arrow.
+//! Iceberg schemas and types, and their Arrow equivalents.
 //!
-//! Each column, also one within another, has an id that is never used again. Data files find their columns by it.
+//! Every column, including nested ones, has a field ID that is never reused. Data files identify their columns by that
+//! ID.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,14 +10,14 @@ use arrow_schema::{DataType, Field as ArrowField, Schema as ArrowSchema, SchemaR
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The key of a field's id in Arrow's metadata; Parquet files get it from there.
+/// The Arrow metadata key for a field ID, which the Parquet writer copies into the file.
 pub const FIELD_ID: &str = "PARQUET:field_id";
 
-/// A type.
+/// An Iceberg type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub enum Type {
-    /// A type without parts, by its name in the specification, such as `long` or `decimal(20, 0)`.
+    /// A primitive type, such as `long` or `decimal(20, 0)`.
     Plain(PrimitiveType),
     /// Named fields.
     Struct(Vec<Field>),
@@ -26,47 +27,47 @@ pub enum Type {
     Map(Box<Field>, Box<Field>),
 }
 
-/// A type without parts.
+/// An Iceberg primitive type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PrimitiveType {
     /// True or false.
     Boolean,
-    /// 32 bits.
+    /// A 32-bit signed integer.
     Int,
-    /// 64 bits.
+    /// A 64-bit signed integer.
     Long,
-    /// 32 bits.
+    /// A 32-bit float.
     Float,
-    /// 64 bits.
+    /// A 64-bit float.
     Double,
-    /// Digits in all, and after the point.
+    /// A decimal with its precision and scale.
     Decimal(u8, i8),
-    /// A day.
+    /// A calendar date.
     Date,
     /// A time of day in microseconds.
     Time,
-    /// Microseconds without a time zone.
+    /// A timestamp in microseconds, without a time zone.
     Timestamp,
-    /// Microseconds in UTC.
+    /// A timestamp in microseconds, in UTC.
     Timestamptz,
-    /// Text.
+    /// A UTF-8 string.
     String,
-    /// This number of bytes.
+    /// A byte array of the given fixed length.
     Fixed(i32),
-    /// Bytes.
+    /// A variable-length byte array.
     Binary,
 }
 
-/// A column, or a part of one.
+/// A column or a nested field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
-    /// Its id in the table.
+    /// The field ID, unique within the table.
     pub id: i32,
-    /// Its name.
+    /// The field's name.
     pub name: String,
-    /// Whether it is never null.
+    /// Whether the field is non-nullable.
     pub required: bool,
-    /// Its type.
+    /// The field's type.
     #[serde(rename = "type")]
     pub kind: Type,
 }
@@ -75,7 +76,7 @@ pub struct Field {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(tag = "type", rename = "struct")]
 pub struct Schema {
-    /// The number of this version of the columns.
+    /// The schema version's ID.
     #[serde(rename = "schema-id", default)]
     pub id: i32,
     /// The columns.
@@ -97,7 +98,7 @@ const NAMES: [(&str, PrimitiveType); 11] = [
 ];
 
 impl PrimitiveType {
-    /// Returns its name in the specification.
+    /// Returns the type's name in the Iceberg specification.
     pub fn name(self) -> String {
         match self {
             PrimitiveType::Decimal(precision, scale) => format!("decimal({precision}, {scale})"),
@@ -138,7 +139,7 @@ impl Type {
         }
     }
 
-    /// Returns the fields of the struct that it is, or that its items or values are.
+    /// Returns the fields of a struct, looking through list items and map values.
     pub fn fields_mut(&mut self) -> Option<&mut Vec<Field>> {
         match self {
             Type::Plain(_) => None,
@@ -147,7 +148,7 @@ impl Type {
         }
     }
 
-    /// Returns the type in Arrow, as data files are written.
+    /// Returns the Arrow type used to write data files.
     pub fn to_arrow(&self) -> DataType {
         match self {
             Type::Plain(plain) => match *plain {
@@ -174,7 +175,8 @@ impl Type {
         }
     }
 
-    /// Returns the type for a column of an Arrow type, with new ids from `ids`. What Iceberg has no type for is text.
+    /// Converts an Arrow type, allocating nested field IDs from `ids`. Types that Iceberg does not support become
+    /// strings.
     pub fn of_arrow(kind: &DataType, ids: &mut FieldIdAllocator) -> Type {
         let plain = match kind {
             DataType::Boolean => PrimitiveType::Boolean,
@@ -224,10 +226,10 @@ impl Type {
     }
 }
 
-/// Gives out new field ids.
+/// Allocates field IDs.
 #[derive(Debug)]
 pub struct FieldIdAllocator {
-    /// The last id that was given out.
+    /// The most recently allocated ID.
     pub last: i32,
 }
 
@@ -244,12 +246,12 @@ impl FieldIdAllocator {
 }
 
 impl Field {
-    /// Returns a column without parts.
+    /// Creates a field with a primitive type.
     pub fn plain(id: i32, name: &str, required: bool, kind: PrimitiveType) -> Field {
         Field { id, name: name.to_owned(), required, kind: Type::Plain(kind) }
     }
 
-    /// Returns the field in Arrow, with its id.
+    /// Converts the field to Arrow, with its field ID in the metadata.
     pub fn to_arrow(&self) -> ArrowField {
         let id = HashMap::from([(FIELD_ID.to_owned(), self.id.to_string())]);
         ArrowField::new(&self.name, self.kind.to_arrow(), !self.required).with_metadata(id)
@@ -257,7 +259,7 @@ impl Field {
 }
 
 impl Schema {
-    /// Returns the schema in Arrow, with the ids of all fields.
+    /// Converts the schema to Arrow, including all field IDs.
     pub fn to_arrow(&self) -> SchemaRef {
         Arc::new(ArrowSchema::new(self.fields.iter().map(Field::to_arrow).collect::<Vec<_>>()))
     }
@@ -299,7 +301,7 @@ impl TryFrom<Value> for Type {
     }
 }
 
-/// Returns whether a type is null, a struct of nulls, or lists of these. Iceberg lacks them.
+/// Returns whether a type is null, a struct of nulls, or a list of such types. Iceberg cannot represent these.
 pub fn is_untyped(kind: &DataType) -> bool {
     match kind {
         DataType::List(item) => is_untyped(item.data_type()),

@@ -1,6 +1,6 @@
-//! The module `data` of a build without the feature `iceberg`: each attempt to write a data file is an error.
+//! Stub for the `data` module in builds without the `iceberg` feature. Every attempt to write a data file fails.
 //!
-//! Such a build refuses `iceberg.mode`. It gets here only if another node of its cluster has accepted that config.
+//! Such a build rejects `iceberg.mode`, so this code only runs if another node in the cluster accepted that config.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::metadata::Partitioning;
 use super::schema::Schema;
 use super::{IcebergError, WrittenDataFile};
 
-/// A writer that refuses all rows.
+/// A writer that rejects all rows.
 #[derive(Debug)]
 pub struct DataWriter;
 

@@ -1,14 +1,14 @@
-//! The one reader and the one writer of JSON text. It knows neither Arrow nor Python.
+//! Strandline's JSON reader and writer. Independent of Arrow and Python.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `reader` | a pull parser, and its dialect: [`Reader`] |
+//! | `reader` | a pull parser and the JSON extensions it accepts: [`Reader`] |
 //! | `search` | finding digits, quotes and names several bytes at a time |
-//! | [`raw`] | the parts of objects and lists as they were written |
-//! | [`number`] | parsing numbers without loss |
+//! | [`raw`] | splitting objects and arrays into the raw text of their values |
+//! | [`number`] | lossless number parsing |
 //! | `types` | the type of a value: [`Type`] |
-//! | [`write`](mod@write) | writing numbers, texts and bytes |
-//! | [`time`] | writing dates, times and durations; the unit that a number suggests |
+//! | [`write`](mod@write) | writing numbers, strings and bytes |
+//! | [`time`] | writing dates, times and durations; guessing a timestamp's unit |
 
 pub mod number;
 pub mod raw;

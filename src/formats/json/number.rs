@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-/// Returns the number for one of the words that programs write because JSON lacks them.
+/// Parses `NaN`, `Infinity` or `-Infinity`, which some applications write although JSON does not allow them.
 #[inline]
 pub fn not_finite(text: &[u8]) -> Option<f64> {
     match text {
@@ -19,7 +19,7 @@ pub fn not_finite(text: &[u8]) -> Option<f64> {
 /// The largest number of digits that always fit an i128.
 const I128_DIGITS: i64 = 38;
 
-/// The components of a number: its digits without zeros at either end, times a power of ten.
+/// A decimal number, normalized to significant digits (no leading or trailing zeros) times a power of ten.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NumberParts {
     /// -1, 0 or 1.
@@ -29,7 +29,7 @@ pub struct NumberParts {
 }
 
 impl NumberParts {
-    /// Parses a number; returns `None` if JSON does not allow it.
+    /// Parses a number. Returns `None` if it is not valid JSON.
     pub fn of(text: &[u8]) -> Option<NumberParts> {
         let text = str::from_utf8(text).ok().filter(|_| is_number(text))?;
         let (negative, rest) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
@@ -44,7 +44,7 @@ impl NumberParts {
         Some(NumberParts { sign, digits, exponent })
     }
 
-    /// Returns whether it is an integer of any size, also in the form `1.0e22`.
+    /// Returns whether the number is an integer of any size, including forms such as `1.0e22`.
     pub fn is_integer(&self) -> bool {
         self.exponent >= 0
     }
@@ -56,17 +56,18 @@ impl NumberParts {
         self.sign.cmp(&other.sign).then(if self.sign < 0 { others.cmp(&own) } else { own.cmp(&others) })
     }
 
-    /// Returns whether it is a whole multiple of `step`; `None` if that is 0 or has more than 37 digits.
+    /// Returns whether the number is an integer multiple of `step`. Returns `None` if `step` is 0 or has more than 37
+    /// digits.
     pub fn is_multiple_of(&self, step: &NumberParts) -> Option<bool> {
         let divisor = step.digits.parse::<u128>().ok().filter(|_| step.digits.len() <= 37)?;
         let Ok(zeros) = usize::try_from(self.exponent - step.exponent) else { return Some(self.sign == 0) };
-        // The divisor has fewer than 128 factors 2 and 5, so further zeros change nothing.
+        // The divisor has fewer than 128 factors of 2 or 5, so additional zeros cannot change the result.
         let digits = self.digits.bytes().chain(std::iter::repeat_n(b'0', zeros.min(128)));
         Some(digits.fold(0, |rest, digit| (rest * 10 + u128::from(digit - b'0')) % divisor) == 0)
     }
 
-    /// Returns the digits of the number times ten to the power of `scale`; `None` if that is not an integer of at most
-    /// `max_digits` digits.
+    /// Returns the number multiplied by 10^`scale`, as a digit string. Returns `None` unless the result is an integer
+    /// with at most `max_digits` digits.
     pub fn scaled(&self, scale: i64, max_digits: i64) -> Option<String> {
         if self.digits.is_empty() {
             return Some("0".to_owned());
@@ -80,13 +81,13 @@ impl NumberParts {
     }
 }
 
-/// Returns whether a text is a double as programs print a large one: its shortest digits, with an exponent.
+/// Returns whether `text` looks like a printed double: the shortest round-trip digits, with an exponent.
 pub fn is_printed_double(text: &[u8]) -> bool {
     let is_shortest = |value: f64| NumberParts::of(format!("{value:e}").as_bytes()) == NumberParts::of(text);
     text.iter().any(|byte| matches!(byte, b'e' | b'E')) && nearest(text).is_some_and(is_shortest)
 }
 
-/// Parses an integer, also in the form `2.0` or `1e3`.
+/// Parses an integer, including forms such as `2.0` or `1e3`.
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i128> {
     if let Some(number) = short_integer(text) {
@@ -100,11 +101,11 @@ pub fn integer(text: &[u8]) -> Option<i128> {
     }
 }
 
-/// The powers of ten that a number of 15 digits may be divided by.
+/// The powers of ten needed to scale a number with up to 15 digits.
 const POWERS: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
-/// Parses a number with a point and at most 15 digits: returns the digits, and how many of them are after the point. A
-/// double represents such digits and the power of ten exactly, so their quotient is the nearest double.
+/// Parses a decimal with a point and at most 15 digits into its unscaled value and scale. Both that value and the power
+/// of ten are exact as doubles, so their quotient is correctly rounded.
 #[inline]
 fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
     let (negative, digits) = match text {
@@ -149,14 +150,14 @@ fn short_integer(text: &[u8]) -> Option<i64> {
     Some(if negative { -number } else { number })
 }
 
-/// Returns the double nearest to `text`, unless digits are lost.
+/// Returns the double nearest to `text`, or `None` if the conversion would lose digits.
 ///
-/// An integer must be exact, and a number with up to six decimals, such as an amount of money, must keep all its digits.
-/// Programs print doubles with up to 17 digits, so any other number of that length counts as a double. A longer one must
-/// have the digits of its double.
+/// An integer must be exact, and a number with up to six decimal places, such as a monetary amount, must keep all its
+/// digits. Applications print doubles with up to 17 digits, so any other number of that length is accepted. A longer
+/// number must match its double digit for digit.
 #[inline]
 pub fn exact(text: &[u8]) -> Option<f64> {
-    // 15 digits always fit.
+    // Any number with 15 digits round-trips through a double.
     nearest(text).filter(|value| text.len() <= 16 || keeps_digits(text, *value))
 }
 
@@ -169,7 +170,7 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
-    // The zeros before the first other digit do not count.
+    // Leading zeros are not significant.
     let zeros = if text[sign] == b'0' {
         1 + text[whole + point..].iter().take_while(|digit| **digit == b'0').count()
     } else {
@@ -180,7 +181,7 @@ fn keeps_digits(text: &[u8], value: f64) -> bool {
     }
     let Some(parts) = NumberParts::of(text) else { return false };
     let count = parts.digits.len();
-    // The longest double has 767 digits.
+    // The exact decimal expansion of a double has at most 767 significant digits.
     count <= 17 || count < 800 && NumberParts::of(format!("{value:.*e}", count - 1).as_bytes()) == Some(parts)
 }
 
@@ -206,7 +207,7 @@ pub fn nearest(text: &[u8]) -> Option<f64> {
     (value.is_finite() && !vanished() && kept()).then_some(value)
 }
 
-/// Returns whether JSON allows this number.
+/// Returns whether `text` is a valid JSON number.
 #[inline]
 pub fn is_number(text: &[u8]) -> bool {
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -303,7 +304,7 @@ mod tests {
         fn printed_numbers_round_trip(number: i64, value: f64) {
             prop_assert_eq!(integer(number.to_string().as_bytes()), Some(i128::from(number)));
             if value.is_finite() {
-                // In plain digits or with an exponent, like most languages.
+                // Use plain digits or an exponent depending on magnitude, as most languages do.
                 let written = if value.abs() < 1e15 && value.abs() > 1e-6 { value.to_string() } else { format!("{value:e}") };
                 prop_assert_eq!(nearest(written.as_bytes()).map(f64::to_bits), Some(value.to_bits()), "{}", written);
             }

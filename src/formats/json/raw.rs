@@ -1,23 +1,23 @@
-//! Splits JSON objects and lists into the texts of their values, so that numbers keep their digits.
+//! Splits JSON objects and arrays into the raw text of their values, so that numbers keep their digits.
 
 use std::borrow::Cow;
 
 use crate::{Reader, Strictness, check, write};
 
-/// A field of an object: its name, and its value as it was written.
+/// An object member: its name and the raw text of its value.
 pub type Member<'a> = (Cow<'a, str>, &'a [u8]);
 
-/// Returns the fields of an object in their order; `None` if the text is no object.
+/// Returns an object's members in order, or `None` if `json` is not an object.
 pub fn members(json: &[u8]) -> Option<Vec<Member<'_>>> {
     parts(json, *b"{}", |json| Some((lossy(json.name()?), json.skip()?)))
 }
 
-/// Returns the items of a list; `None` if the text is no list.
+/// Returns an array's items, or `None` if `json` is not an array.
 pub fn items(json: &[u8]) -> Option<Vec<&[u8]>> {
     parts(json, *b"[]", Reader::skip)
 }
 
-/// Returns the last field of this name, unless it is null.
+/// Returns the value of the last member named `name`, or `None` if it is missing or null.
 pub fn get<'a>(members: &[Member<'a>], name: &str) -> Option<&'a [u8]> {
     members.iter().rev().find(|(own, _)| own == name).map(|(_, value)| *value).filter(|value| *value != b"null")
 }
@@ -27,7 +27,7 @@ pub fn string(value: &[u8]) -> Option<Cow<'_, str>> {
     value.starts_with(b"\"").then(|| Reader::new(value).string().map(lossy)).flatten()
 }
 
-/// Returns a text with replacement characters for the bytes that are not UTF-8.
+/// Converts bytes to a string, replacing invalid UTF-8 with U+FFFD.
 #[inline]
 pub fn lossy(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
     match bytes {
@@ -36,13 +36,13 @@ pub fn lossy(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
     }
 }
 
-/// Returns whether a text is a value of JSON, or one of the words that programs write for numbers.
+/// Returns whether `text` is a valid JSON value, allowing `NaN` and `Infinity`.
 pub fn is_json(text: &[u8]) -> bool {
     check(text, Strictness::Python).is_ok()
 }
 
-/// Appends a value that a reader has skipped, as a column of text shows it: a string is its content, and any other value is
-/// JSON without whitespace.
+/// Appends a value from [`Reader::skip`] as it appears in a string column: a string's content, or compact JSON for any
+/// other value.
 pub fn put_text(value: &[u8], out: &mut Vec<u8>) {
     match string(value) {
         Some(text) => out.extend_from_slice(text.as_bytes()),
@@ -50,7 +50,7 @@ pub fn put_text(value: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends a value that a reader has skipped, without whitespace and needless escapes. Numbers keep their digits.
+/// Appends a value from [`Reader::skip`] without whitespace or unnecessary escapes. Numbers keep their digits.
 pub fn put_compact(mut value: &[u8], out: &mut Vec<u8>) {
     while let Some(first) = value.first() {
         let mut used = 1;
@@ -68,7 +68,8 @@ pub fn put_compact(mut value: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Writes the name of an object's next field. The object has begun, and `out` ends with it.
+/// Writes the name of an object's next member, preceded by a comma if needed. `out` must end with the unfinished
+/// object.
 pub fn put_name(out: &mut Vec<u8>, name: &str) {
     if out.last() != Some(&b'{') {
         out.push(b',');

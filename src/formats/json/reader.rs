@@ -1,8 +1,8 @@
-//! A pull parser: its caller asks for the part that it expects next.
+//! A pull parser: the caller requests the token that it expects next.
 //!
-//! It reads JSON, and what programs write instead if that has only one meaning:
+//! Besides standard JSON, the parser accepts common extensions that are unambiguous:
 //!
-//! | programs write | it is read as | refused from |
+//! | input | parsed as | rejected starting at |
 //! |---|---|---|
 //! | `NaN`, `Infinity`, `-Infinity` | numbers | [`Strictness::Standard`] |
 //! | a comma before `]` or `}` | no comma | [`Strictness::Python`] |
@@ -10,7 +10,7 @@
 //! | half of a surrogate pair | U+FFFD | [`Strictness::Python`], unless the string is skipped |
 //! | a malformed number such as `007` | its text, which no parser in [`number`] accepts | [`Strictness::Python`] |
 //!
-//! Strings are returned as bytes, so the caller decides what to do with one that is not UTF-8.
+//! Strings are returned as bytes, so the caller decides how to handle invalid UTF-8.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -18,24 +18,24 @@ use std::fmt;
 use crate::number;
 use crate::search::{Digits, FieldPrefix, quote_or_backslash};
 
-/// How deep a value may be nested if it becomes a tree. A value of any depth can be skipped.
+/// Maximum nesting depth of a value that is parsed into a tree. Values of any depth can be skipped.
 pub const MAX_DEPTH: usize = 320;
 
-/// How much a reader refuses. A text that is passed on to other programs needs more than [`Strictness::Lenient`].
+/// How strict a reader is. JSON that is passed on to other applications needs more than [`Strictness::Lenient`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strictness {
-    /// Nothing in the table of the module.
+    /// Accepts every extension listed in the module documentation.
     Lenient,
-    /// What Python's `json` refuses.
+    /// Rejects what Python's `json` module rejects.
     Python,
-    /// What RFC 8259 does not allow.
+    /// Rejects anything that RFC 8259 does not allow.
     Standard,
 }
 
-/// Why a text is no JSON.
+/// A JSON syntax error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Error {
-    /// The position of the first wrong byte; `None` if the text ends too early.
+    /// The offset of the first invalid byte, or `None` if the input ended early.
     pub at: Option<usize>,
     /// What is wrong.
     pub problem: &'static str,
@@ -50,16 +50,17 @@ impl fmt::Display for Error {
     }
 }
 
-/// Checks that a text is one value.
+/// Checks that `text` is exactly one JSON value.
 ///
 /// # Errors
-/// Its first mistake.
+/// Returns the first syntax error.
 pub fn check(text: &[u8], strictness: Strictness) -> Result<(), Error> {
     let mut json = Reader::with(text, strictness);
     json.skip().and_then(|_| json.end()).ok_or_else(|| json.error())
 }
 
-/// A text, and the position in it. Each method returns `None` if something else follows, and [`Reader::error`] says what.
+/// A cursor over JSON text. Each method returns `None` on unexpected input, and [`Reader::error`] then describes the
+/// problem.
 #[derive(Debug)]
 pub struct Reader<'a> {
     text: &'a [u8],
@@ -75,13 +76,13 @@ impl<'a> Reader<'a> {
         Reader::with(text, Strictness::Lenient)
     }
 
-    /// Creates a reader.
+    /// Creates a reader with the given strictness.
     #[inline]
     pub fn with(text: &'a [u8], strictness: Strictness) -> Reader<'a> {
         Reader { text, at: 0, strictness, problem: "the value cannot be read" }
     }
 
-    /// Returns why the last method has returned `None`.
+    /// Returns the reason the last method returned `None`.
     pub fn error(&self) -> Error {
         match self.at < self.text.len() {
             true => Error { at: Some(self.at), problem: self.problem },
@@ -95,13 +96,13 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// Returns the number of bytes that were read.
+    /// Returns the number of bytes consumed.
     #[inline]
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// Returns the bytes that were read from a position on.
+    /// Returns the bytes consumed since position `start`.
     #[inline]
     pub fn since(&self, start: usize) -> &'a [u8] {
         self.text.get(start..self.at).unwrap_or_default()
@@ -112,7 +113,7 @@ impl<'a> Reader<'a> {
         self.text.get(self.at..).unwrap_or_default()
     }
 
-    /// Skips whitespace, and returns the next byte without reading it.
+    /// Skips whitespace, and returns the next byte without consuming it.
     #[inline]
     pub fn peek(&mut self) -> Option<u8> {
         loop {
@@ -129,14 +130,14 @@ impl<'a> Reader<'a> {
         if self.peek().is_none() { Some(()) } else { self.fail("the value is followed by more text") }
     }
 
-    /// Reads the bracket that is next. Returns whether a part follows; otherwise it reads `close` too.
+    /// Consumes an opening bracket and returns whether an element follows. If none does, also consumes `close`.
     #[inline]
     pub fn open(&mut self, close: u8) -> Option<bool> {
         self.at += 1;
         Some(!self.closes(close)?)
     }
 
-    /// Reads `close` if it is next. Returns whether it is.
+    /// Consumes `close` if it is the next token, and returns whether it was.
     #[inline]
     pub fn closes(&mut self, close: u8) -> Option<bool> {
         let is_next = self.peek()? == close;
@@ -144,7 +145,7 @@ impl<'a> Reader<'a> {
         Some(is_next)
     }
 
-    /// Reads a comma, or `close`. Returns whether another part follows.
+    /// Consumes a comma or `close`, and returns whether another element follows.
     #[inline]
     pub fn more(&mut self, close: u8) -> Option<bool> {
         if self.closes(close)? {
@@ -156,13 +157,13 @@ impl<'a> Reader<'a> {
         Some(self.strictness != Strictness::Lenient || !self.closes(close)?)
     }
 
-    /// Reads these bytes if they are the next ones. Returns whether they are.
+    /// Consumes the field prefix `lead` if it comes next, and returns whether it did.
     #[inline]
     pub fn lead(&mut self, lead: &FieldPrefix) -> bool {
         lead.length_in(self.rest()).inspect(|length| self.at += length).is_some()
     }
 
-    /// Checks that the name of a field is next.
+    /// Checks that a field name comes next.
     #[inline]
     pub fn before_name(&mut self) -> Option<()> {
         if self.peek()? == b'"' { Some(()) } else { self.fail("a name in double quotes is missing") }
@@ -174,7 +175,7 @@ impl<'a> Reader<'a> {
         if self.closes(b':')? { Some(()) } else { self.fail("a colon is missing") }
     }
 
-    /// Reads the name of a field, and the colon.
+    /// Reads a field name and the following colon.
     #[inline]
     pub fn name(&mut self) -> Option<Cow<'a, [u8]>> {
         self.before_name()?;
@@ -182,7 +183,7 @@ impl<'a> Reader<'a> {
         self.after_name().map(|()| name)
     }
 
-    /// Reads a word such as `null`.
+    /// Consumes a literal such as `null`.
     #[inline]
     pub fn literal(&mut self, word: &[u8]) -> Option<()> {
         if self.rest().starts_with(word) {
@@ -215,7 +216,7 @@ impl<'a> Reader<'a> {
         Some(self.since(start))
     }
 
-    /// Reads an integer of up to 18 digits in its usual form. Otherwise it reads nothing.
+    /// Fast path: reads a plain integer of up to 18 digits. Consumes nothing if the input has any other form.
     #[inline(always)]
     pub fn short_integer(&mut self) -> Option<i64> {
         let rest = self.rest();
@@ -233,8 +234,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads the characters of a string up to a quote or a backslash, and that byte. Returns their number, and whether the
-    /// string ends.
+    /// Consumes string bytes up to and including the next quote or backslash. Returns the number of bytes before that
+    /// delimiter, and whether it was the closing quote.
     #[inline(always)]
     fn run(&mut self) -> Option<(usize, bool)> {
         let rest = self.rest();
@@ -252,7 +253,7 @@ impl<'a> Reader<'a> {
         Some((end, rest[end] == b'"'))
     }
 
-    /// Reads the string that is next, and appends its content.
+    /// Reads the next string and appends its unescaped content to `into`.
     #[inline(always)]
     pub fn text(&mut self, into: &mut Vec<u8>) -> Option<()> {
         self.at += 1;
@@ -260,7 +261,7 @@ impl<'a> Reader<'a> {
             let rest = self.rest();
             let (end, is_last) = self.run()?;
             match rest.first_chunk::<32>() {
-                // A copy of a fixed size needs no call.
+                // A fixed-size copy is inlined instead of calling `memcpy`.
                 Some(short) if end <= short.len() => {
                     into.extend_from_slice(short);
                     into.truncate(into.len() - short.len() + end);
@@ -278,7 +279,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the string that is next, and returns its content.
+    /// Reads the next string and returns its unescaped content.
     #[inline]
     pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
         let start = self.at;
@@ -296,7 +297,7 @@ impl<'a> Reader<'a> {
         self.text(&mut content).map(|()| content)
     }
 
-    /// Reads an escape sequence after its backslash. Its character is `None` for half of a surrogate pair.
+    /// Reads the escape sequence after a backslash. The inner value is `None` for an unpaired surrogate.
     fn escaped(&mut self) -> Option<Option<char>> {
         let character = match *self.rest().first()? {
             own @ (b'"' | b'\\' | b'/') => own.into(),
@@ -332,7 +333,7 @@ impl<'a> Reader<'a> {
         Some(unit)
     }
 
-    /// Checks and skips a value, and returns its text.
+    /// Validates and skips a value, and returns its raw text.
     #[inline(always)]
     pub fn skip(&mut self) -> Option<&'a [u8]> {
         let (first, start) = (self.peek()?, self.at);
@@ -370,10 +371,10 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// Skips an object or a list without recursion.
+    /// Skips an object or array without recursion.
     #[inline(never)]
     fn skip_nested(&mut self) -> Option<()> {
-        // Each open bracket is a bit, which is set for an object. The innermost 64 need no allocation.
+        // The stack of open brackets uses one bit per level, set for an object. The first 64 levels need no allocation.
         let (mut open, mut depth, mut outer) = (0u64, 0usize, Vec::new());
         let close = |open: u64| if open & 1 == 1 { b'}' } else { b']' };
         loop {

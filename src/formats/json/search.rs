@@ -1,13 +1,13 @@
 //! Finds digits, quotes and expected names in JSON text, several bytes at a time.
 //!
-//! The bytes are compared as numbers, because the profile `release` makes no vector instructions of a loop over them.
+//! Bytes are compared as wide integers (SWAR), because the `release` profile does not vectorize loops over them.
 
 use memchr::memchr2;
 
-/// The digits at the start of eight bytes. They are read as one number, because the processor cannot predict where a loop over
-/// them would end.
+/// The leading digits in an eight-byte chunk. They are parsed as one word, because the branch predictor cannot predict
+/// where a per-digit loop would end.
 pub(crate) struct Digits {
-    /// The value of each digit in a byte, the first one in the lowest.
+    /// One digit value per byte, with the first digit in the lowest byte.
     values: u64,
     pub(crate) count: usize,
 }
@@ -15,16 +15,16 @@ pub(crate) struct Digits {
 impl Digits {
     const ONES: u64 = u64::MAX / 0xFF;
 
-    /// Finds none in fewer than eight bytes.
+    /// Scans the leading digits of `bytes`. Finds none if there are fewer than eight bytes.
     #[inline]
     pub(crate) fn of(bytes: &[u8]) -> Digits {
         let values = bytes.first_chunk().map_or(0, |first| u64::from_le_bytes(*first)) ^ (Self::ONES * 0x30);
-        // The lowest bit that is set is in the first byte above 9.
+        // The lowest set bit marks the first byte that is not a digit.
         let others = (values.wrapping_add(Self::ONES * 0x76) | values) & (Self::ONES << 7);
         Digits { values, count: others.trailing_zeros() as usize / 8 }
     }
 
-    /// Joins the digits to pairs, those to groups of four, and those to the number.
+    /// Combines the digits into pairs, then into groups of four, and then into the full number.
     #[inline]
     pub(crate) fn number(&self) -> i64 {
         let digits = self.values.unbounded_shl(64 - 8 * self.count as u32);
@@ -34,13 +34,13 @@ impl Digits {
     }
 }
 
-/// Returns the position of the first quote or backslash. Most texts are so short that calling `memchr2` costs more than
-/// its search, so the first 16 bytes are searched as one number.
+/// Returns the position of the first quote or backslash. Most strings are so short that calling `memchr2` costs more
+/// than the search itself, so the first 16 bytes are searched as one integer.
 #[inline(always)]
 pub(crate) fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const ONES: u128 = u128::MAX / 0xFF;
     let Some((first, rest)) = bytes.split_first_chunk() else { return memchr2(b'"', b'\\', bytes) };
-    // The lowest bit that is set is in the first byte that equals `byte`.
+    // The lowest set bit marks the first byte that equals `byte`.
     let equal = |byte: u8| {
         let difference = u128::from_le_bytes(*first) ^ (ONES * u128::from(byte));
         difference.wrapping_sub(ONES) & !difference & (ONES << 7)
@@ -51,30 +51,30 @@ pub(crate) fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// Returns whether one of these bytes is a quote, a backslash or a control character.
+/// Returns whether any of the bytes is a quote, a backslash or a control character.
 #[inline(always)]
 pub(crate) fn needs_escape(bytes: &[u8; 32]) -> bool {
     const ONES: u64 = u64::MAX / 0xFF;
     let marks = bytes.as_chunks().0.iter().fold(0, |marks, word| {
         let word = u64::from_le_bytes(*word);
-        // With its second bit flipped, a quote follows the control characters directly.
+        // Flipping bit 1 maps the quote to 0x20, just above the control characters, so one comparison finds both.
         let low = (word ^ (ONES * 2)).wrapping_sub(ONES * 0x21);
         marks | (low | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
     });
     marks & (ONES << 7) != 0
 }
 
-/// The bytes between two values of an object: the separator, the name and the colon.
+/// The bytes between two values of an object: the separator, the field name and the colon.
 #[derive(Debug, Default)]
 pub struct FieldPrefix {
     bytes: Vec<u8>,
-    /// The first 32 of them, and 0xFF for each.
+    /// The first 32 bytes. `mask` is 0xFF at each position that is in use.
     first: [u8; 32],
     mask: [u8; 32],
 }
 
 impl FieldPrefix {
-    /// Expects these bytes.
+    /// Sets the expected bytes.
     pub fn set(&mut self, bytes: &[u8]) {
         let length = bytes.len().min(self.first.len());
         self.first[..length].copy_from_slice(&bytes[..length]);
@@ -83,7 +83,7 @@ impl FieldPrefix {
         bytes.clone_into(&mut self.bytes);
     }
 
-    /// Returns the number of the bytes, if `rest` begins with them.
+    /// Returns the prefix's length if `rest` starts with the prefix.
     #[inline]
     pub(crate) fn length_in(&self, rest: &[u8]) -> Option<usize> {
         let is_next = match rest.first_chunk::<32>() {

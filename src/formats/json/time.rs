@@ -1,24 +1,24 @@
-//! Writes dates, times and durations as strings in ISO 8601, and finds the unit that a number since 1970 suggests.
+//! Writes dates, times and durations as ISO 8601 strings, and guesses the unit of Unix timestamps.
 
 use std::ops::Range;
 
 use crate::write::{Style, integer};
 
-/// The seconds since 1970 that look like a time: from 2001 to 2103.
+/// The range of plausible Unix timestamps in seconds, from 2001 to 2103.
 pub const SECONDS: Range<i64> = 1_000_000_001..4_200_000_000;
 
-/// The days that are written: the years from -262,143 to 262,142, which most date libraries read.
+/// The range of supported days: the years -262,143 to 262,142, which most date libraries can parse.
 const DAYS: Range<i64> = -96_465_292..95_026_237;
 const DAY: i64 = 86_400;
 
-/// Returns the unit in which a number since 1970 looks like a time, and how many of it a second has. A number looks like a time in
-/// the one unit, from seconds to nanoseconds, that puts it between 2001 and 2103.
+/// Guesses the unit of a Unix timestamp, from seconds to nanoseconds, as the one that places it between 2001 and 2103.
+/// Returns the unit's name and its count per second.
 pub fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
     let units = [("seconds", 1), ("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
     units.into_iter().find(|(_, per_second)| SECONDS.contains(&(number / per_second)))
 }
 
-/// Appends the date of a day since 1970. Returns `None` if it is outside of the calendar.
+/// Appends the date that is `days` after the Unix epoch. Returns `None` if it is out of range.
 pub fn date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     out.push(b'"');
     put_date(days, out)?;
@@ -26,7 +26,7 @@ pub fn date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// Appends a time since 1970. Returns `None` if it is outside of the calendar.
+/// Appends a timestamp given relative to the Unix epoch. Returns `None` if it is out of range.
 pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mut Vec<u8>) -> Option<()> {
     out.push(b'"');
     put_date(seconds.div_euclid(DAY), out)?;
@@ -36,7 +36,7 @@ pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mu
     Some(())
 }
 
-/// Appends a time of day. Returns `None` if it is not within a day.
+/// Appends a time of day. Returns `None` if it is negative or at least 24 hours.
 pub fn time_of_day((seconds, nanos): (i64, u32), style: Style, out: &mut Vec<u8>) -> Option<()> {
     (0..DAY).contains(&seconds).then(|| {
         out.push(b'"');
@@ -45,7 +45,7 @@ pub fn time_of_day((seconds, nanos): (i64, u32), style: Style, out: &mut Vec<u8>
     })
 }
 
-/// Appends a date or time that is in ISO 8601 already, with as many digits after the seconds as [`moment`] writes.
+/// Appends an ISO 8601 date or time, reformatting its fractional seconds to match [`moment`].
 pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
     let (start, rest) = text.split_once('.').unwrap_or((text, ""));
     let (digits, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
@@ -57,7 +57,7 @@ pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Appends a duration in seconds: `PT1.5S`.
+/// Appends a duration in seconds, such as `PT1.5S`.
 pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
     if nanos == 0 && style == Style::Arrow {
         return out.extend_from_slice(b"\"P0D\"");
@@ -74,7 +74,7 @@ pub fn duration(nanos: i128, style: Style, out: &mut Vec<u8>) {
 }
 
 fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
-    // The calendar repeats every 400 years. Counted from March, the leap day is the last one of its year.
+    // The calendar repeats every 400 years. Years are counted from March, so that the leap day comes last.
     let days = DAYS.contains(&days).then_some(days + 719_468)?;
     let (cycle, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
@@ -100,7 +100,7 @@ fn put_time(seconds: i64, nanos: u32, style: Style, out: &mut Vec<u8>) {
     put_fraction(nanos, style, out);
 }
 
-/// Appends three, six or nine digits, as many as the fraction needs.
+/// Appends fractional seconds with three, six or nine digits, as needed.
 fn put_fraction(nanos: u32, style: Style, out: &mut Vec<u8>) {
     if nanos > 0 {
         out.push(b'.');

@@ -10,11 +10,11 @@ pub enum Type {
     Unknown,
     /// `true` or `false`.
     Boolean,
-    /// An int64 that a double holds too.
+    /// An int64 that a double can also represent exactly.
     Small,
     /// Any other int64.
     Long,
-    /// A uint64 that is no int64.
+    /// A uint64 that is too large for an int64.
     Unsigned,
     /// A double, written with a point or an exponent.
     Double,
@@ -24,14 +24,14 @@ pub enum Type {
     List,
     /// An object.
     Object,
-    /// A value that only its own text holds, such as a number with too many digits.
+    /// A value that can only be preserved as JSON text, such as a number with too many digits.
     Json,
-    /// The type of a column that no JSON value has.
+    /// A column type that no JSON value maps to.
     Other,
 }
 
 impl Type {
-    /// Returns the type of a value that a [`Reader`](crate::Reader) has skipped; `None` for a malformed number.
+    /// Returns the type of a raw value skipped by a [`Reader`](crate::Reader), or `None` for a malformed number.
     #[inline]
     pub fn of(value: &[u8]) -> Option<Type> {
         Some(match value.first()? {

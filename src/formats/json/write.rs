@@ -1,31 +1,31 @@
-//! Writes numbers, texts and bytes as JSON, for Python's objects and for Arrow's cells alike.
+//! Writes numbers, strings and bytes as JSON. Shared by the encoders for Python objects and Arrow cells.
 
 use crate::search::needs_escape;
 
-/// The spelling of the few values that have several. The bytes of a key choose its partition, so each way to send a key
-/// has a spelling that never changes.
+/// The formatting of values that have more than one JSON representation. A key's bytes determine its partition, so the
+/// formatting for each way of sending a key must never change.
 ///
 /// | | [`Style::Value`] | [`Style::Python`] | [`Style::Arrow`] |
 /// |---|---|---|---|
 /// | large and small floats | `1e+16`, `1e-07` | the same | `1.0e10`, `1.0e-7` |
 /// | half a second | `.500` | `.500000` | `.500` |
-/// | no time | `PT0S` | the same | `P0D` |
+/// | zero duration | `PT0S` | the same | `P0D` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// The value of a record.
+    /// Record values.
     Value,
-    /// A key of Python's objects.
+    /// Keys encoded from Python objects.
     Python,
-    /// A key of Arrow's columns, and the output of a command.
+    /// Keys encoded from Arrow columns, and command output.
     Arrow,
 }
 
 /// How values are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// The spelling.
+    /// The formatting style.
     pub style: Style,
-    /// Whether numbers that JSON lacks are the words that Python's `json` reads. Otherwise they are null.
+    /// Whether to write non-finite numbers as `NaN` and `Infinity`, like Python's `json` module, instead of as null.
     pub allow_nan: bool,
 }
 
@@ -48,7 +48,7 @@ pub fn integer(number: i128, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// Appends a double with the fewest digits that identify it.
+/// Appends a double with the fewest digits that round-trip.
 pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
     if !number.is_finite() {
         let word = if number.is_nan() { "NaN" } else { ["Infinity", "-Infinity"][usize::from(number < 0.0)] };
@@ -62,7 +62,7 @@ pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
     if number.abs() >= 1e-4 || number == 0.0 {
         return out.extend_from_slice(text);
     }
-    // As in Python, a smaller number has an exponent of at least two digits.
+    // Like Python, write smaller numbers with an exponent of at least two digits.
     let (sign, text) = text.split_at(usize::from(number < 0.0));
     let parts: [&[u8]; 5] = match text {
         [b'0', b'.', b'0', b'0', b'0', b'0', digits @ ..] => {
@@ -74,7 +74,7 @@ pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
     parts.into_iter().for_each(|part| out.extend_from_slice(part));
 }
 
-/// Appends a float with the fewest digits that identify it among floats: as a double, 1.1 has more.
+/// Appends an `f32` with the fewest digits that round-trip as an `f32`. Widening 1.1 to a double would add digits.
 pub fn float(number: f32, options: Options, out: &mut Vec<u8>) {
     if options.style == Style::Arrow && number.is_finite() {
         return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));
@@ -106,7 +106,7 @@ fn hex(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend(bytes.iter().flat_map(|byte| [byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)])));
 }
 
-/// Makes a name of the value that was written from `start` on, and appends the colon. Any value but a string is quoted.
+/// Turns the value in `out[start..]` into an object key, quoting it if it is not a string, and appends the colon.
 #[inline]
 pub fn end_name(start: usize, out: &mut Vec<u8>) {
     if out.get(start) != Some(&b'"') {
@@ -160,7 +160,7 @@ fn signed_digits(is_negative: bool, digits: u32, out: &mut Vec<u8>) {
     out.truncate(end);
 }
 
-/// Appends a text in quotes.
+/// Appends a quoted and escaped string.
 #[inline]
 pub fn text(text: &str, out: &mut Vec<u8>) {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
@@ -190,17 +190,17 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
     out.extend_from_slice(&[b'\\', letter]);
 }
 
-/// Bytes that each row has.
+/// A constant byte sequence that is written for every row.
 #[derive(Debug)]
 pub enum ConstantBytes {
-    /// Padded, because a copy of a fixed size needs no call; and their number.
+    /// Up to 32 bytes and their length. Padded, because a fixed-size copy is inlined instead of calling `memcpy`.
     Short([u8; 32], usize),
     /// More than 32 bytes.
     Long(Vec<u8>),
 }
 
 impl ConstantBytes {
-    /// Creates it.
+    /// Copies `bytes`, storing them inline if they are short enough.
     pub fn new(bytes: &[u8]) -> ConstantBytes {
         let mut padded = [0; 32];
         let Some(start) = padded.get_mut(..bytes.len()) else { return ConstantBytes::Long(bytes.to_vec()) };

@@ -1,4 +1,4 @@
-//! A schema as the registry stores it: its type, its text and what it refers to.
+//! A schema as the registry stores it: its type, text and references.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -12,7 +12,7 @@ use super::difference::{Difference, SchemaPair};
 use super::json::{self, JsonSchema};
 use super::protobuf::{self, ProtoSchema};
 
-/// How many bytes the schemas that one schema refers to may have together. One text may be referred to by many names.
+/// Limit on the total size of a schema's references in bytes. The same text may be referenced under many names.
 const MAX_REFERENCED: usize = 16 << 20;
 
 /// The language of a schema.
@@ -30,7 +30,7 @@ impl SchemaType {
     /// All types.
     pub const ALL: [SchemaType; 3] = [SchemaType::Json, SchemaType::Protobuf, SchemaType::Avro];
 
-    /// Returns the name in requests and records.
+    /// Returns the type's name as used in requests and `_schemas` records.
     pub fn name(self) -> &'static str {
         match self {
             SchemaType::Avro => "AVRO",
@@ -58,21 +58,21 @@ impl fmt::Display for SchemaType {
 /// A reference to a version of a subject.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Reference {
-    /// What the schema calls it: the full name of an Avro type, the path of an imported file, or a `$ref`.
+    /// The name that the referring schema uses: an Avro type's full name, an import path or a `$ref`.
     pub name: String,
     /// The subject.
     pub subject: String,
-    /// The version; -1 for the latest one, until the schema is registered.
+    /// The version number. Until the schema is registered, -1 means the latest version.
     pub version: i32,
 }
 
 impl Reference {
-    /// Returns the reference in requests and records.
+    /// Serializes the reference for a request or a `_schemas` record.
     pub fn to_json(&self) -> Value {
         json!({"name": self.name, "subject": self.subject, "version": self.version})
     }
 
-    /// Reads a reference of a request or a record.
+    /// Parses a reference from a request or a `_schemas` record.
     pub fn from_json(value: &Value) -> Option<Reference> {
         let text = |key| value.get(key).and_then(Value::as_str).map(str::to_owned);
         let version = value.get("version").map_or(Some(-1), Value::as_i64);
@@ -80,20 +80,20 @@ impl Reference {
     }
 }
 
-/// A schema with everything that makes it another one.
+/// A schema and all the attributes that determine its identity.
 #[derive(Debug, Clone)]
 pub struct Definition {
-    /// Its language.
+    /// The schema language.
     pub kind: SchemaType,
-    /// Its text.
+    /// The schema text.
     pub text: String,
-    /// The versions that it refers to.
+    /// The subject versions that the schema references.
     pub references: Vec<Reference>,
-    /// Its tags and properties, which the registry only stores.
+    /// Tags and properties, which the registry stores but does not interpret.
     pub metadata: Option<Value>,
-    /// Its rules, which the registry only stores.
+    /// Data contract rules, which the registry stores but does not interpret.
     pub rule_set: Option<Value>,
-    /// The parsed schema, once it was needed.
+    /// The parsed schema, computed on first use.
     pub(super) parsed: OnceLock<Result<Arc<ParsedSchema>, String>>,
 }
 
@@ -110,7 +110,7 @@ impl Definition {
         }
     }
 
-    /// Returns the same definition with the parts that [`Definition::describe`] adds to an answer or a record.
+    /// Reads the references, metadata and rules from a response or record. The inverse of [`Definition::describe`].
     pub(super) fn described_by(self, object: &Value) -> Definition {
         let references =
             object["references"].as_array().into_iter().flatten().filter_map(Reference::from_json).collect();
@@ -123,7 +123,7 @@ impl Definition {
         self.kind == SchemaType::Protobuf && protobuf::ProtoFile::from_base64(&self.text).is_some()
     }
 
-    /// Returns the hash by which equal schemas have the same id.
+    /// Returns the content hash that is used to give identical schemas the same ID.
     pub fn hash(&self) -> [u8; 16] {
         let mut hash = Md5::new();
         hash.update(&self.text);
@@ -139,15 +139,15 @@ impl Definition {
         hash.finalize().into()
     }
 
-    /// Returns the hash as a UUID: the schema's id in all registries.
+    /// Returns the hash as a UUID, which identifies the schema across registries.
     pub fn guid(&self) -> String {
         guid(&self.hash())
     }
 
-    /// Returns the parsed schema. `resolve` returns the referenced schemas, each after those that it refers to itself.
+    /// Returns the parsed schema. `resolve` must return the referenced schemas, with dependencies first.
     ///
     /// # Errors
-    /// Why it is no schema.
+    /// Fails if the schema is invalid.
     pub fn parsed(
         &self,
         resolve: impl FnOnce() -> Result<Vec<(String, Arc<Definition>)>, String>,
@@ -156,7 +156,7 @@ impl Definition {
         self.parsed.get_or_init(parse).clone()
     }
 
-    /// Adds what the schema has beside its subject, version and id to an answer or a record.
+    /// Adds the schema's references, metadata and rules to a response or record.
     pub fn describe(&self, object: &mut Map<String, Value>) {
         if !self.references.is_empty() {
             object.insert("references".to_owned(), self.references.iter().map(Reference::to_json).collect());
@@ -169,17 +169,17 @@ impl Definition {
     }
 }
 
-/// Returns a hash as a UUID.
+/// Formats a hash as a UUID.
 pub fn guid(hash: &[u8; 16]) -> String {
     Uuid(*hash).hyphenated()
 }
 
-/// Reads the bytes of a UUID.
+/// Parses a UUID string into bytes.
 pub fn guid_bytes(text: &str) -> Option<[u8; 16]> {
     hex::decode(text.replace('-', "")).ok()?.try_into().ok()
 }
 
-/// A schema that was understood.
+/// A parsed schema in any of the three languages.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "there is one for each schema, which is shared")]
 pub enum ParsedSchema {
@@ -192,20 +192,20 @@ pub enum ParsedSchema {
 }
 
 impl ParsedSchema {
-    /// Parses a new schema with those that it refers to.
+    /// Parses and validates a new schema, together with the schemas that it references.
     ///
     /// # Errors
-    /// Why it is no schema.
+    /// Fails if the schema is invalid.
     pub fn of(kind: SchemaType, text: &str, references: &[(String, Arc<Definition>)]) -> Result<ParsedSchema, String> {
         let parsed = ParsedSchema::read(kind, text, references)?;
         parsed.check()?;
         Ok(parsed)
     }
 
-    /// Checks the rules for new schemas that decoding does not need.
+    /// Validates the rules that apply to new schemas but that decoding does not depend on.
     ///
     /// # Errors
-    /// The rule that the schema breaks.
+    /// Returns the rule that the schema violates.
     pub fn check(&self) -> Result<(), String> {
         match self {
             ParsedSchema::Avro(schema) => schema.check(),
@@ -214,10 +214,10 @@ impl ParsedSchema {
         }
     }
 
-    /// Parses a schema that a registry has, which may break the rules for new ones.
+    /// Parses an already registered schema, without validating the rules for new schemas.
     ///
     /// # Errors
-    /// Why values cannot be decoded with it.
+    /// Fails if the schema cannot be used to decode values.
     pub fn read(
         kind: SchemaType,
         text: &str,
@@ -238,7 +238,7 @@ impl ParsedSchema {
         }
     }
 
-    /// Returns the text that is stored.
+    /// Returns the schema text to store in the registry.
     pub fn text(&self, normalize: bool) -> String {
         match self {
             ParsedSchema::Avro(schema) if normalize => schema.clone().normalized().text(),
@@ -248,7 +248,7 @@ impl ParsedSchema {
         }
     }
 
-    /// Returns the schema in a format of its language that a client requests; `None` means the stored text.
+    /// Returns the schema in the requested `format`, or `None` if the stored text should be used.
     pub fn formatted(&self, format: &str) -> Option<String> {
         match (self, format) {
             (ParsedSchema::Avro(schema), "resolved") => Some(schema.resolved_text()),
@@ -257,7 +257,7 @@ impl ParsedSchema {
         }
     }
 
-    /// Returns whether two schemas mean the same, although their texts may differ.
+    /// Returns whether two schemas are equivalent, even if their texts differ.
     pub fn is_same(&self, other: &ParsedSchema) -> bool {
         match (self, other) {
             (ParsedSchema::Avro(one), ParsedSchema::Avro(other)) => one.resolved_text() == other.resolved_text(),
@@ -269,7 +269,7 @@ impl ParsedSchema {
         }
     }
 
-    /// Returns why this schema cannot read records of `writer`; empty if it can.
+    /// Returns the reasons this schema cannot read records written with `writer`. Empty if the schemas are compatible.
     pub fn differences(&self, writer: &ParsedSchema, roles: SchemaPair<'_>, is_lenient: bool) -> Vec<Difference> {
         match (self, writer) {
             (ParsedSchema::Avro(reader), ParsedSchema::Avro(writer)) => {

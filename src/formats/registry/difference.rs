@@ -1,46 +1,46 @@
-//! A difference between two schemas because of which one cannot read what the other wrote, as a sentence with advice.
+//! Describes an incompatibility between a reader and a writer schema, with a suggested fix.
 
 use crate::sizes::clipped;
 
-/// The two schemas of a comparison. One of them is new, the other is a registered version.
+/// The roles in a comparison between a new schema and a registered version.
 #[derive(Debug, Clone, Copy)]
 pub struct SchemaPair<'a> {
-    /// The registered version, as a sentence names it: "version 3".
+    /// How messages refer to the registered version, such as "version 3".
     pub old: &'a str,
-    /// Whether the new schema reads records of the old one (BACKWARD); otherwise the old one reads new records.
+    /// Whether the new schema is the reader (BACKWARD). Otherwise the registered version is the reader (FORWARD).
     pub new_reads: bool,
 }
 
 impl<'a> SchemaPair<'a> {
-    /// Returns the name of the schema that reads.
+    /// Returns how messages refer to the reader schema.
     pub fn reader(self) -> &'a str {
         if self.new_reads { "the new schema" } else { self.old }
     }
 
-    /// Returns the name of the schema that wrote.
+    /// Returns how messages refer to the writer schema.
     pub fn writer(self) -> &'a str {
         if self.new_reads { self.old } else { "the new schema" }
     }
 
-    /// Returns the advice for the author of the new schema, who can only change that one.
+    /// Selects the advice that applies to the new schema, which is the only one its author can change.
     pub fn advice(self, if_new_reads: &str, if_new_writes: &str) -> String {
         if self.new_reads { if_new_reads } else { if_new_writes }.to_owned()
     }
 }
 
-/// A difference because of which records cannot be read.
+/// An incompatibility that prevents records from being read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
-    /// The name that Confluent's registry has for this kind of difference.
+    /// Confluent Schema Registry's name for this kind of incompatibility.
     pub code: &'static str,
-    /// Where it is in the schema that reads, as a JSON pointer or a path of names.
+    /// The location in the reader schema, as a JSON pointer or a path of names.
     pub path: String,
-    /// What differs, and what would be right.
+    /// A message that describes the problem and how to fix it.
     pub sentence: String,
 }
 
 impl Difference {
-    /// Creates a difference from what differs and an advice. Long texts are shortened.
+    /// Creates a difference from a problem and a suggested fix, truncating long strings.
     pub fn new(code: &'static str, path: &str, problem: impl std::fmt::Display, advice: &str) -> Difference {
         let path = if path.is_empty() { "/" } else { path };
         let problem = problem.to_string();

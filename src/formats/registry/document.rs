@@ -1,7 +1,7 @@
-//! JSON as a tree that keeps every digit of its numbers, and may be as deep as a schema needs.
+//! A JSON tree that preserves every digit of its numbers and supports deeply nested schemas.
 //!
-//! The numbers of `serde_json` are 64 bits wide, and its parser ends at 128 levels, which are 42 Avro records. So only its
-//! tree is used, and the digits of the numbers that a double would change are stored beside it.
+//! `serde_json` stores numbers in 64 bits, and its parser stops at 128 levels, or 42 nested Avro records. This module
+//! therefore uses only its `Value` type, and separately stores the digits of numbers that a double would round.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -11,19 +11,19 @@ use serde_json::{Map, Value};
 use strandline_json::number::NumberParts;
 use strandline_json::{MAX_DEPTH, Reader, Strictness};
 
-/// A parsed text; see the module.
+/// A parsed JSON document with exact numbers.
 #[derive(Debug, Clone)]
 pub struct Document {
-    /// Copies share it, so that the addresses of its parts stay the same.
+    /// Shared between clones, so that node addresses stay stable.
     root: Arc<Value>,
-    /// The numbers that are rounded in the tree, by their addresses.
+    /// The exact text of each number that is rounded in the tree, keyed by node address.
     digits: HashMap<usize, String>,
 }
 
-/// Members to add to objects of a document, or to replace in them, by the [`address`] of the object.
+/// Members to add or replace in a document's objects, keyed by the object's [`address`].
 pub type DocumentEdits = HashMap<usize, Map<String, Value>>;
 
-/// Returns the identity of a part of a document.
+/// Returns a node's address, which identifies it within its document.
 pub fn address(value: &Value) -> usize {
     std::ptr::from_ref(value) as usize
 }
@@ -35,10 +35,10 @@ impl PartialEq for Document {
 }
 
 impl Document {
-    /// Parses a text.
+    /// Parses JSON text.
     ///
     /// # Errors
-    /// It is no JSON, or too deep.
+    /// Fails if the text is not valid JSON or is nested too deeply.
     pub fn parse(text: &[u8]) -> Result<Document, String> {
         let mut parser = Parser::default();
         let (root, mut digits) = (Arc::new(parser.whole(text)?), HashMap::new());
@@ -53,12 +53,12 @@ impl Document {
         &self.root
     }
 
-    /// Returns whether a double holds each number.
+    /// Returns whether no number was rounded by conversion to a double.
     pub(crate) fn has_only_doubles(&self) -> bool {
         self.digits.is_empty()
     }
 
-    /// Returns the exact number in a part of the tree; `None` if it is no number.
+    /// Returns a node's exact number, or `None` if the node is not a number.
     pub(crate) fn number(&self, value: &Value) -> Option<NumberParts> {
         let number = value.as_number()?;
         self.digits
@@ -66,7 +66,7 @@ impl Document {
             .map_or_else(|| NumberParts::of(number.to_string().as_bytes()), |text| NumberParts::of(text.as_bytes()))
     }
 
-    /// Returns whether a part of this document equals a part of another one. 1.0 equals 1.
+    /// Returns whether the node `own` in this document equals the node `other` in `document`. 1.0 equals 1.
     pub(crate) fn is_equal(&self, own: &Value, document: &Document, other: &Value) -> bool {
         match (own, other) {
             (Value::Number(_), Value::Number(_)) => self.number(own) == document.number(other),
@@ -82,7 +82,7 @@ impl Document {
         }
     }
 
-    /// Returns a part as compact text with these edits, and with its keys in alphabetical order if `sorts` is set.
+    /// Serializes a node compactly with `edits` applied, sorting object keys if `sorts` is set.
     pub(crate) fn text(&self, value: &Value, sorts: bool, edits: &DocumentEdits) -> String {
         let mut out = String::new();
         self.write(value, sorts, edits, &mut out);
@@ -122,7 +122,7 @@ impl Document {
     }
 }
 
-/// Collects the numbers of a tree that are strings in `quoted`.
+/// Collects the exact digits of the numbers in `own` that appear as strings in the parallel tree `quoted`.
 fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>) {
     match (own, quoted) {
         (Value::Number(_), Value::String(text)) => drop(digits.insert(address(own), text.clone())),
@@ -138,7 +138,7 @@ fn find_digits(own: &Value, quoted: &Value, digits: &mut HashMap<usize, String>)
 
 #[derive(Default)]
 struct Parser {
-    /// Whether a number that would be rounded becomes a string with its digits.
+    /// Whether to parse a number that would be rounded as a string of its digits.
     quotes: bool,
     has_rounded: bool,
     is_deep: bool,

@@ -1,15 +1,15 @@
-//! The id of a schema in a record, as Confluent's serializers write it.
+//! Confluent's wire format for the schema ID in a record.
 //!
-//! | place | bytes |
+//! | location | bytes |
 //! |---|---|
-//! | in front of the value | `00`, the id in 4 bytes, for Protobuf the indexes of the message; then the data |
-//! | the same, from some registries | `00`, the id in 8 bytes; ids begin with 1, so the first 4 bytes are 0 |
-//! | in the header `__key_schema_id` or `__value_schema_id` | `01`, the GUID in 16 bytes, for Protobuf the indexes |
+//! | payload prefix | `00`, a 4-byte ID, the message indexes for Protobuf, then the data |
+//! | payload prefix, in some registries | `00`, an 8-byte ID; IDs start at 1, and the first 4 bytes are 0 |
+//! | the `__key_schema_id` or `__value_schema_id` header | `01`, a 16-byte GUID, the message indexes for Protobuf |
 //!
-//! The indexes lead to a message in the file, outermost first: their count, and then each, as zigzag varints. A single
-//! byte `00` means the first message.
+//! The message indexes locate a message in its file, outermost first. They are encoded as zigzag varints: the count,
+//! followed by each index. A single `00` byte means the first message.
 //!
-//! Other binary values may begin with 0 as well: the id means something only if the value is expected to have a schema.
+//! Other binary values may also start with 0, so the ID is only meaningful if the value is expected to have a schema.
 
 use std::fmt;
 
@@ -17,19 +17,19 @@ use crate::SchemaType;
 use crate::definition::guid;
 use crate::protobuf::wire::{Reader, Value, fields, put_varint, unzigzag, zigzag};
 
-/// The header that may have the id of a value's schema.
+/// The header that may contain a value's schema ID.
 pub const VALUE_HEADER: &[u8] = b"__value_schema_id";
-/// The header that may have the id of a key's schema.
+/// The header that may contain a key's schema ID.
 pub const KEY_HEADER: &[u8] = b"__key_schema_id";
-/// How deep a message may be in others.
+/// Maximum nesting depth of a message, and so the maximum number of indexes.
 const MAX_DEPTH: i64 = 100;
 
-/// The id of a schema in records.
+/// How a record identifies its schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum SchemaKey {
-    /// Its number in one registry.
+    /// The schema's numeric ID in one registry.
     Id(i32),
-    /// Its hash, the same in all registries.
+    /// The schema's hash, which is the same in all registries.
     Guid([u8; 16]),
 }
 
@@ -42,10 +42,10 @@ impl fmt::Display for SchemaKey {
     }
 }
 
-/// Returns the schema of a value, and what follows the id. `header` is the content of the record's header, if it has one.
+/// Splits a value into its schema ID and payload. `header` is the value of the record's schema ID header, if any.
 ///
 /// # Errors
-/// Why the value has no schema.
+/// Fails if there is no valid schema ID.
 #[inline]
 pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey, FramedPayload<'a>), &'static str> {
     if let Some(header) = header {
@@ -65,20 +65,20 @@ pub fn split<'a>(value: &'a [u8], header: Option<&'a [u8]>) -> Result<(SchemaKey
     }
 }
 
-/// What follows the id of a schema.
+/// The payload that follows a schema ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FramedPayload<'a> {
-    /// The indexes of a Protobuf message, if they are in the header.
+    /// The Protobuf message indexes, if they are in the header.
     indexes: Option<&'a [u8]>,
-    /// The data, with the indexes before it if they are not in the header.
+    /// The data, preceded by the message indexes unless those are in the header.
     pub data: &'a [u8],
 }
 
 impl<'a> FramedPayload<'a> {
-    /// Returns the indexes of a Protobuf message as they were written, and its data.
+    /// Splits a Protobuf payload into its encoded message indexes and the message data.
     ///
     /// # Errors
-    /// The indexes are damaged.
+    /// Fails if the indexes are corrupt.
     pub fn message(self) -> Result<(&'a [u8], &'a [u8]), &'static str> {
         let whole = self.indexes.unwrap_or(self.data);
         let mut reader = Reader::new(whole);
@@ -91,7 +91,7 @@ impl<'a> FramedPayload<'a> {
         Ok((indexes, if self.indexes.is_some() { self.data } else { reader.rest() }))
     }
 
-    /// Returns the type of the schema as the data suggests it: no byte names it.
+    /// Guesses the schema type from the data, because the wire format does not include it.
     pub fn inferred_type(self) -> SchemaType {
         match self.data.trim_ascii() {
             [b'{', .., b'}'] | [b'[', .., b']'] => SchemaType::Json,
@@ -100,7 +100,7 @@ impl<'a> FramedPayload<'a> {
         }
     }
 
-    /// Returns whether these are the indexes of a message, and a message with at least one field.
+    /// Returns whether the payload parses as Protobuf message indexes followed by at least one field.
     fn is_message(self) -> bool {
         let Ok((_, data)) = self.message() else { return false };
         let is_plain = |field| !matches!(field, Ok((_, Value::StartGroup | Value::EndGroup)) | Err(_));
@@ -108,7 +108,7 @@ impl<'a> FramedPayload<'a> {
     }
 }
 
-/// Returns the path of a message in its file.
+/// Decodes message indexes into the message's path in its file.
 pub fn path(indexes: &[u8]) -> Vec<usize> {
     let mut reader = Reader::new(indexes);
     let count = reader.varint().map_or(0, unzigzag);
@@ -116,7 +116,7 @@ pub fn path(indexes: &[u8]) -> Vec<usize> {
     if path.is_empty() { vec![0] } else { path }
 }
 
-/// Writes the bytes in front of a value.
+/// Writes a value's schema ID prefix, including the message indexes for Protobuf.
 pub fn put_prefix(out: &mut Vec<u8>, id: i32, message: Option<&[usize]>) {
     out.push(0);
     out.extend_from_slice(&id.to_be_bytes());
@@ -156,12 +156,12 @@ mod tests {
         let cases: [Case; 10] = [
             (b"\0\0\0\0\x07\x06Ann\x54", Some((7, SchemaType::Avro))),
             (b"\0\0\0\0\x07\0\x0a\x03Ann\x10\x2a", Some((7, SchemaType::Protobuf))),
-            // The second message in the first one.
+            // The second message nested in the first.
             (b"\0\0\0\0\x07\x04\0\x02\x0a\x03Ann", Some((7, SchemaType::Protobuf))),
             (b"\0\0\x01\0\x07 {\"name\":\"Ann\"}\n", Some((65_543, SchemaType::Json))),
             (b"\0\0\0\0\0\0\0\0\x07{\"name\":\"Ann\"}", Some((7, SchemaType::Json))),
             (b"\0\0\0\0\0\0\0\0\x07\x06Ann\x54", Some((7, SchemaType::Avro))),
-            // Avro: null in a union, then a text.
+            // Avro: a null union branch, then a string.
             (b"\0\0\0\0\x07\0\x08abcd", Some((7, SchemaType::Avro))),
             (b"\0\0\0\0\x07", Some((7, SchemaType::Avro))),
             (b"\0\0\0\0\0", None),
@@ -183,7 +183,7 @@ mod tests {
             let (indexes, data) = rest.message().unwrap();
             assert_eq!((path(indexes).as_slice(), data), (message, &b"data"[..]));
         }
-        // One index that is written in full means the same as the short form.
+        // The long form of index 0 is equivalent to the single-byte form.
         assert_eq!([path(&[0]), path(&[2, 0])], [[0], [0]]);
         for damaged in [&[][..], &[4, 0], &[1], &[2, 1], &[0xff, 0xff, 3]] {
             assert!(FramedPayload { indexes: None, data: damaged }.message().is_err(), "{damaged:?}");

@@ -1,7 +1,7 @@
-//! The content of a registry: the result of all records of `_schemas`, in their order.
+//! The in-memory state of a registry, built by replaying the `_schemas` records in order.
 //!
-//! Ids belong to schemas, not to subjects: subjects of one context that have the same schema have the same id. Schemas
-//! are parsed when a request needs them, so that a registry with ten thousand of them is loaded in milliseconds.
+//! IDs belong to schemas, not subjects: within a context, subjects with the same schema share its ID. Schemas are
+//! parsed lazily, so a registry with ten thousand schemas loads in milliseconds.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use super::problem::RegistryApiError;
 use super::records::{Record, StoredSchema};
 use super::subject::{DEFAULT_CONTEXT, GLOBAL_CONTEXT, Subject};
 
-/// How many schemas one schema may refer to, with their own references.
+/// Maximum number of schemas that one schema may reference, directly or transitively.
 const MAX_REFERENCES: usize = 1000;
 
-/// The content of a registry.
+/// The in-memory state of a schema registry.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryImage {
     pub(super) subjects: BTreeMap<Subject, BTreeMap<i32, Version>>,
     pub(super) contexts: BTreeMap<String, Ids>,
     configs: HashMap<Subject, Map<String, Value>>,
     modes: HashMap<Subject, Mode>,
-    /// How many versions refer to each version.
+    /// The number of versions that reference each version.
     referenced: HashMap<(Subject, i32), usize>,
 }
 
 /// A version of a subject.
 #[derive(Debug, Clone)]
 pub(crate) struct Version {
-    /// The id of its schema.
+    /// The schema ID.
     pub id: i32,
-    /// Its schema.
+    /// The schema definition.
     pub definition: Arc<Definition>,
-    /// Whether it is deleted; its id still exists.
+    /// Whether the version is soft-deleted. Its schema can still be fetched by ID.
     pub is_deleted: bool,
 }
 
-/// The ids of a context.
+/// The schemas of one context, indexed by ID and by hash.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ids {
     pub(super) schemas: BTreeMap<i32, Arc<Definition>>,
@@ -94,7 +94,7 @@ impl RegistryImage {
         let ids = self.contexts.entry(subject.context.clone()).or_default();
         ids.last = ids.last.max(id);
         let hash = definition.hash();
-        // Versions with the same schema share it, so that it is parsed once.
+        // Versions with the same schema share one definition, so that it is only parsed once.
         let known = ids.schemas.get(&id).filter(|known| known.hash() == hash);
         let definition = known.cloned().unwrap_or_else(|| Arc::new(definition));
         ids.schemas.insert(id, definition.clone());
@@ -139,7 +139,7 @@ impl RegistryImage {
         self.subjects.range(Subject::all_of(context)..).take_while(move |(subject, _)| subject.context == context)
     }
 
-    /// Returns the versions of a subject, also deleted ones.
+    /// Returns a subject's versions, including soft-deleted ones.
     pub(super) fn versions(&self, subject: &Subject) -> impl DoubleEndedIterator<Item = (i32, &Version)> {
         self.subjects.get(subject).into_iter().flatten().map(|(number, version)| (*number, version))
     }
@@ -154,7 +154,7 @@ impl RegistryImage {
         self.contexts.get(context).map_or(1, |ids| ids.last.saturating_add(1))
     }
 
-    /// Returns the id of an equal schema in a context.
+    /// Returns the ID of an identical schema in a context.
     pub(super) fn id_of(&self, context: &str, definition: &Definition) -> Option<i32> {
         self.contexts.get(context)?.by_hash.get(&definition.hash()).copied()
     }
@@ -164,7 +164,7 @@ impl RegistryImage {
         self.contexts.get(context)?.schemas.get(&id)
     }
 
-    /// Returns the id of the schema with this hash in each context that has it.
+    /// Returns each context that contains the schema with this hash, and the schema's ID in that context.
     pub(super) fn by_hash(&self, hash: &[u8; 16]) -> impl Iterator<Item = (&String, i32)> {
         self.contexts.iter().filter_map(|(context, ids)| Some((context, *ids.by_hash.get(hash)?)))
     }
@@ -174,12 +174,12 @@ impl RegistryImage {
         self.referenced.contains_key(&(subject.clone(), version))
     }
 
-    /// Returns the settings that a subject has itself.
+    /// Returns the config set directly on a subject, without inherited values.
     pub(super) fn own_config(&self, subject: &Subject) -> Option<&Map<String, Value>> {
         self.configs.get(subject)
     }
 
-    /// Returns a setting of a subject, or otherwise of its context, of all contexts, or of the default one.
+    /// Returns a subject's setting, falling back to its context, the global context and then the default context.
     pub(super) fn setting(&self, subject: &Subject, name: &str) -> Option<&Value> {
         config_scopes(subject).iter().find_map(|scope| self.configs.get(scope)?.get(name))
     }
@@ -194,18 +194,19 @@ impl RegistryImage {
         Level::named(self.level_name(subject)).unwrap_or(Level { backward: true, forward: false, transitive: false })
     }
 
-    /// Returns the mode that a subject has itself.
+    /// Returns the mode set directly on a subject, without inheritance.
     pub(super) fn own_mode(&self, subject: &Subject) -> Option<Mode> {
         self.modes.get(subject).copied()
     }
 
-    /// Returns the mode of a subject, from the same places as its settings.
+    /// Returns a subject's effective mode, with the same fallbacks as its settings.
     pub(super) fn mode(&self, subject: &Subject) -> Mode {
         config_scopes(subject).iter().find_map(|scope| self.own_mode(scope)).unwrap_or(Mode::ReadWrite)
     }
 
-    /// Returns the context in which an id is meant. Ids count in each context, so the subject decides: first its own
-    /// context, then others with a subject of this name and this id, then the id alone.
+    /// Returns the context in which to resolve a schema ID. IDs are only unique within a context, so `hint` decides.
+    /// Tries the subject's own context, then any context where a subject of that name uses the ID, and then the default
+    /// context.
     pub(super) fn context_of<'a>(&'a self, id: i32, hint: &'a Subject) -> Option<&'a str> {
         let has_version = |context: &&str| {
             let subject = Subject { context: (*context).to_owned(), name: hint.name.clone() };
@@ -213,14 +214,14 @@ impl RegistryImage {
         };
         let own = hint.context.as_str();
         let has_id = |context: &&str| self.by_id(context, id).is_some();
-        // A request that names a context means that one.
+        // Prefer the context that the request names.
         let named = Some(own).filter(|own| has_version(own) || *own != DEFAULT_CONTEXT && has_id(own));
         let found = named.or_else(|| self.contexts.keys().map(String::as_str).find(has_version));
         found.or_else(|| Some(DEFAULT_CONTEXT).filter(has_id))
     }
 
-    /// Returns the subjects with the name of `hint` in all contexts that have this id, if their schemas differ. A subject
-    /// outside the default context names its context, so it has none.
+    /// Returns the subjects named like `hint` that use this ID in any context, if their schemas differ. Always empty if
+    /// `hint` is outside the default context, because it then names its context explicitly.
     pub(super) fn rivals(&self, id: i32, hint: &Subject) -> Vec<String> {
         let contexts = self.contexts.keys().filter(|_| hint.context == DEFAULT_CONTEXT);
         let found = contexts.filter_map(|context| {
@@ -233,12 +234,12 @@ impl RegistryImage {
         found.into_iter().filter(|_| differ).map(|(subject, _)| subject).collect()
     }
 
-    /// Returns a schema with its id, parsed, from the context in which this subject has it. Otherwise an id means that of
-    /// the default context, if it has one.
+    /// Returns a schema's ID and parsed form, from the context in which `subject` uses it. Falls back to the default
+    /// context, and then to any context that has the ID.
     ///
     /// # Errors
-    /// 40403 if there is no such schema; 42201 if it cannot be parsed, or if the subject has other schemas with this id in
-    /// several contexts.
+    /// Returns 40403 if the schema does not exist. Returns 42201 if it cannot be parsed, or if the subject uses this ID
+    /// for different schemas in several contexts.
     pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<ParsedSchema>), RegistryApiError> {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
@@ -260,7 +261,7 @@ impl RegistryImage {
         parsed.map(|parsed| (id, parsed)).map_err(|problem| RegistryApiError::new(42201, format!("{key}: {problem}")))
     }
 
-    /// Returns the latest version of a subject like [`RegistryImage::schema_of`]; `None` if there is none.
+    /// Returns the schema ID and parsed schema of a subject's latest version, or `None` if there is none.
     pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<ParsedSchema>), RegistryApiError>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live(&subject).next_back()?;
@@ -268,25 +269,25 @@ impl RegistryImage {
         Some(parsed.map_err(|problem| RegistryApiError::new(42201, format!("schema {}: {problem}", version.id))))
     }
 
-    /// Returns the parsed schema of a definition in this subject.
+    /// Parses a definition, resolving its references in the context of `subject`.
     ///
     /// # Errors
-    /// Why it cannot be parsed.
+    /// Fails if the schema or one of its references is invalid.
     pub(super) fn parsed(&self, definition: &Definition, subject: &Subject) -> Result<Arc<ParsedSchema>, String> {
         definition.parsed(|| self.resolved(&definition.references, subject))
     }
 
-    /// Returns the schemas that references mean, each after those that it refers to itself.
+    /// Resolves references transitively, and returns their schemas with dependencies first.
     ///
     /// # Errors
-    /// A sentence about the reference that does not exist.
+    /// Fails if a reference does not exist or there are too many references.
     pub(super) fn resolved(
         &self,
         references: &[Reference],
         subject: &Subject,
     ) -> Result<Vec<(String, Arc<Definition>)>, String> {
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
-        // A reference is on the stack until its own references are found.
+        // Depth-first traversal: each reference stays on the stack until its own references are resolved.
         let mut pending: Vec<(Reference, Subject, bool)> =
             references.iter().rev().map(|reference| (reference.clone(), subject.clone(), false)).collect();
         while let Some((reference, parent, is_open)) = pending.pop() {
@@ -316,10 +317,10 @@ impl RegistryImage {
     }
 }
 
-/// The field of a response with the subjects of [`RegistryImage::rivals`].
+/// The response field that lists [`RegistryImage::ambiguous_subjects`].
 pub(super) const RIVALS: &str = "ambiguousSubjects";
 
-/// Returns the error for an id that means other schemas in these subjects.
+/// Returns the error message for an ID that refers to different schemas in `subjects`.
 pub(super) fn ambiguous(id: i32, subjects: &[String]) -> String {
     let advice = "add /contexts/.NAME to the address of the registry, or delete the wrong subject permanently";
     format!(
@@ -328,17 +329,17 @@ pub(super) fn ambiguous(id: i32, subjects: &[String]) -> String {
     )
 }
 
-/// Returns the version that a reference in a schema of `parent` means.
+/// Returns the subject and version that a reference points to, resolved in the context of `parent`.
 pub(super) fn referred(reference: &Reference, parent: &Subject) -> (Subject, i32) {
     (Subject::parse(&reference.subject, &parent.context), reference.version)
 }
 
-/// Returns the subject of a record; records without one are about the default context.
+/// Returns the scope of a config or mode record. A record without a subject applies to the default context.
 fn scope(subject: Option<&str>) -> Subject {
     subject.map_or_else(|| Subject::all_of(DEFAULT_CONTEXT), |subject| Subject::parse(subject, DEFAULT_CONTEXT))
 }
 
-/// Returns the places that a subject's settings come from, in their order.
+/// Returns the scopes that a subject inherits its settings from, in order of precedence.
 fn config_scopes(subject: &Subject) -> [Subject; 4] {
     let contexts = [subject.context.as_str(), GLOBAL_CONTEXT, DEFAULT_CONTEXT].map(Subject::all_of);
     let [own, global, default] = contexts;

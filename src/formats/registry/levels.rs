@@ -1,21 +1,21 @@
-//! The settings of subjects: compatibility levels and modes.
+//! Subject settings: compatibility levels and modes.
 
 use serde_json::{Map, Value};
 
 use super::problem::RegistryApiError;
 
-/// Which schemas must read records of which others.
+/// A compatibility level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Level {
     /// Whether a new schema must read old records.
     pub backward: bool,
     /// Whether old schemas must read new records.
     pub forward: bool,
-    /// Whether all versions are compared, and not only the latest one.
+    /// Whether to compare against all versions instead of only the latest.
     pub transitive: bool,
 }
 
-/// Names and levels.
+/// The compatibility levels by name.
 const LEVELS: [(&str, Level); 7] = [
     ("NONE", Level::of(false, false, false)),
     ("BACKWARD", Level::of(true, false, false)),
@@ -37,10 +37,10 @@ impl Level {
     }
 }
 
-/// The level without any settings.
+/// The compatibility level when none is configured.
 pub(crate) const DEFAULT_LEVEL: &str = "BACKWARD";
 
-/// The settings that a request may change beside the level. The registry uses the first four.
+/// The settings that a request may change besides the level. The registry only acts on the first four.
 const SETTINGS: [&str; 9] = [
     "normalize",
     "alias",
@@ -53,10 +53,10 @@ const SETTINGS: [&str; 9] = [
     "overrideRuleSet",
 ];
 
-/// Returns the settings after a request that changes them.
+/// Applies a config update request to the `old` settings.
 ///
 /// # Errors
-/// 42203 for an unknown level.
+/// Returns 42203 for an unknown compatibility level.
 pub(super) fn updated(
     old: Option<&Map<String, Value>>,
     request: &Map<String, Value>,
@@ -81,19 +81,19 @@ pub(super) fn updated(
     Ok(config)
 }
 
-/// What may be done with a subject.
+/// The mode of a subject, which determines the allowed operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Everything, except that clients do not choose ids.
+    /// All operations are allowed, but clients cannot choose IDs.
     ReadWrite,
-    /// Nothing is changed.
+    /// No changes are allowed.
     ReadOnly,
     /// Schemas are registered with the ids and versions of another registry.
     Import,
 }
 
 impl Mode {
-    /// Returns the name in requests and records.
+    /// Returns the mode's name as used in requests and `_schemas` records.
     pub fn name(self) -> &'static str {
         match self {
             Mode::ReadWrite => "READWRITE",
@@ -105,7 +105,7 @@ impl Mode {
     /// Returns the mode with this name.
     ///
     /// # Errors
-    /// 42204
+    /// Returns 42204 for an unknown mode.
     pub fn named(name: &str) -> Result<Mode, RegistryApiError> {
         let all = [Mode::ReadWrite, Mode::ReadOnly, Mode::Import];
         all.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(name)).ok_or_else(|| {

@@ -1,23 +1,23 @@
-//! Schemas of keys and values: Avro, JSON Schema and Protobuf, and a registry of them with Confluent's protocol.
+//! Avro, JSON Schema and Protobuf schemas for keys and values, and a schema registry that implements Confluent's API.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `avro`, `json`, `protobuf` | the languages: parsing, writing, compatibility |
+//! | `avro`, `json`, `protobuf` | the schema languages: parsing, serialization and compatibility |
 //! | `definition` | a schema as the registry stores it, and its identity |
-//! | `document` | JSON as a tree that keeps the digits of its numbers |
-//! | `sizes` | limits on the names in a schema |
-//! | `difference` | why one schema cannot read what another wrote |
-//! | `framing` | the id of a schema in a record: in front of the data, or in a header |
-//! | `subject`, `levels` | the names of subjects; compatibility levels and modes |
-//! | `records` | the records of the topic `_schemas` |
-//! | `image` | the content of the registry: the result of these records |
-//! | `routes` | from an HTTP request to an operation |
-//! | `read`, `write` | the answers to operations, and the records that they write |
-//! | `problem` | the errors, with their codes |
-//! | `client` | a client of any registry |
+//! | `document` | a JSON tree with exact numbers |
+//! | `sizes` | limits on the length of names in a schema |
+//! | `difference` | incompatibilities between a reader and a writer schema |
+//! | `framing` | the schema ID in a record, as a payload prefix or a header |
+//! | `subject`, `levels` | subject names; compatibility levels and modes |
+//! | `records` | the records in the `_schemas` topic |
+//! | `image` | the registry's in-memory state, built from those records |
+//! | `routes` | mapping HTTP requests to operations |
+//! | `read`, `write` | the responses to operations, and the records that they produce |
+//! | `problem` | errors and their codes |
+//! | `client` | a client for any compatible registry |
 //!
-//! The registry is a state machine: an operation goes in, and records and an answer come out. It knows no sockets, no
-//! topics and no clock. The broker stores the records, and serves the operations over HTTP.
+//! The registry is a state machine that takes an operation and returns records and a response. It does not use sockets,
+//! topics or a clock. The broker stores the records and serves the operations over HTTP.
 
 pub mod avro;
 pub mod client;

@@ -1,9 +1,10 @@
-//! Verdicts about pairs of schemas, held against those of other registries: `pairs.txt` has the pairs and their sources.
+//! Checks compatibility results against those of other registries. `pairs.txt` lists the schema pairs and their
+//! sources.
 
 use super::difference::SchemaPair;
 use super::{ParsedSchema, SchemaType};
 
-/// Returns the schema in a column of the table.
+/// Parses a schema from a column of `pairs.txt`.
 fn schema(kind: SchemaType, text: &str) -> ParsedSchema {
     let text = match kind {
         SchemaType::Protobuf if !text.starts_with("syntax") => format!("syntax = \"proto3\"; {text}"),

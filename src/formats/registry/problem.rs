@@ -1,13 +1,13 @@
-//! The errors of the registry, with Confluent's codes and texts: clients compare both.
+//! Registry API errors. The codes and messages match Confluent's, because clients compare both.
 
 use serde_json::{Value, json};
 
-/// Why a request is refused.
+/// The reason a request was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryApiError {
     /// The code, whose first three digits are the HTTP status.
     pub code: u32,
-    /// The sentence.
+    /// The error message.
     pub message: String,
 }
 
@@ -23,7 +23,7 @@ impl RegistryApiError {
         u16::try_from(status).unwrap_or(500)
     }
 
-    /// Returns the body of the answer.
+    /// Returns the response body.
     pub fn body(&self) -> Value {
         json!({"error_code": self.code, "message": self.message})
     }

@@ -1,4 +1,4 @@
-//! The answers to requests that change nothing.
+//! Handles read-only registry requests.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,23 @@ use super::problem::RegistryApiError;
 use super::routes::{ListQuery, LookupHint, Number, Operation, Page, PostedSchema, VersionFilter};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
-/// The largest number of schemas in one list.
+/// Maximum number of schemas in one list response.
 const MAX_SCHEMAS: usize = 1000;
-/// The largest number of differences that a response names.
+/// Maximum number of differences reported for one comparison.
 const MAX_DIFFERENCES: usize = 1000;
 
-/// The answer to a request.
+/// The response to a registry request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RegistryResponse {
     /// A JSON value.
     Json(Value),
     /// The text of a schema.
     Text(String),
-    /// Nothing (204).
+    /// An empty response (HTTP 204).
     Nothing,
 }
 
-/// What the registry knows about its surroundings.
+/// Information about the cluster that hosts the registry.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryEnvironment {
     /// The id of the Kafka cluster.
@@ -36,10 +36,10 @@ pub struct RegistryEnvironment {
 }
 
 impl RegistryImage {
-    /// Answers a request that changes nothing. Returns `None` for one that may change something.
+    /// Handles a read-only operation. Returns `None` for an operation that may modify the registry.
     ///
     /// # Errors
-    /// The errors of the registry, with their codes.
+    /// Returns the registry API error for a request that fails.
     pub fn read(
         &self,
         operation: &Operation,
@@ -101,14 +101,14 @@ impl RegistryImage {
                 response.insert("guid".to_owned(), definition.guid().into());
                 let mut definition = (*definition).clone();
                 if context != hint.subject.context {
-                    // The client would look for the references in the context of its request.
+                    // Qualify the references, which the client would otherwise resolve in the context of its request.
                     for reference in &mut definition.references {
                         let subject = Subject::parse(&reference.subject, &context);
                         reference.subject = format!(":{}:{}", subject.context, subject.name);
                     }
                 }
                 definition.describe(&mut response);
-                // Other clients get the schema that Confluent's registry would return, and ignore this field.
+                // Other clients ignore this field, and get the schema that Confluent's registry would return.
                 let ambiguous_subjects = self.rivals(*id, &hint.subject);
                 if !ambiguous_subjects.is_empty() {
                     response.insert(RIVALS.to_owned(), ambiguous_subjects.into());
@@ -165,7 +165,7 @@ impl RegistryImage {
         })
     }
 
-    /// Returns the subject that an alias names.
+    /// Resolves a subject alias. A subject that has versions of its own is returned unchanged.
     fn aliased(&self, subject: &Subject) -> Subject {
         let alias = self.own_config(subject).and_then(|config| config.get("alias")).and_then(Value::as_str);
         match alias.filter(|_| !self.subjects.contains_key(subject)) {
@@ -174,7 +174,7 @@ impl RegistryImage {
         }
     }
 
-    /// Returns the subjects of a list, in the order of their names.
+    /// Returns the subjects that match a list query, sorted by context and name.
     pub(super) fn listed(&self, listing: &ListQuery) -> impl Iterator<Item = &Subject> {
         let prefix = listing.prefix.clone();
         self.subjects
@@ -224,7 +224,7 @@ impl RegistryImage {
         }
     }
 
-    /// Returns a version as an answer shows it.
+    /// Returns the JSON representation of a version for a response.
     pub(super) fn described(&self, subject: &Subject, number: i32, version: &Version, format: &str) -> Value {
         let definition = &version.definition;
         let mut response = Map::new();
@@ -241,7 +241,7 @@ impl RegistryImage {
         Value::Object(response)
     }
 
-    /// Returns the text of a schema in a requested format; the stored one for unknown formats.
+    /// Returns a schema's text in the requested format, or the stored text if the format is unknown.
     fn formatted(&self, definition: &Definition, subject: &Subject, format: &str) -> String {
         let parsed = (!format.is_empty()).then(|| self.parsed(definition, subject).ok()).flatten();
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
@@ -266,14 +266,14 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(self.described(subject, number, version, &shown.format)))
     }
 
-    /// Returns the schema with an id, and its context.
+    /// Looks up a schema by ID, and returns its context and definition.
     fn find(&self, id: i32, hint: &LookupHint) -> Result<(String, std::sync::Arc<Definition>), RegistryApiError> {
         let context = self.context_of(id, &hint.subject);
         let found = context.and_then(|context| Some((context.to_owned(), self.by_id(context, id)?.clone())));
         found.ok_or_else(|| RegistryApiError::no_schema(id))
     }
 
-    /// Returns the subjects and versions with an id.
+    /// Returns the subjects and version numbers that use a schema ID.
     fn with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<(String, i32)>, RegistryApiError> {
         let (context, _) = self.find(id, hint)?;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
@@ -324,7 +324,7 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(Value::Object(config)))
     }
 
-    /// Returns the version of a subject that has this schema already.
+    /// Finds an existing version of `subject` that is equivalent to the posted schema.
     pub(super) fn equal(
         &self,
         subject: &Subject,
@@ -339,7 +339,7 @@ impl RegistryImage {
             return Ok(Some(found));
         }
         let parsed = self.parsed(&wanted, subject).map_err(|problem| invalid(&wanted, &problem))?;
-        // A descriptor lacks most custom options.
+        // A descriptor omits most custom options, so compare descriptors when one was posted.
         let is_same = |known: &ParsedSchema| match (known, &*parsed) {
             (ParsedSchema::Protobuf(known), ParsedSchema::Protobuf(own))
                 if is_lookup && posted.definition.is_descriptor() =>
@@ -363,10 +363,10 @@ impl RegistryImage {
         }))
     }
 
-    /// Returns a posted schema as it would be stored.
+    /// Converts a posted schema to its stored form.
     ///
     /// # Errors
-    /// 42201 if it is no schema.
+    /// Returns 42201 if the schema cannot be parsed.
     pub(super) fn prepared(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
         let mut definition = posted.definition.clone();
         for reference in &mut definition.references {
@@ -389,13 +389,13 @@ impl RegistryImage {
         Ok(definition)
     }
 
-    /// Returns a posted schema as it would be stored, if it keeps the rules for new schemas.
+    /// Like [`RegistryImage::prepared`], but also validates the rules for new schemas.
     ///
     /// # Errors
-    /// 42201.
+    /// Returns 42201 if the schema is invalid.
     pub(super) fn checked(&self, subject: &Subject, posted: &PostedSchema) -> Result<Definition, RegistryApiError> {
         let mut definition = self.prepared(subject, posted)?;
-        // Readers get the stored text, not the posted one.
+        // Parse the stored text again, because that is what readers will get.
         definition.parsed.take();
         let checked = self.parsed(&definition, subject).and_then(|parsed| parsed.check());
         checked.map_err(|problem| invalid(&definition, &problem))?;
@@ -437,7 +437,7 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(Value::Object(response)))
     }
 
-    /// Returns sentences about why a schema does not fit these versions; empty if it does.
+    /// Returns messages that explain why a schema is incompatible with `versions`. Empty if it is compatible.
     pub(super) fn incompatible(
         &self,
         subject: &Subject,
@@ -451,7 +451,7 @@ impl RegistryImage {
         let mut messages = Vec::new();
         for (number, version) in versions {
             let name = format!("version {number}");
-            // A stored schema that this registry cannot parse has nothing to compare.
+            // A stored schema that this registry cannot parse cannot be compared.
             let old = self.parsed(&version.definition, subject).map_err(|problem| {
                 RegistryApiError::new(
                     42201,
@@ -479,7 +479,7 @@ impl RegistryImage {
     }
 }
 
-/// Returns the error for a text that is no schema.
+/// Returns the error for an invalid schema.
 pub(super) fn invalid(definition: &Definition, problem: &str) -> RegistryApiError {
     RegistryApiError::new(42201, format!("Invalid schema of type {}, details: {problem}", definition.kind.name()))
 }

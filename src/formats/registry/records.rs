@@ -1,13 +1,13 @@
-//! The records of the topic `_schemas`, in the format of Confluent's registry.
+//! The records in the `_schemas` topic, in Confluent Schema Registry's format.
 //!
-//! Keys and values are JSON. Compaction compares keys as bytes, so a key always has its fields in the same order.
+//! Keys and values are JSON. Compaction compares keys byte for byte, so a key's fields are always in the same order.
 //!
 //! | record | meaning |
 //! |---|---|
-//! | `SCHEMA` | a version of a subject; without a value it is deleted for good |
-//! | `CONFIG`, `MODE` | the settings of a subject, or of all; without a value there are none |
-//! | `DELETE_SUBJECT` | all versions up to this one are deleted, but their ids still exist |
-//! | `CLEAR_SUBJECT` | the deleted versions of a subject are forgotten |
+//! | `SCHEMA` | a version of a subject; a tombstone deletes it permanently |
+//! | `CONFIG`, `MODE` | a subject's or the global settings; a tombstone removes them |
+//! | `DELETE_SUBJECT` | soft-deletes all versions up to the given one; their IDs remain valid |
+//! | `CLEAR_SUBJECT` | removes a subject's soft-deleted versions |
 //! | `NOOP`, others | skipped |
 
 use serde_json::{Map, Value, json};
@@ -17,41 +17,41 @@ use strandline_json::{Strictness, check};
 use super::definition::{Definition, SchemaType};
 use super::document::Document;
 
-/// A record.
+/// A record in the `_schemas` topic.
 #[derive(Debug, Clone)]
 pub enum Record {
     /// A version of a subject.
     Schema {
         /// The subject.
         subject: String,
-        /// The number of the version.
+        /// The version number.
         version: i32,
-        /// Its schema; `None` deletes it for good.
+        /// The version's schema, or `None` to delete the version permanently.
         schema: Option<StoredSchema>,
     },
-    /// The settings of a subject; without one, of the default context.
+    /// Sets or removes a subject's config. Without a subject, applies to the default context.
     Config(Option<String>, Option<Map<String, Value>>),
-    /// The mode of a subject; without one, of the default context.
+    /// Sets or removes a subject's mode. Without a subject, applies to the default context.
     Mode(Option<String>, Option<String>),
-    /// Deletes the versions of a subject up to this one, but not their ids.
+    /// Soft-deletes a subject's versions up to and including the given number. Their IDs remain valid.
     DeleteSubject(String, i32),
-    /// Forgets the deleted versions of a subject.
+    /// Removes a subject's soft-deleted versions.
     ClearSubject(String),
 }
 
 /// The schema of a version.
 #[derive(Debug, Clone)]
 pub struct StoredSchema {
-    /// Its id in the context of the subject.
+    /// The schema ID, within the subject's context.
     pub id: i32,
     /// The schema.
     pub definition: Definition,
-    /// Whether the version is deleted, but not its id.
+    /// Whether the version is soft-deleted. Its ID remains valid.
     pub is_deleted: bool,
 }
 
 impl Record {
-    /// Returns the key and the value.
+    /// Encodes the record as a key and an optional value.
     pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         let bytes = |value: Value| value.to_string().into_bytes();
         let key = |kind: &str, subject: Option<&str>| {
@@ -92,10 +92,10 @@ impl Record {
         }
     }
 
-    /// Reads a record; `Ok(None)` if it has no meaning here.
+    /// Decodes a record. Returns `Ok(None)` for a record that this registry ignores.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the record is malformed.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Record>, String> {
         let (key, value) = (Object::parse(key)?, value.map(Object::parse).transpose()?);
         let subject = key.text("subject");
@@ -113,7 +113,7 @@ impl Record {
                 subject,
                 value.map(|object| object.text("mode").unwrap_or_else(|| "READWRITE".into())),
             )),
-            // A deleted record of these kinds has no meaning: the versions have records of their own.
+            // Ignore tombstones for these two types, because each version has its own record.
             "DELETE_SUBJECT" => match value {
                 Some(value) => Some(Record::DeleteSubject(named()?, value.number("version").unwrap_or(i32::MAX))),
                 None => None,
@@ -154,7 +154,7 @@ impl StoredSchema {
     }
 }
 
-/// The members of a key or a value. A tree for each record would slow the start of a large registry.
+/// The raw members of a key or value. Building a JSON tree for every record would slow down a large registry's startup.
 struct Object<'a>(Vec<Member<'a>>);
 
 impl Object<'_> {
@@ -172,7 +172,7 @@ impl Object<'_> {
         str::from_utf8(raw::get(&self.0, name)?).ok()?.parse().ok()
     }
 
-    /// Returns the chosen members that are not null.
+    /// Parses the non-null members that `is_chosen` selects.
     fn trees(&self, is_chosen: fn(&str) -> bool) -> Result<Map<String, Value>, String> {
         let chosen = self.0.iter().filter(|(name, json)| is_chosen(name) && *json != b"null");
         chosen.map(|(name, json)| Ok((name.to_string(), Document::parse(json)?.root().clone()))).collect()

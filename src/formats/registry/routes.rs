@@ -1,8 +1,8 @@
-//! From an HTTP request to an operation.
+//! Maps HTTP requests to registry operations.
 //!
-//! A path is matched before its parts are decoded, because subjects may contain `/` as `%2F`. A closing `/` is ignored.
-//! With `/contexts/.name` before it, every path means the subjects of that context. Unknown parameters and fields are
-//! ignored; a boolean is true for `true` in any case, and false for anything else.
+//! Paths are matched before their segments are percent-decoded, because subjects may contain `/` as `%2F`. A trailing
+//! `/` is ignored. A `/contexts/.name` prefix scopes any path to that context. Unknown parameters and fields are
+//! ignored. A boolean parameter is true if it equals `true`, ignoring case, and false otherwise.
 
 use serde_json::{Map, Value};
 
@@ -12,141 +12,141 @@ use super::percent;
 use super::problem::RegistryApiError;
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
-/// The largest schema.
+/// Maximum size of a schema, in bytes.
 const MAX_SCHEMA: usize = 10 << 20;
 
-/// What a request wants.
+/// An operation requested through the REST API.
 #[derive(Debug, Clone)]
 pub enum Operation {
     /// A health check.
     Hello,
-    /// The types of schemas.
+    /// Lists the supported schema types.
     Types,
-    /// The ids of the cluster and the registry.
+    /// Returns the IDs of the cluster and the registry.
     ClusterId,
-    /// The version of the server.
+    /// Returns the server version.
     ServerVersion,
-    /// The contexts.
+    /// Lists the contexts.
     Contexts(Page),
-    /// Removes a context without subjects.
+    /// Deletes an empty context.
     DeleteContext(String),
-    /// The names of subjects that begin with this text.
+    /// Lists the subjects that match a prefix.
     Subjects(ListQuery),
-    /// All schemas.
+    /// Lists the schemas of the subjects that match a prefix.
     Schemas(ListQuery),
-    /// The version of a subject with this schema.
+    /// Finds the version of a subject that matches the posted schema.
     Lookup(Subject, PostedSchema),
     /// Registers a schema.
     Register(Subject, PostedSchema),
-    /// Compares a schema with a version of a subject, or with all.
+    /// Checks a schema's compatibility with one version, or with all versions that the compatibility level covers.
     Check(Subject, Option<Number>, PostedSchema),
-    /// Deletes a subject.
+    /// Deletes a subject, permanently if the flag is set.
     DeleteSubject(Subject, bool),
-    /// The newest version whose metadata has these properties.
+    /// Returns the newest version whose metadata has these properties.
     WithMetadata(Subject, Vec<(String, String)>, VersionFilter),
-    /// The numbers of a subject's versions.
+    /// Lists a subject's version numbers.
     Versions(Subject, VersionFilter, Page),
-    /// A version of a subject.
+    /// Returns a version of a subject.
     Version(Subject, Number, VersionFilter),
-    /// The schema of a version, without anything around it.
+    /// Returns only the schema text of a version.
     VersionText(Subject, Number, VersionFilter),
-    /// The ids of schemas that refer to a version.
+    /// Lists the IDs of the schemas that reference a version.
     ReferencedBy(Subject, Number, VersionFilter),
-    /// Deletes a version.
+    /// Deletes a version, permanently if the flag is set.
     DeleteVersion(Subject, Number, bool),
-    /// The schema with an id.
+    /// Returns a schema by ID.
     ById(i32, LookupHint),
-    /// The same, without anything around it.
+    /// Returns only the schema text for an ID.
     TextById(i32, LookupHint),
-    /// The subjects that have the schema with an id.
+    /// Lists the subjects that use a schema ID.
     SubjectsById(i32, LookupHint),
-    /// The subjects and versions that have the schema with an id.
+    /// Lists the subjects and versions that use a schema ID.
     VersionsById(i32, LookupHint),
-    /// The schema with a GUID.
+    /// Returns a schema by GUID.
     ByGuid([u8; 16], VersionFilter),
-    /// The id of the schema with a GUID in each context.
+    /// Lists a GUID's schema ID in each context.
     IdsByGuid([u8; 16]),
-    /// The settings of a subject or a context; with `true` those that apply to it.
+    /// Returns a subject's or context's config, falling back to the inherited level if the flag is set.
     Config(Subject, bool),
-    /// Changes the settings.
+    /// Updates the config.
     PutConfig(Subject, Map<String, Value>),
-    /// Removes the settings.
+    /// Deletes the config.
     DeleteConfig(Subject),
-    /// The mode of a subject or a context; with `true` the one that applies to it.
+    /// Returns a subject's or context's mode, falling back to the inherited mode if the flag is set.
     Mode(Subject, bool),
-    /// Changes the mode, also if there are schemas if `true`.
+    /// Sets the mode. The flag forces import mode even if schemas exist.
     PutMode(Subject, Mode, bool),
-    /// Removes the mode.
+    /// Deletes the mode.
     DeleteMode(Subject),
 }
 
-/// The number of a version; `None` is the latest one.
+/// A version number, or `None` for the latest version.
 pub type Number = Option<i32>;
 
-/// A part of a list.
+/// Pagination parameters.
 #[derive(Debug, Clone, Copy)]
 pub struct Page {
-    /// How many entries to leave out.
+    /// The number of entries to skip.
     pub offset: usize,
-    /// The largest number of entries.
+    /// The maximum number of entries to return.
     pub limit: usize,
 }
 
-/// Which versions are shown, and how.
+/// Which versions a response includes, and how their schemas are formatted.
 #[derive(Debug, Clone, Default)]
 pub struct VersionFilter {
-    /// Whether deleted versions are shown too.
+    /// Whether to include soft-deleted versions.
     pub deleted: bool,
-    /// Whether only deleted ones are.
+    /// Whether to include only soft-deleted versions.
     pub deleted_only: bool,
-    /// The format of the schema; empty for the stored text.
+    /// The requested schema format, or empty for the stored text.
     pub format: String,
 }
 
-/// Where to look for an id first.
+/// Parameters for looking up a schema by ID.
 #[derive(Debug, Clone)]
 pub struct LookupHint {
-    /// The subject, or a whole context.
+    /// The subject or context in which to look first.
     pub subject: Subject,
-    /// Which versions are shown, and how.
+    /// The version filter and schema format.
     pub shown: VersionFilter,
-    /// Whether to return the largest id too.
+    /// Whether to also return the largest assigned ID.
     pub with_max_id: bool,
 }
 
-/// A list of subjects or schemas.
+/// Parameters for listing subjects or schemas.
 #[derive(Debug, Clone)]
 pub struct ListQuery {
-    /// What the names of the subjects begin with.
+    /// The subject name prefix.
     pub prefix: String,
-    /// Which versions are shown, and how.
+    /// The version filter and schema format.
     pub shown: VersionFilter,
-    /// Whether only the latest version of each subject is shown.
+    /// Whether to include only the latest version of each subject.
     pub latest_only: bool,
-    /// The part of the list.
+    /// The page to return.
     pub page: Page,
 }
 
-/// A schema in a request.
+/// A schema posted in a request, with the request's options.
 #[derive(Debug, Clone)]
 pub struct PostedSchema {
     /// The schema.
     pub definition: Definition,
-    /// The id in another registry.
+    /// The requested ID, for importing from another registry.
     pub id: Option<i32>,
-    /// The version in another registry.
+    /// The requested version number, for importing from another registry.
     pub version: Option<i32>,
-    /// Whether its text is normalized.
+    /// Whether to normalize the schema text.
     pub normalize: bool,
-    /// Whether it is registered without a check of its compatibility.
+    /// Whether to skip the compatibility check when registering.
     pub force: bool,
-    /// Whether explanations are returned.
+    /// Whether to return the reasons for an incompatibility.
     pub verbose: bool,
-    /// Which versions are compared, and how the answer shows the schema.
+    /// Which versions to compare against, and the schema format for the response.
     pub shown: VersionFilter,
 }
 
-/// The part of a URL after `?`.
+/// A parsed URL query string.
 struct Query(Vec<(String, String)>);
 
 impl Query {
@@ -188,14 +188,15 @@ impl Query {
     }
 }
 
-/// Returns the operation of a request.
+/// Parses a request into an operation.
 ///
 /// # Errors
-/// 404 for an unknown path, 405 for another method, 42202 for a version that is no number, and errors about the body.
+/// Returns 404 for an unknown path, 405 for an unsupported method, 42202 for an invalid version, or an error for an
+/// invalid body.
 pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Operation, RegistryApiError> {
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let (context, parts) = match parts.as_slice() {
-        // `/contexts/.name` alone deletes it.
+        // `/contexts/.name` on its own is not a prefix, but the route that deletes the context.
         ["contexts", context, rest @ ..] if !rest.is_empty() => (part(context)?, rest),
         parts => (DEFAULT_CONTEXT.to_owned(), parts),
     };
@@ -285,7 +286,7 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
     })
 }
 
-/// Returns whether a path exists for another method.
+/// Returns whether a path is valid for some HTTP method.
 fn is_known(parts: &[&str]) -> bool {
     match parts {
         ["", ..] => parts.len() == 1,

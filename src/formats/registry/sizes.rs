@@ -1,6 +1,7 @@
-//! Limits on the names in a schema. A name is copied for each type within its namespace, each column and each difference.
+//! Limits on name length in a schema. A name is copied into every type in its namespace, every column and every
+//! difference.
 
-/// The most bytes of a name in a new schema, with its namespace or package.
+/// Maximum length in bytes of a name in a new schema, including its namespace or package.
 pub(crate) const MAX_NAME: usize = 1024;
 
 /// Checks the length of a name in a new schema.
@@ -11,7 +12,7 @@ pub(crate) fn check_length(name: &str) -> Result<(), String> {
     }
 }
 
-/// Returns the beginning of a text, of at most [`MAX_NAME`] bytes.
+/// Truncates a string to at most [`MAX_NAME`] bytes, at a character boundary.
 pub(crate) fn clipped(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_NAME)]
 }

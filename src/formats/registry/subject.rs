@@ -1,23 +1,23 @@
-//! The names of subjects: `orders-value`, or `:.context:orders-value` in another context than the default one.
+//! Subject names: `orders-value` in the default context, or `:.context:orders-value` in any other.
 
 use std::fmt;
 
-/// The context of subjects without one.
+/// The context of subjects that do not specify one.
 pub(crate) const DEFAULT_CONTEXT: &str = ".";
 /// The context whose config and mode apply to all others.
 pub(crate) const GLOBAL_CONTEXT: &str = ".__GLOBAL";
 
-/// A subject in its context. Without a name it means the whole context.
+/// A subject and its context. An empty name stands for the whole context.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subject {
-    /// The context, which begins with a dot.
+    /// The context name, which starts with a dot.
     pub context: String,
-    /// The name in it.
+    /// The subject name within the context.
     pub name: String,
 }
 
 impl Subject {
-    /// Reads a name; without a context it belongs to `context`.
+    /// Parses a subject name. An unqualified name belongs to `context`.
     pub fn parse(text: &str, context: &str) -> Subject {
         let qualified = text.strip_prefix(':').and_then(|rest| rest.split_once(':'));
         match qualified.filter(|(context, _)| context.starts_with('.')) {
@@ -26,12 +26,12 @@ impl Subject {
         }
     }
 
-    /// Returns the whole of a context.
+    /// Returns the subject that stands for a whole context.
     pub fn all_of(context: &str) -> Subject {
         Subject { context: context.to_owned(), name: String::new() }
     }
 
-    /// Returns whether it means a whole context.
+    /// Returns whether this subject stands for a whole context.
     pub fn is_context(&self) -> bool {
         self.name.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Stories of the registry: requests go in, and their records are applied at once.
+//! End-to-end tests of the registry state machine. Each request's records are applied immediately.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Sends a request; returns the status and the body.
+    /// Sends a request, and returns the response status and body.
     pub(crate) fn request(&mut self, method: &str, url: &str, body: Value) -> (u16, Value) {
         let (path, query) = url.split_once('?').unwrap_or((url, ""));
         let operation = match routes::operation(method, path, query, body.to_string().as_bytes()) {
@@ -40,13 +40,13 @@ impl Memory {
         self.request("GET", url, Value::Null).1
     }
 
-    /// Registers an Avro record with these fields; returns the id, or the code of the error.
+    /// Registers an Avro record with these fields. Returns the schema ID, or the error code on failure.
     fn register(&mut self, subject: &str, fields: &str) -> i64 {
         let (_, answer) = self.request("POST", &format!("/subjects/{subject}/versions"), record(fields));
         answer["id"].as_i64().or(answer["error_code"].as_i64()).unwrap()
     }
 
-    /// Returns a registry that was started again with the same records, after compaction.
+    /// Simulates a restart by replaying the compacted log into a new registry.
     fn restarted(&self) -> Memory {
         let mut image = RegistryImage::default();
         for (index, (key, value)) in self.log.iter().enumerate() {
@@ -58,7 +58,7 @@ impl Memory {
     }
 }
 
-/// Returns the body with an Avro record; a field ends with `?` if it has a default.
+/// Builds a request body for an Avro record. A field name that ends with `?` gets a default.
 fn record(fields: &str) -> Value {
     let fields: Vec<Value> = fields
         .split_whitespace()
@@ -115,7 +115,7 @@ fn incompatible_schema_is_rejected_with_reason() {
 
 #[test]
 fn compatibility_level_selects_versions_and_direction() {
-    // The versions "x", "x y?"; whether "x y" (the default is gone) and "y?" (x is gone) fit.
+    // Given the versions "x" and "x y?", check "x y" (default removed) and "y?" (field x removed).
     for (level, without_default, without_x) in [
         ("NONE", true, true),
         ("BACKWARD", true, true),
@@ -148,7 +148,7 @@ fn deleted_versions_are_hidden_but_their_ids_are_served() {
     assert_eq!(registry.get("/subjects/a/versions?deleted=true"), json!([1, 2]));
     assert_eq!(registry.get("/subjects/a/versions/2")["error_code"], 40402);
     assert_eq!(registry.get("/schemas/ids/2")["schemaType"], "AVRO");
-    // The same schema gets its old id and a new version, and replaces the deleted one.
+    // Re-registering the schema reuses its ID and creates a new version, which replaces the deleted version.
     assert_eq!(registry.register("a", "x y?"), 2);
     assert_eq!(registry.get("/subjects/a/versions?deleted=true"), json!([1, 3]));
     assert_eq!(registry.request("DELETE", "/subjects/a", Value::Null), (200, json!([1, 3])));
@@ -237,7 +237,7 @@ fn protobuf_descriptor_and_text_are_the_same_schema() {
     let post = |schema: &str| json!({"schemaType": "PROTOBUF", "schema": schema});
     let (_, registered) = registry.request("POST", "/subjects/a/versions?normalize=False", post(&descriptor));
     assert_eq!(registered["schema"], descriptor);
-    // The same file as text is the same schema.
+    // Looking up the same file as text finds the same schema.
     assert_eq!(registry.request("POST", "/subjects/a", post(text)).1["id"], 1);
     assert_eq!(registry.get("/schemas/ids/1?format=serialized")["schema"], descriptor);
     let stored = registry.get("/schemas/ids/1?format=ignore_extensions");

@@ -1,6 +1,7 @@
-//! The decisions about requests that change something: which records they write, and their answers.
+//! Handles requests that modify the registry, by deciding which records to write and how to respond.
 //!
-//! A request is decided on the content after all earlier records. Its answer is valid once the records are stored.
+//! Each request is evaluated against the state after all earlier records. Its response is only valid once its records
+//! are stored.
 
 use serde_json::{Map, Value, json};
 
@@ -12,12 +13,12 @@ use super::records::{Record, StoredSchema};
 use super::routes::{Number, Operation, PostedSchema};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
-/// What a request does.
+/// The records and the response for a write request.
 #[derive(Debug, Clone)]
 pub struct WritePlan {
-    /// The records to write, all or none.
+    /// The records to write atomically.
     pub records: Vec<Record>,
-    /// The answer, once they are stored.
+    /// The response to send once the records are stored.
     pub answer: RegistryResponse,
 }
 
@@ -28,15 +29,16 @@ impl WritePlan {
 }
 
 impl RegistryImage {
-    /// Decides about a request that may change something.
+    /// Plans an operation that may modify the registry, without applying it.
     ///
     /// # Errors
-    /// The errors of the registry, with their codes.
+    /// Returns the registry API error for a request that fails.
     pub fn decide(&self, operation: &Operation) -> Result<WritePlan, RegistryApiError> {
         match operation {
             Operation::Register(subject, posted) => {
                 let mut decision = self.register(subject, posted)?;
-                // Python's client keeps the schema of the answer for its deserializer, which needs the form that was sent.
+                // Python's client caches the response's schema for its deserializer, which needs the same form that was
+                // sent.
                 if let RegistryResponse::Json(Value::Object(answer)) = &mut decision.answer
                     && posted.shown.format.is_empty()
                     && posted.definition.is_descriptor()
@@ -50,7 +52,8 @@ impl RegistryImage {
             Operation::PutConfig(scope, request) => {
                 self.check_writable(scope)?;
                 let config = levels::updated(self.own_config(scope), request)?;
-                // Requests say `compatibility`, records and other answers `compatibilityLevel`.
+                // This request and its response use `compatibility`, while records and other responses use
+                // `compatibilityLevel`.
                 let level = config.get("compatibilityLevel").map(|level| ("compatibility".to_owned(), level.clone()));
                 let others = config.iter().filter(|(key, _)| *key != "compatibilityLevel");
                 let answer: Map<_, _> =
@@ -99,7 +102,7 @@ impl RegistryImage {
         }
     }
 
-    /// Returns an error if nothing may be changed.
+    /// Returns an error if `scope` is read-only.
     fn check_writable(&self, scope: &Subject) -> Result<(), RegistryApiError> {
         if self.mode(scope) == Mode::ReadOnly {
             let what = if scope.is_context() { "The registry".to_owned() } else { format!("Subject {scope}") };
@@ -110,7 +113,7 @@ impl RegistryImage {
 
     fn register(&self, subject: &Subject, posted: &PostedSchema) -> Result<WritePlan, RegistryApiError> {
         let import = (self.mode(subject) == Mode::Import).then_some(posted.id).flatten();
-        // A producer that starts again may register its schema in any mode.
+        // Registering an existing schema succeeds in any mode, so that a producer can restart.
         if import.is_none()
             && let Some((number, version)) = self.equal(subject, posted, false)?
             && posted.id.is_none_or(|id| id == version.id)
@@ -144,7 +147,7 @@ impl RegistryImage {
         let context = &subject.context;
         let id = self.id_of(context, &definition).unwrap_or_else(|| self.next_id(context));
         let mut records = Vec::new();
-        // A deleted version with the same schema goes: its id is that of the new one.
+        // Permanently delete any soft-deleted version of the same schema, because the new version reuses its ID.
         for (number, _) in self.versions(subject).filter(|(_, version)| version.is_deleted && version.id == id) {
             if !self.is_referenced(subject, number) {
                 records.push(Record::Schema { subject: subject.to_string(), version: number, schema: None });
@@ -153,8 +156,8 @@ impl RegistryImage {
         Ok(self.added(subject, last + 1, StoredSchema { id, definition, is_deleted: false }, records))
     }
 
-    /// Returns the decision that adds a version. The version is written before `others`, which delete older ones, so that
-    /// its schema always has a version.
+    /// Returns the plan that adds a version. The new version is written before `others`, which delete older versions,
+    /// so that the schema is never left without a version.
     fn added(&self, subject: &Subject, number: i32, schema: StoredSchema, others: Vec<Record>) -> WritePlan {
         let mut response = Map::new();
         response.insert("subject".to_owned(), subject.to_string().into());
@@ -169,10 +172,10 @@ impl RegistryImage {
         WritePlan { records, answer: RegistryResponse::Json(Value::Object(response)) }
     }
 
-    /// Registers a schema with the id, and the version if there is one, of another registry.
+    /// Imports a schema with the ID, and optionally the version number, that it has in another registry.
     fn import(&self, subject: &Subject, posted: &PostedSchema, id: i32) -> Result<WritePlan, RegistryApiError> {
         let definition = posted.definition.clone();
-        // The text stays as it is, but it must be a schema.
+        // The text is stored unchanged, but it must parse.
         self.parsed(&definition, subject).map_err(|problem| super::read::invalid(&definition, &problem))?;
         if self.by_id(&subject.context, id).is_some_and(|known| known.hash() != definition.hash()) {
             return Err(RegistryApiError::forbidden_by_mode(format!(
@@ -190,7 +193,7 @@ impl RegistryImage {
         definition: &super::definition::Definition,
     ) -> Result<(), RegistryApiError> {
         let level = self.level(subject);
-        // With a group, only the versions with the same value of that property are compared.
+        // If a compatibility group is set, only compare versions that have the same value for that metadata property.
         let group = self.setting(subject, "compatibilityGroup").and_then(Value::as_str).map(str::to_owned);
         let group_value = |metadata: &Option<Value>| {
             let group = group.as_deref()?;
@@ -241,8 +244,8 @@ impl RegistryImage {
         }
     }
 
-    /// Returns an error if another subject refers to this one. The records of a deleted version can still be read, so it
-    /// counts for a permanent deletion.
+    /// Returns an error if another subject references this one. Records written with a soft-deleted version are still
+    /// readable, so that version's references block a permanent deletion.
     fn check_unreferenced(&self, subject: &Subject, permanent: bool) -> Result<(), RegistryApiError> {
         for (other, versions) in self.subjects.iter().filter(|(other, _)| *other != subject) {
             let versions = versions.values().filter(|version| permanent || !version.is_deleted);
@@ -260,7 +263,7 @@ impl RegistryImage {
         versions.iter().map(record).collect()
     }
 
-    /// Returns the records that delete the settings of a subject.
+    /// Returns the tombstones that delete a subject's config and mode.
     fn settings_tombstones(&self, subject: &Subject) -> Vec<Record> {
         let config = self.own_config(subject).map(|_| Record::Config(name(subject), None));
         let mode = self.own_mode(subject).map(|_| Record::Mode(name(subject), None));
@@ -314,7 +317,7 @@ impl RegistryImage {
                 let sentence = "Cannot import since found existing subjects: delete them, or add force=true";
                 return Err(RegistryApiError::forbidden_by_mode(sentence));
             }
-            // The ids of deleted schemas may belong to others in the registry that they come from.
+            // Clear soft-deleted versions, whose IDs may belong to other schemas in the source registry.
             let has_deleted = |subject: &&Subject| self.versions(subject).any(|(_, version)| version.is_deleted);
             records.extend(
                 affected.into_iter().filter(has_deleted).map(|subject| Record::ClearSubject(subject.to_string())),
@@ -330,7 +333,7 @@ fn referenced(subject: &Subject, number: i32) -> RegistryApiError {
     RegistryApiError::new(42206, format!("One or more references exist to the schema {key}."))
 }
 
-/// Returns the subject of a record; the default context has none.
+/// Returns the subject name to store in a record, or `None` for the default context.
 fn name(scope: &Subject) -> Option<String> {
     (*scope != Subject::all_of(DEFAULT_CONTEXT)).then(|| scope.to_string())
 }

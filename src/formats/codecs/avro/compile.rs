@@ -1,4 +1,5 @@
-//! Compares an Avro schema with the columns of a frame: the view in which each fits, or what the schema lacks for it.
+//! Matches a DataFrame's columns against an Avro schema. The result is either a view for encoding the columns, or the
+//! changes that the schema needs.
 
 use std::collections::HashMap;
 
@@ -17,19 +18,19 @@ use crate::declared::view::{Member, View};
 use crate::logical::Logical;
 use crate::write_cells::may_be_whole;
 
-/// How many values the default of a field may have. Records may have themselves as their default.
+/// Maximum number of values in a field's default. Bounds the expansion of a recursive record's default.
 const MAX_DEFAULT: usize = 500;
 
-/// Why a column cannot be written as a type.
+/// The reason a column cannot be encoded as an Avro type.
 #[derive(Debug)]
 pub(crate) enum Misfit {
-    /// Their kinds differ.
+    /// The column's type does not match the Avro type.
     Type(String),
-    /// A field needs a column.
+    /// A field has neither a column nor a usable default.
     Field(String),
 }
 
-/// A field that a record lacks, or has with a type of another kind.
+/// A required schema change: a field that is missing from a record, or whose type does not match its column.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) record: Name,
@@ -38,16 +39,17 @@ pub(crate) struct Change {
     pub(crate) reason: String,
 }
 
-/// Compiles a schema. What it returns can only be used if there are no changes.
+/// Compiles views of columns for a schema. A view is only usable if `changes` is empty afterwards.
 pub(crate) struct Compiler<'a> {
     schema: &'a AvroSchema,
-    /// Whether a column of decimals fits a field of other numbers.
+    /// Whether a decimal column may be written to a field of another numeric type.
     converts_decimals: bool,
-    /// Whether a time in any zone fits a field of local times, as UTC. That holds among times without a zone.
+    /// Whether a timestamp in any time zone may be written to a local timestamp field, as UTC. Set when the column also
+    /// contains naive timestamps.
     converts_zones: bool,
-    /// Whether the column of the current field has fractions, so that it fits no integers.
+    /// Whether the current field's column contains fractional values, which rules out integer types.
     has_fractions: bool,
-    /// Whether the current column of the frame was made of Python's objects.
+    /// Whether the current DataFrame column was converted from Python objects.
     has_objects: bool,
     pub(crate) changes: Vec<Change>,
 }
@@ -64,7 +66,8 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    /// Returns the view in which a column fits a type. `all` is the [`merged`] type of all values at its place.
+    /// Returns the view that encodes `column` as type `id`. `all` is the [`merged`] type of all values at this
+    /// position.
     pub(crate) fn compile(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         use DataType::*;
         let (schema, column) = (self.schema, flat(column));
@@ -82,7 +85,7 @@ impl<'a> Compiler<'a> {
             (Kind::Null, _, Null) | (Kind::Boolean, _, Boolean) => true,
             (_, Some(Logical::Date), Date32 | Date64 | Timestamp(_, None)) => true,
             (_, Some(Logical::Time(_)), Time32(_) | Time64(_)) => true,
-            // A time without a zone is in UTC, as everywhere in this package.
+            // A naive timestamp is treated as UTC, as everywhere in Strandline.
             (_, Some(Logical::Timestamp(_, is_utc)), Timestamp(_, zone)) => {
                 is_utc || self.converts_zones || matches!(zone.as_deref(), None | Some("UTC" | "+00:00"))
             }
@@ -117,13 +120,13 @@ impl<'a> Compiler<'a> {
         if fits { Ok(View::Single(column.clone())) } else { Err(misfit()) }
     }
 
-    /// Returns a view in which NaN is null, if the type takes null.
+    /// Wraps `view` so that NaN is written as null, if the type is nullable.
     fn with_nan_as_null(&self, id: TypeId, view: View) -> View {
         if takes_null(self.schema, id) { View::NanAsNull(Box::new(view)) } else { view }
     }
 
-    /// Compiles a type within another. Lists that are all empty have items of the type null, which fit any type. Among values
-    /// of several kinds, one that has no type of its own in the schema becomes text.
+    /// Compiles a nested type. A null column, such as the items of lists that are all empty, matches any type. In a
+    /// mixed-type column, values with no matching type in the schema are written as strings.
     fn inner(&mut self, id: TypeId, column: &DataType, all: &DataType) -> Result<View, Misfit> {
         match self.compile(id, column, all) {
             Err(_) if column.is_null() => Ok(View::Nothing),
@@ -135,10 +138,11 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    /// Compiles each kind of values in a column. The column fits if one of them does; the rows of the others fail.
+    /// Compiles each type in a mixed-type column. The column matches if any of its types does; rows of the other types
+    /// fail.
     fn kinds(&mut self, id: TypeId, kinds: &UnionFields, all: &DataType) -> Result<View, Misfit> {
         let (mut views, mut fits, mut first) = (Vec::new(), false, None);
-        // Other numbers make the column fit their field, so no new version would take the decimals among them.
+        // If other numbers already match the field, no new schema version is proposed, so decimals must be converted.
         let before = (self.converts_decimals, self.converts_zones);
         self.converts_decimals |=
             kinds.iter().any(|(_, field)| field.data_type().is_numeric() && !field.data_type().is_decimal());
@@ -177,7 +181,7 @@ impl<'a> Compiler<'a> {
         if column.is_null() {
             return Ok(Some(self.with_nan_as_null(id, View::Nothing)));
         }
-        // A struct with a field for each branch, as a scan returns it.
+        // A struct with one field per branch, which is how a scan returns a union.
         if let (DataType::Struct(fields), true) = (column, branches(schema, id).count() > 1) {
             let named = |name: &str| {
                 let names = || all.iter().map(|branch| branch_names(schema.kind(*branch)));
@@ -219,7 +223,8 @@ impl<'a> Compiler<'a> {
                 _ => {}
             }
         }
-        // Among values of several kinds a decimal may become text, which has all its digits.
+        // In a mixed-type column, writing a decimal as a string preserves all its digits, so keep only decimal
+        // branches.
         if column.is_decimal()
             && *whole == DataType::Utf8
             && all.iter().any(|branch| matches!(schema.kind(*branch), Kind::String))
@@ -228,7 +233,7 @@ impl<'a> Compiler<'a> {
                 matches!(Logical::of_avro(schema.get(all[*index])), Some(Logical::Decimal { .. }))
             });
         }
-        // A branch of the column's own kind is better than one to which its values can be converted.
+        // Prefer a branch of the column's own type over a branch that requires a conversion.
         fitting.sort_by_key(|(index, view)| {
             let branch = schema.get(all[*index]);
             match (&branch.kind, Logical::of_avro(branch), view) {
@@ -254,7 +259,8 @@ impl<'a> Compiler<'a> {
         Ok(Some(View::Choices(fitting)))
     }
 
-    /// With `has_choice`, a field that only some dicts have changes no record: these dicts may fit another branch.
+    /// Compiles a record. With `has_choice`, a key that only some dicts contain does not require a schema change,
+    /// because those dicts may match another union branch.
     fn record(
         &mut self,
         record: &'a Record,
@@ -298,7 +304,7 @@ impl<'a> Compiler<'a> {
             }
             match view.or_else(|misfit| only_absent(column).ok_or(misfit)) {
                 Ok(view) => {
-                    // A field of floats that cannot be null gets the NaN that pandas had.
+                    // Restore the NaN that pandas converted to null if the float field is not nullable.
                     let gets_nan =
                         has_nan_as_null(column) && matches!(schema.kind(field.schema), Kind::Float | Kind::Double);
                     let view = if gets_nan { View::NullAsNan(Box::new(view)) } else { view };
@@ -323,7 +329,7 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// Returns whether a type is null, or a union with null.
+/// Returns whether a type is null or a union that contains null.
 pub(crate) fn takes_null(schema: &AvroSchema, id: TypeId) -> bool {
     match schema.kind(id) {
         Kind::Union(all) => all.iter().any(|branch| matches!(schema.kind(*branch), Kind::Null)),

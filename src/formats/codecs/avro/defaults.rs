@@ -1,4 +1,4 @@
-//! Writes the default of a field for the rows that lack it.
+//! Encodes a field's default value for rows that omit the field.
 
 use serde_json::Value;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
@@ -6,7 +6,7 @@ use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use crate::EncodeResult;
 use crate::avro::wire::{long, run};
 
-/// Writes the default of a field. `remaining` is the number of values that it may still have.
+/// Encodes a field's default value. `remaining` limits how many more nested values may be written.
 pub(crate) fn put_default(
     schema: &AvroSchema,
     id: TypeId,

@@ -1,4 +1,4 @@
-//! Avro schemas for the columns of a frame: a first one, and the next version of a topic's.
+//! Generates Avro schemas from a DataFrame's columns: the first version of a topic's schema, or the next one.
 
 use std::collections::HashSet;
 
@@ -12,8 +12,8 @@ use crate::avro::schema_proposal::has_decimal;
 use crate::column_hints::{has_fractions, may_be_text};
 use strandline_columns::types::{flat, item_of, pair_of};
 
-/// Returns the text of a schema with these changes. Everything else stays as it is. If a field loses its type for
-/// another one, the reason is returned too. Decimals promote integers only if the writer `converts_decimals`.
+/// Returns the schema text with `changes` applied and everything else preserved. If a field's type is replaced, also
+/// returns the reason. A decimal column promotes an integer field to `double` only with `converts_decimals`.
 pub(crate) fn changed(
     schema: &AvroSchema,
     changes: &[Change],
@@ -24,7 +24,7 @@ pub(crate) fn changed(
     let (taken, mut replaces) = (&mut HashSet::new(), None);
     let mut seen = HashSet::new();
     for Change { record, column, is_new, reason } in changes {
-        // Several columns, or several kinds of dicts, may have this record as their type.
+        // The same record type may be used by several columns, or by dicts of several shapes.
         if !seen.insert((record.to_string(), column.name())) {
             continue;
         }
@@ -52,14 +52,15 @@ pub(crate) fn changed(
     Ok((value.to_string(), replaces))
 }
 
-/// Returns the text of a schema whose values are no records, if its type null can be widened to the type in `new`.
+/// Widens the null type in a non-record schema to the type in `new`. Returns the new schema text, or `None` if there is
+/// no null type to widen.
 pub(crate) fn widened(schema: &AvroSchema, new: Value) -> Option<String> {
     let mut value = Document::parse(schema.text().as_bytes()).ok()?.root().clone();
     widen_null(&mut value, &or_null(new)).then(|| value.to_string())
 }
 
-/// Replaces the type null, also as that of items or of a map's values, by the union with null that `new` has at the same
-/// place. Returns whether there is one.
+/// Replaces a null type, including that of array items or map values, with the nullable union at the same position in
+/// `new`. Returns whether anything was replaced.
 fn widen_null(known: &mut Value, new: &Value) -> bool {
     if *known == "null" || known["type"] == "null" || *known == json!(["null"]) {
         *known = new.clone();
@@ -73,7 +74,7 @@ fn widen_null(known: &mut Value, new: &Value) -> bool {
     same.and_then(|same| same.get_mut(key)).is_some_and(|inner| widen_null(inner, &new[1][key]))
 }
 
-/// Replaces an integer without a logical type by `double`, where a column has its numbers. Returns whether there is one.
+/// Promotes the plain `int` or `long` that holds the column's numbers to `double`. Returns whether a type was promoted.
 fn promote(known: &mut Value, column: &DataType) -> bool {
     match (known, item_of(column)) {
         (Value::Array(branches), _) => branches.iter_mut().any(|branch| promote(branch, column)),
@@ -86,7 +87,7 @@ fn promote(known: &mut Value, column: &DataType) -> bool {
     }
 }
 
-/// Returns the definition of a record in the JSON of a schema.
+/// Finds the definition of the record named `wanted` in a schema's JSON.
 fn definition<'a>(value: &'a mut Value, namespace: &str, wanted: &Name) -> Option<&'a mut Value> {
     if let Value::Array(branches) = value {
         return branches.iter_mut().find_map(|branch| definition(branch, namespace, wanted));
@@ -109,7 +110,7 @@ fn or_null(kind: Value) -> Value {
     if kind == "null" { kind } else { json!(["null", kind]) }
 }
 
-/// Returns the schema of these columns.
+/// Generates a record schema for the columns or, with `alone`, the schema of the single column's type.
 pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value, String> {
     let taken = &mut HashSet::new();
     if let ([field], true) = (fields, alone) {
@@ -139,7 +140,7 @@ fn generate_fields<'a>(
         .collect()
 }
 
-/// Returns the Avro type of a column. Inner records are named by `path`, and differ from the names in `taken`.
+/// Returns the Avro type for a column. Nested named types get a name derived from `path` that is not yet in `taken`.
 fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<String>) -> Result<Value, String> {
     use DataType::*;
     let is_name =

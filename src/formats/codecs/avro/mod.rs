@@ -1,7 +1,7 @@
-//! Avro values to columns.
+//! Decodes Avro values into columns.
 //!
-//! A schema is compiled once for the columns: then each value is read from its bytes straight into their cells. The
-//! writer's fields without a column are skipped.
+//! A schema is compiled once for the target columns. Each value is then decoded directly into the column builders.
+//! Fields of the writer schema that have no column are skipped.
 
 mod compile;
 pub(crate) mod defaults;
@@ -22,7 +22,7 @@ use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
 use crate::texts::utf8;
 
-/// How deep a value may contain others.
+/// Maximum nesting depth of a value.
 pub(crate) const MAX_DEPTH: usize = 200;
 
 pub(crate) const CUT: &str = "it is truncated";
@@ -36,12 +36,12 @@ pub(crate) struct Input<'a, 's> {
 }
 
 impl<'a, 's> Input<'a, 's> {
-    /// Begins to read a value.
+    /// Creates a reader for one encoded value.
     pub(crate) fn new(schema: &'s AvroSchema, data: &'a [u8]) -> Input<'a, 's> {
         Input { bytes: Reader::new(data), schema, budget: Budget::of(data) }
     }
 
-    /// Checks that the value has ended; returns by how many bytes it has grown its columns.
+    /// Checks that no bytes remain, and returns the number of bytes by which the value grew the columns.
     #[inline]
     pub(crate) fn end(&self) -> Decoded<usize> {
         if self.bytes.rest().is_empty() {
@@ -67,7 +67,7 @@ impl<'a, 's> Input<'a, 's> {
         usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or("it has an unknown branch or symbol")
     }
 
-    /// Calls `each` for all items of an array or a map, each of which adds `width` bytes to the columns.
+    /// Calls `each` for every item of an array or map, charging `width` bytes per item to the budget.
     pub(crate) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
         loop {
             let count = self.long()?;
@@ -88,7 +88,7 @@ impl<'a, 's> Input<'a, 's> {
         }
     }
 
-    /// Reads a whole value into the next row of the columns, which have `row` cells before it.
+    /// Decodes a top-level value into the next row of `columns`, which already contain `row` rows.
     #[inline]
     pub(crate) fn whole(&mut self, whole: &Whole, columns: &mut [Cells], row: usize) -> Decoded {
         let top = match whole {
@@ -105,7 +105,7 @@ impl<'a, 's> Input<'a, 's> {
         Ok(())
     }
 
-    /// Reads the fields of a record into its columns.
+    /// Decodes a record's fields into `columns`.
     pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
         for field in &fields.written {
             match field {
@@ -117,7 +117,7 @@ impl<'a, 's> Input<'a, 's> {
         Ok(())
     }
 
-    /// Reads a value into a cell.
+    /// Decodes one value and appends it to `cells`.
     pub(crate) fn cell(&mut self, read: &Read, cells: &mut Cells) -> Decoded {
         match (read, &mut cells.store) {
             (Read::Null, _) => {
@@ -242,7 +242,7 @@ impl<'a, 's> Input<'a, 's> {
         Ok(())
     }
 
-    /// Returns the type of the next value: that of its branch if it is in a union.
+    /// Returns the type of the next value. For a union, reads the branch index and returns that branch's type.
     pub(crate) fn branch(&mut self, id: TypeId) -> Decoded<TypeId> {
         match self.schema.kind(id) {
             Kind::Union(branches) => Ok(branches[self.index(branches.len())?]),
@@ -251,8 +251,8 @@ impl<'a, 's> Input<'a, 's> {
     }
 }
 
-/// Adds a decimal from its unscaled number, which is big-endian in two's complement, times `factor`. Returns `None` if
-/// its magnitude reaches `limit`.
+/// Appends a decimal: the big-endian two's complement integer in `bytes`, multiplied by `factor`. Returns `None` if the
+/// magnitude reaches `limit`.
 #[inline]
 fn push_unscaled_decimal(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
     fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {

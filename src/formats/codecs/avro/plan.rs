@@ -1,4 +1,4 @@
-//! Compiles an Avro schema for columns: how each part of a value becomes a cell.
+//! Compiles an Avro schema into a plan for decoding values into the target columns.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -16,16 +16,16 @@ use crate::presets::Preset;
 use strandline_columns::model;
 use strandline_columns::types::{by_name, per_second, range_of};
 
-/// How a value of a writer becomes a cell.
+/// How to decode a value of the writer's type into a column.
 #[derive(Debug)]
 pub(crate) enum Read {
     Null,
     Boolean,
     /// An int or a long.
     Integer,
-    /// A date or a timestamp in the unit of its column, with the range of that.
+    /// A date or timestamp that is already in the column's unit, and the column's valid range.
     Within(RangeInclusive<i64>),
-    /// A time in another unit, or with a range that its column has.
+    /// A time or timestamp that is rescaled to the column's unit and checked against `range`.
     Scaled {
         times: i64,
         by: i64,
@@ -35,10 +35,11 @@ pub(crate) enum Read {
     Double,
     /// A string or bytes.
     Bytes,
-    /// Bytes that are the whole value, which are written without their length.
+    /// Top-level bytes, which are encoded without a length prefix.
     Rest,
     Fixed(usize),
-    /// With the number of bytes if it is fixed, what the number is multiplied by, and what it must stay below.
+    /// A decimal. `size` is set for a fixed type. The unscaled value is multiplied by `factor` and must stay below
+    /// `limit`.
     Decimal {
         size: Option<usize>,
         factor: i128,
@@ -48,34 +49,34 @@ pub(crate) enum Read {
     Enum(Vec<i32>),
     Array(Box<Read>),
     Map(Box<Read>),
-    /// A union: how each branch becomes the same cell.
+    /// A union, with a plan for decoding each branch into the same column.
     Union(Vec<Read>),
-    /// One field of a union's struct.
+    /// A union branch that goes into the given field of the union's struct column.
     Branch(usize, Box<Read>),
     Record(Fields),
-    /// Anything, as JSON.
+    /// Any type, rendered as JSON.
     Json(TypeId),
-    /// A union and one of its branches, as JSON.
+    /// A union branch rendered as JSON: the union's type, then the branch's type.
     JsonBranch(TypeId, TypeId),
 }
 
-/// How the fields of a record become the cells of its columns.
+/// How to decode a record's fields into columns.
 #[derive(Debug)]
 pub(crate) struct Fields {
-    /// In the order of the writer: the column and how to read it, or the type to skip.
+    /// One entry per field, in writer order: the column index and its plan, or the type to skip.
     pub(crate) written: Vec<Result<(usize, Read), TypeId>>,
-    /// The columns that the writer lacks, and the cell that each gets.
+    /// The columns that are missing from the writer schema, with their default values.
     pub(crate) missing: Vec<(usize, Preset)>,
 }
 
-/// How a whole value becomes a row.
+/// How to decode a top-level value into a row.
 #[derive(Debug)]
 pub(crate) enum Whole {
     One(Top),
     Union(Vec<Top>),
 }
 
-/// How a value that is no union becomes a row.
+/// How to decode a non-union top-level value, or one branch of a top-level union, into a row.
 #[derive(Debug)]
 pub(crate) enum Top {
     Record(Fields),
@@ -94,31 +95,33 @@ impl<'a> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
     }
 
-    /// Returns the column of a record's field. A branch of a union, or an added column of Debezium, may have the same name.
+    /// Returns the column index for a record field, ignoring a union branch or Debezium metadata column of the same
+    /// name.
     pub(crate) fn field(&self, name: &str) -> Option<usize> {
         let is_plain = |column: &Field| ![BRANCH, OWN].iter().any(|key| column.metadata().contains_key(key));
         self.by_name.get(name).copied().filter(|index| is_plain(&self.fields[*index]))
     }
 
-    /// Returns the columns that are not among `used`.
+    /// Returns the indexes of the columns that are not in `used`.
     pub(crate) fn others(&self, used: impl Iterator<Item = usize>) -> Vec<usize> {
         let used: HashSet<usize> = used.collect();
         (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
     }
 
-    /// Returns the columns that are not among `used`, each with its default.
+    /// Returns the index and default value of each column that is not in `used`.
     pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<(usize, Preset)> {
         self.others(used).into_iter().map(|index| (index, Preset::of(&self.fields[index]))).collect()
     }
 
-    /// Returns the columns for a schema with these fields: a column with aliases gets the first one that the schema has.
+    /// Resolves column aliases against a schema's field `names`. A column with aliases maps to the first alias that the
+    /// schema contains.
     pub(crate) fn for_fields<'n>(&self, names: impl Iterator<Item = &'n str>) -> Targets<'n>
     where
         'a: 'n,
     {
         let names: HashSet<&'n str> = names.collect();
         let mut by_name: HashMap<&'n str, usize> = self.by_name.clone();
-        // The column and the rank of each name that is an alias.
+        // Maps each matched alias to its rank and column index. The lowest rank wins.
         let mut aliased: HashMap<&'n str, (usize, usize)> = HashMap::new();
         for (index, column) in self.fields.iter().enumerate() {
             let Some(aliases) = model::names(column) else { continue };
@@ -135,7 +138,7 @@ impl<'a> Targets<'a> {
         Targets { fields: self.fields, by_name }
     }
 
-    /// Returns the column of a union's branch.
+    /// Returns the column index for a union branch.
     fn branch(&self, kind: &Kind) -> Option<usize> {
         let (short, full) = branch_names(kind);
         let find = |name: &str, note: &str| {
@@ -146,13 +149,13 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// Checks that no two branches of a union have the same column.
+/// Checks that no two branches of a union map to the same column.
 fn check_distinct_columns(mut columns: impl Iterator<Item = usize>) -> Decoded {
     let mut seen = HashSet::new();
     if columns.all(|index| seen.insert(index)) { Ok(()) } else { Err(MISFIT) }
 }
 
-/// Compiles a schema for the columns of a table. The fields without a column are added to `lacks`.
+/// Compiles a schema for a table's columns. The names of fields without a column are appended to `lacks`.
 pub(crate) fn whole(
     schema: &AvroSchema,
     fields: &Columns,
@@ -185,10 +188,10 @@ pub(crate) fn whole(
     Ok(Whole::Union(tops))
 }
 
-/// Compiles the reading of a writer's type into a column.
+/// Compiles a plan for decoding the writer's type `id` into a column.
 ///
 /// # Errors
-/// The column cannot take its values.
+/// Fails if the column cannot store values of that type.
 pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let kind = cells.kind().clone();
     let branch_columns = match &kind {
@@ -204,7 +207,7 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
             let index = targets.branch(kind).ok_or("a union branch has no column")?;
             Ok(Read::Branch(index, Box::new(compile(schema, id, &mut columns[index])?)))
         }
-        // With quotes, so that the text "1" differs from the number.
+        // Keep the JSON quotes, so that the string "1" differs from the number 1.
         (_, _, Store::Text(_)) if is_choice => Ok(Read::JsonBranch(union, id)),
         _ if is_choice => Err(MISFIT),
         _ => single(schema, id, cells),
@@ -217,7 +220,8 @@ pub(crate) fn compile(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Dec
     Ok(Read::Union(reads))
 }
 
-/// Compiles a type that is neither null nor a union. Without a logical type a number has the unit of its column.
+/// Compiles a type that is neither null nor a union. An integer without a logical type is assumed to be in the column's
+/// time unit.
 fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     let (known, kind) = (schema.get(id), cells.kind().clone());
     let logical = Logical::of_avro(known);
@@ -284,7 +288,7 @@ fn single(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Decoded<Read> {
     })
 }
 
-/// Compiles the fields of a record. Those without a column are added to `lacks`.
+/// Compiles a record's fields. The names of fields without a column are appended to `lacks`.
 pub(crate) fn record(
     schema: &AvroSchema,
     id: TypeId,

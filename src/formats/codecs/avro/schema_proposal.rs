@@ -1,20 +1,20 @@
-//! Proposes the Avro schema for rows: that of their topic, or one that is made from the columns.
+//! Chooses the Avro schema for writing rows: the topic's existing schema, or a schema generated from the columns.
 //!
 //! | column | Avro |
 //! |---|---|
 //! | int8 to int32, uint8, uint16; int64, uint32, uint64 | int; long |
 //! | float16, float32; float64; boolean; null | float; double; boolean; null |
-//! | text, also as a dictionary; bytes | string; bytes |
+//! | string, including dictionary-encoded; binary | string; bytes |
 //! | date; time | date; time-millis or time-micros |
 //! | timestamp with a zone; without | timestamp-millis, -micros or -nanos; local-timestamp-... |
 //! | decimal | bytes with decimal |
-//! | list; map with texts as keys; struct | array; map; record |
+//! | list; map with string keys; struct | array; map; record |
 //!
-//! Each field may be null and has null as its default, so that columns can be added and removed later.
+//! Every generated field is nullable and defaults to null, so that columns can be added and removed later.
 //!
-//! If the topic's subject has a schema with these fields, it is used as it is, and a row whose value does not fit fails.
-//! Otherwise a new version is the latest one with the fields that it lacks, and the registry decides whether it is
-//! compatible. Decimals are converted for a field of other numbers only if the subject takes no version with their type.
+//! If the subject's latest schema matches the columns, it is used unchanged, and any row that does not match fails.
+//! Otherwise, the missing fields are added to the latest version, and the registry checks the result for compatibility.
+//! Decimals are converted to a field's other numeric type only if a version with a decimal type is rejected.
 
 use std::sync::Arc;
 
@@ -34,11 +34,11 @@ use crate::declared::{DeclaredRows, DeclaredSchema};
 use crate::decoded::VALUE;
 use crate::{Error, check_registers};
 
-/// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written. A
-/// single column that is no field of a record is given as `alone`.
+/// Finds or registers the schema for `columns`, each paired with its index in the table, and returns the row encoder.
+/// Set `alone` to write a single column as the whole value instead of as a record field.
 ///
 /// # Errors
-/// [`Error::Registry`]; [`Error::Invalid`] for a column that Avro cannot have.
+/// Returns [`Error::Registry`] if a registry request fails, or [`Error::Invalid`] if Avro cannot represent a column.
 pub async fn avro_rows(
     registry: &RegistryClient,
     topic: &str,
@@ -65,7 +65,7 @@ async fn find(
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let latest = registry.latest_version(&subject).await?;
     let fields: Vec<&Field> = columns.iter().map(|(_, field)| *field).collect();
-    // A scan has values that are no records in the column `value`.
+    // A scan returns non-record values in a column named `value`.
     let is_single = |latest: &LatestVersion| matches!(&*latest.parsed, ParsedSchema::Avro(schema) if is_single(schema));
     let alone = alone || matches!(fields[..], [only] if only.name() == VALUE) && latest.as_ref().is_some_and(is_single);
     let kind = match (&fields[..], alone) {
@@ -119,7 +119,7 @@ async fn find(
         return Err(invalid(replaces.unwrap_or(change.reason)));
     }
     let mut id = registry.register(&subject, &definition).await;
-    // The error of the registry has only a JSON pointer into the generated schema.
+    // The registry's error contains only a JSON pointer into the generated schema, so add the reason.
     if let (Err(RegistryError::Refused { code: 409 | 40901, message, .. }), Some(reason)) = (&mut id, replaces) {
         *message =
             format!("{reason}: cast the column. The registry rejected a version with the column's type: {message}");
@@ -131,16 +131,17 @@ pub(super) fn has_decimal(kind: &DataType) -> bool {
     flat(kind).is_decimal() || children(kind).iter().any(|child| has_decimal(child.data_type()))
 }
 
-/// Returns whether a schema has at most one type beside null, and that is no record.
+/// Returns whether the schema has at most one non-null type, and that type is not a record.
 fn is_single(schema: &AvroSchema) -> bool {
     let all = || branches(schema, schema.root());
     all().count() <= 1 && all().all(|id| !matches!(schema.kind(id), Kind::Record(_)))
 }
 
-/// Returns the version after `latest`. `replaces` is the reason if a field gets another type in it.
+/// Builds the version that follows `latest`. `replaces` is the reason for changing a field's type, if one changes.
 ///
 /// # Errors
-/// The registry would accept the other type, because it does not compare logical types: readers would misread the values.
+/// Fails if the registry would accept the type change because it ignores logical types. Readers would misinterpret the
+/// values.
 fn next_version(
     latest: &LatestVersion,
     text: String,
@@ -154,7 +155,7 @@ fn next_version(
     }
 }
 
-/// Returns the name of a record for a topic.
+/// Derives a valid Avro record name from a topic name.
 pub(crate) fn record_name(topic: &str) -> String {
     let name: String = topic.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     if name.starts_with(|c: char| c.is_ascii_digit()) { format!("_{name}") } else { name }

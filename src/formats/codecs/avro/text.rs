@@ -1,7 +1,7 @@
-//! Avro values as JSON: for types within themselves, for columns of text, and for the console.
+//! Renders Avro values as JSON, for recursive types, string columns and the console.
 //!
-//! If two branches of a union look the same in JSON, their values are within an object with the name of the branch, as in
-//! Avro's own JSON: `{"shop.Placed":{"item":"lamp"}}`.
+//! If two branches of a union are indistinguishable in JSON, their values are wrapped in an object keyed by the branch
+//! name, as in Avro's JSON encoding: `{"shop.Placed":{"item":"lamp"}}`.
 
 use strandline_json::raw::put_name;
 use strandline_registry::avro::{Kind, Type, TypeId};
@@ -14,7 +14,7 @@ use crate::decoded::Decoded;
 use crate::logical::Logical;
 use crate::texts::{decimal, hex, number, text, utf8};
 
-/// Returns the kinds of JSON values that a type becomes, one bit each; 0 if no other type becomes such a value.
+/// Returns a bit set of the JSON value kinds that a type can produce, or 0 if the type's JSON is never ambiguous.
 fn json_kinds(known: &Type) -> u8 {
     const INTEGER: u8 = 1;
     const FRACTION: u8 = 2;
@@ -31,7 +31,8 @@ fn json_kinds(known: &Type) -> u8 {
 }
 
 impl Input<'_, '_> {
-    /// Writes a value of a union's branch as JSON, with the name of the branch if another one looks the same.
+    /// Writes a union branch's value as JSON, tagged with the branch name if another branch could produce the same
+    /// JSON.
     pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let (schema, own) = (self.schema, json_kinds(self.schema.get(id)));
         let all = if let (Kind::Union(all), 1..) = (schema.kind(union), own) { all.as_slice() } else { &[] };
@@ -49,7 +50,7 @@ impl Input<'_, '_> {
         Ok(())
     }
 
-    /// Writes a value with a logical type as JSON: a decimal as a number, a date or a time as text.
+    /// Writes a value with a logical type as JSON: decimals as numbers, dates and times as strings.
     fn logical_json(&mut self, id: TypeId, logical: Logical, out: &mut Vec<u8>, depth: usize) -> Decoded {
         match logical {
             Logical::Decimal { scale, .. } => {
@@ -67,7 +68,7 @@ impl Input<'_, '_> {
         Ok(())
     }
 
-    /// Writes a value as JSON. At the top, texts have no quotes.
+    /// Writes a value as JSON. A top-level string is written without quotes.
     pub(crate) fn json(&mut self, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         if depth > MAX_DEPTH {
             return Err(DEEP);

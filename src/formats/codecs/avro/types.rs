@@ -1,21 +1,21 @@
-//! The columns for Avro schemas.
+//! Maps Avro schemas to Arrow column types.
 //!
 //! | Avro | column |
 //! |---|---|
 //! | int, long, float, double, boolean | int32, int64, float32, float64, boolean |
-//! | string, bytes, fixed | text, bytes, bytes of a fixed size |
-//! | enum | dictionary of texts |
-//! | uuid | text |
-//! | date, time-millis, time-micros, also as Debezium names them | date32, time32, time64 |
+//! | string, bytes, fixed | string, binary, fixed-size binary |
+//! | enum | dictionary of strings |
+//! | uuid | string |
+//! | date, time-millis, time-micros, and their Debezium equivalents | date32, time32, time64 |
 //! | timestamp-millis, -micros, -nanos | timestamp in UTC; local-timestamp-...: without a zone |
 //! | decimal | decimal128 of at most 38 digits |
 //! | array, map, record | list, map, struct |
 //! | a union of null and another type | that type, with nulls |
 //! | any other union | a struct with a field for each type, of which one is not null |
-//! | a record within itself | text: JSON |
+//! | a recursive record | JSON string |
 //!
-//! All versions are looked at together: if one has a union where another has a single type, the values of that type are
-//! in its field of the union's struct.
+//! All schema versions are considered together. If one version has a union where another has a single type, values of
+//! that type go into the matching field of the union's struct.
 
 use std::collections::{HashMap, HashSet};
 
@@ -27,23 +27,23 @@ use crate::logical::Logical;
 use strandline_columns::join::{joined, joined_fields};
 use strandline_columns::types::{EnclosingTypes, field, list, map, marked, names};
 
-/// The key in a field's metadata that makes it a branch of a union. Its value is the full name of the type if the field
-/// has that name, and otherwise empty.
+/// Field metadata key that marks a union branch. The value is the type's full name if the field is named after the full
+/// name, and empty otherwise.
 pub(crate) const BRANCH: &str = "avro.branch";
-/// The largest fixed type whose column has a fixed size, which nulls take too.
+/// Size limit for mapping a fixed type to a fixed-size binary column, in which nulls also occupy the full size.
 const MAX_FIXED: usize = 1024;
 
-/// A type of a schema.
+/// A type and the schema that defines it.
 type TypeInSchema<'a> = (&'a AvroSchema, TypeId);
 type Records = EnclosingTypes<(usize, TypeId)>;
 
-/// Returns the type of a column for whole values of these schemas.
+/// Returns the type of a single column that can store the values of all these schemas.
 pub(crate) fn column_type(schemas: &[&AvroSchema]) -> DataType {
     let roots: Vec<TypeInSchema<'_>> = schemas.iter().map(|schema| (*schema, schema.root())).collect();
     kind_of(&roots, &mut EnclosingTypes::new())
 }
 
-/// Returns the columns for the fields of these schemas' values.
+/// Returns one column for each top-level field in these schemas.
 pub(crate) fn columns(schemas: &[&AvroSchema]) -> Fields {
     let spread = |schemas: &[&AvroSchema]| match column_type(schemas) {
         _ if schemas.is_empty() => Fields::empty(),
@@ -59,7 +59,7 @@ pub(crate) fn columns(schemas: &[&AvroSchema]) -> Fields {
     joined_fields(&spread(&records), &spread(&others))
 }
 
-/// Returns the branches of a union beside null; any other type is its own only branch.
+/// Returns the non-null branches of a union. Any other type is treated as a union with one branch.
 pub(crate) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = TypeId> {
     let (branches, own) = match schema.kind(id) {
         Kind::Union(branches) => (branches.as_slice(), None),
@@ -74,7 +74,7 @@ pub(crate) fn branch_names(kind: &Kind) -> (&str, String) {
         .map_or_else(|| (kind.word(), kind.word().to_owned()), |named| (&named.name.name, named.name.to_string()))
 }
 
-/// Returns the types for each name, in the order in which the names first occur.
+/// Groups types by name, in order of first occurrence.
 fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(String, Vec<TypeInSchema<'a>>)> {
     let (mut groups, mut indexes) = (Vec::<(String, Vec<TypeInSchema<'a>>)>::new(), HashMap::new());
     for (name, schema_type) in named {
@@ -92,7 +92,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
         return without_union(&all.collect::<Vec<_>>(), enclosing);
     }
-    // Types of one union that differ only in their namespaces have their full names.
+    // Branches of one union that differ only in namespace use their full names.
     let mut ambiguous = HashSet::new();
     for (schema, id) in types {
         let mut seen = HashSet::new();
@@ -103,7 +103,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let (short, full) = branch_names(branch_type.0.kind(branch_type.1));
         (if ambiguous.contains(short) { full } else { short.to_owned() }, branch_type)
     }));
-    // The first type may be a record, which has a key of its own within the union.
+    // Offset the address so that the union's key differs from that of the first type, which may be a record.
     let (address, id) = key(types[0]);
     enclosing.column((address + 1, id), groups.len(), |enclosing| {
         let fields = groups.iter().map(|(name, types)| {
@@ -152,7 +152,8 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
         let known = schema.get(*id);
         matches!(known.kind, Kind::String | Kind::Bytes | Kind::Fixed(_)) && Logical::of_avro(known).is_none()
     };
-    // Bytes hold only strings and bytes. Among times of several units, the unit of a plain number is not known.
+    // A binary column can only store strings and bytes. A plain integer's unit is ambiguous when mixed with times of
+    // several units.
     let is_ambiguous = match &kind {
         DataType::Binary => !types.iter().all(is_string_or_bytes),
         kind if kind.is_temporal() => {

@@ -1,4 +1,4 @@
-//! Appends the numbers and bytes of Avro's binary format.
+//! Encodes integers and byte strings in Avro's binary format.
 
 use strandline_registry::protobuf::wire::{put_varint, zigzag};
 
@@ -14,7 +14,7 @@ pub(crate) fn run(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Writes the unscaled number of a decimal, in as few bytes as it needs or in a fixed number.
+/// Writes a decimal's unscaled value: sign-extended to `size` bytes if given, otherwise in as few bytes as possible.
 pub(crate) fn put_decimal(bytes: &[u8], size: Option<usize>, out: &mut Vec<u8>) -> EncodeResult {
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
     let is_extra = |index: usize| bytes[index] == sign && (bytes[index + 1] & 0x80 != 0) == (sign != 0);

@@ -1,7 +1,8 @@
-//! Changes of Debezium in JSON, as Kafka Connect's converters write them, become flat objects for the decoder of JSON.
+//! Flattens Debezium change events, as written by Kafka Connect's JSON converters, into objects for the JSON decoder.
 //!
-//! A schema, beside the payload or in a registry, says which numbers are dates and times, and which texts are decimals or
-//! bytes in base64. These values are written as the decoder reads them. All others are copied as they are.
+//! The schema, which is either embedded next to the payload or stored in a registry, identifies the numbers that are
+//! dates or times and the strings that are base64 decimals or bytes. These values are converted to the representation
+//! that the decoder expects. All other values are copied unchanged.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -20,32 +21,32 @@ use crate::texts::{decimal, hex, text};
 use strandline_columns::types::{MAX_DIGITS, field, list, map};
 use strandline_json::raw::{self, Member};
 
-/// The parts of a change that have its content if there is no row: MongoDB's updates, and messages of PostgreSQL's log.
+/// The fields that carry an event's content when it has no row: MongoDB updates and PostgreSQL logical messages.
 pub(crate) const DETAILS: [&str; 4] = ["patch", "filter", "updateDescription", "message"];
-/// The other fields of a change without the fields `before` and `after`.
+/// The remaining envelope fields that an event without `before` and `after` may contain.
 const ENVELOPE: [&str; 6] = [OPERATION, "source", "transaction", "ts_ms", "ts_us", "ts_ns"];
 const FLATTENED: &str =
     "it has op, but neither before nor after: read flattened changes with value_format=\"json\" or \"schema\"";
-/// How deep types are followed into each other, and how many of them.
+/// Limits on the nesting depth and the total number of types visited in a schema.
 const MAX_DEPTH: usize = 50;
 const MAX_TYPES: usize = 100_000;
 
-/// A type of Kafka Connect.
+/// A Kafka Connect type.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Connect {
-    /// The values show their type.
+    /// The type is inferred from the values.
     #[default]
     Unknown,
     Plain(DataType),
     Logical(Logical),
     Struct(Vec<(String, Connect)>),
     List(Box<Connect>),
-    /// The types of keys and values. It is an object if the keys are strings, and otherwise a list of pairs.
+    /// The key and value types. Encoded as an object if the keys are strings, and otherwise as a list of pairs.
     Map(Box<[Connect; 2]>),
 }
 
 impl Connect {
-    /// Returns the type of the rows in a schema of `JsonConverter`.
+    /// Extracts the row type from a `JsonConverter` envelope schema.
     fn of_envelope(schema: &[u8]) -> Decoded<Connect> {
         Ok(Connect::of(Document::parse(schema).map_err(|_| "its schema is not JSON")?.root(), 0).row())
     }
@@ -62,7 +63,7 @@ impl Connect {
         }
     }
 
-    /// Returns the type of the rows in a schema of `JsonSchemaConverter`.
+    /// Extracts the row type from a `JsonSchemaConverter` envelope schema.
     pub(crate) fn of_json_schema(schema: &JsonSchema) -> Connect {
         Connect::of_node(schema, schema.root(), 0, &mut { MAX_TYPES }).row()
     }
@@ -99,7 +100,7 @@ impl Connect {
         }
     }
 
-    /// Returns the type of a map. Without anything to convert in it, its values show their types.
+    /// Returns a map type, or `Unknown` if neither the keys nor the values need conversion.
     fn map(pair: [Connect; 2]) -> Connect {
         if pair.iter().any(Connect::is_converted) { Connect::Map(Box::new(pair)) } else { Connect::Unknown }
     }
@@ -131,13 +132,13 @@ impl Connect {
         }
     }
 
-    /// Returns the type of the rows in the type of a change.
+    /// Extracts the row type from a change event's type.
     fn row(self) -> Connect {
         let rows = ["after", "before"].into_iter().map(|name| self.field(name, 0));
         rows.into_iter().find(|row| matches!(row, Connect::Struct(_))).cloned().unwrap_or_default()
     }
 
-    /// Returns the type of a field, which is probably at `guess`.
+    /// Returns the type of the field `name`, checking index `guess` first.
     fn field(&self, name: &str, guess: usize) -> &Connect {
         let Connect::Struct(fields) = self else { return &Connect::Unknown };
         let found = fields.get(guess).into_iter().chain(fields).find(|(own, _)| own == name);
@@ -163,7 +164,7 @@ impl Connect {
         }
     }
 
-    /// Writes a value of this type.
+    /// Writes a JSON value of this type, converted to the representation that the decoder expects.
     fn write(&self, value: &[u8], out: &mut Vec<u8>) -> Decoded {
         let bytes = || STANDARD.decode(&*raw::string(value).unwrap_or_default()).map_err(|_| "bytes are not base64");
         match (self, value.first()) {
@@ -227,15 +228,15 @@ impl Connect {
 
 const NO_JSON: &str = "it is not JSON";
 
-/// Flattens changes.
+/// Flattens Debezium change events.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The names of the columns for the operation and the time, if they are wanted.
+    /// The names of the operation and source time columns, if they are selected.
     own: [Option<String>; 2],
-    /// The last schema beside a payload, and the type of its rows.
+    /// The most recent embedded schema. `row` is its row type.
     schema: Vec<u8>,
     pub(crate) row: Arc<Connect>,
-    /// The columns of that type, and whether the last change had a schema beside its payload.
+    /// The columns of `row`. `had_schema` is whether the most recent event had an embedded schema.
     columns: Fields,
     had_schema: bool,
 }
@@ -245,16 +246,16 @@ impl Changes {
         Changes { own, ..Changes::default() }
     }
 
-    /// Returns the columns that the schema beside the payload of the last change declares.
+    /// Returns the columns declared by the most recent event's embedded schema, if it had one.
     pub(crate) fn declared(&self) -> Option<&Fields> {
         self.had_schema.then_some(&self.columns)
     }
 
-    /// Returns a change as one object: the row with the additional columns; `None` for a tombstone. `row` is the type of
-    /// the rows if a registry has it.
+    /// Flattens a change event into one JSON object: the row plus the metadata columns. Returns `None` for a tombstone.
+    /// `row` is the row type from the registry, if any.
     ///
     /// # Errors
-    /// It is something else than a change.
+    /// Fails if the value is not a Debezium change event.
     pub(crate) fn flattened(&mut self, json: &[u8], row: Option<&Connect>) -> Decoded<Option<Vec<u8>>> {
         let json = strandline_columns::data(json).trim_ascii();
         self.had_schema = false;
@@ -284,7 +285,7 @@ impl Changes {
         }
         let before = || raw::get(&change, "before").filter(|_| operation.get(1..operation.len() - 1) != Some(UPDATE));
         let content = raw::get(&change, "after").or_else(before).unwrap_or(b"{}");
-        // MongoDB's documents are texts with JSON.
+        // MongoDB documents are strings that contain JSON.
         let document = raw::string(content);
         let content = document.as_ref().map_or(content, |document| document.as_bytes());
         let mut fields = raw::members(content).ok_or("its row is not a JSON object")?;
@@ -297,7 +298,8 @@ impl Changes {
         out.push(b'{');
         for (index, (name, value)) in fields.iter().enumerate() {
             match self.own.iter().flatten().any(|own| own == name) {
-                // The columns were inferred from rows without this field, so it is one that is left out.
+                // This field collides with a metadata column because inference did not see it. Rename it so that it is
+                // reported as omitted.
                 true => raw::put_name(&mut out, &format!("after.{name}")),
                 false => raw::put_name(&mut out, name),
             }

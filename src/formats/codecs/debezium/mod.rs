@@ -1,4 +1,4 @@
-//! Changes of a database that Debezium has recorded: the row after the change, the operation and the time.
+//! Decodes Debezium change events into the changed row, the operation and the source time.
 //!
 //! | column | content |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | `op` | `c` created, `u` updated, `d` deleted, `r` read by a snapshot, `t` truncated |
 //! | `source_time` | when the database made the change |
 //!
-//! If the table itself has a column with one of these names, the additional one is called `debezium.op`. Changes in JSON,
-//! and those of MongoDB, whose rows are texts with JSON, are read by [`connect`](super::connect).
+//! If the table already has a column with one of these names, the metadata column gets a prefix, as in `debezium.op`.
+//! JSON events and MongoDB events, whose rows are JSON strings, are decoded by [`connect`](super::connect).
 
 pub(crate) mod connect;
 
@@ -28,14 +28,14 @@ use strandline_columns::join::joined_fields;
 use strandline_columns::types::{marked, range_of};
 
 pub(crate) const OPERATION: &str = "op";
-/// The operation whose row before the change is outdated, even if the change lacks the row after it.
+/// The update operation. An update never falls back to its outdated `before` row, even if `after` is missing.
 pub(crate) const UPDATE: &[u8] = b"u";
 const TIME: &str = "source_time";
 pub(crate) const NO_CHANGE: &str = "it is not a Debezium change event: the before, after and op fields are missing";
-/// The key in a column's metadata that makes it an additional one; its value says which.
+/// Field metadata key that marks a Debezium metadata column. The value is the column's role.
 pub(crate) const OWN: &str = "debezium";
 
-/// Returns the columns of the row in the fields of a change; `None` if they have no row with fields.
+/// Extracts the row's columns from a change event's fields. Returns `None` if the event has no struct-typed row.
 pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {
     change.iter().find(|field| field.name() == OPERATION)?;
     let rows = ["after", "before"].into_iter().filter_map(|name| {
@@ -47,7 +47,7 @@ pub(crate) fn row_columns(change: &Fields) -> Option<Fields> {
     rows.reduce(|one, other| joined_fields(&one, &other))
 }
 
-/// Returns the columns of a row with the additional ones.
+/// Returns the row's columns followed by the operation and source time columns.
 pub(crate) fn with_own(row: &Fields) -> Fields {
     let time = DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
     let own = [(OPERATION, DataType::Utf8), (TIME, time)].map(|(role, kind)| {
@@ -60,13 +60,13 @@ pub(crate) fn with_own(row: &Fields) -> Fields {
     row.iter().cloned().chain(own).collect()
 }
 
-/// How a change becomes columns.
+/// How to decode a change event into columns.
 pub(crate) enum Plan {
     Avro { record: TypeId, steps: Vec<Step>, before: Option<Row>, after: Option<Row>, own: Own },
     Protobuf { numbers: Numbers, row: protobuf::plan::Plan, own: Own },
 }
 
-/// The indexes of the additional columns.
+/// The indexes of the operation and source time columns.
 #[derive(Clone, Copy)]
 pub(crate) struct Own {
     operation: Option<usize>,
@@ -80,12 +80,12 @@ impl Own {
         Own { operation: find(OPERATION), time: find(TIME) }
     }
 
-    /// Returns the names of the columns for the operation and the time.
+    /// Returns the names of the operation and source time columns.
     pub(crate) fn names(self, columns: &Fields) -> [Option<String>; 2] {
         [self.operation, self.time].map(|index| Some(columns.get(index?)?.name().clone()))
     }
 
-    /// Adds the cells of the additional columns.
+    /// Appends the operation and the source time to their columns.
     fn push(
         self,
         operation: Option<&[u8]>,
@@ -94,7 +94,7 @@ impl Own {
         row: usize,
         budget: &Budget,
     ) -> Decoded {
-        // The row has filled them with nulls, as columns that its record lacks.
+        // Remove the nulls that decoding the row appended to these columns, which are not part of its record.
         [self.operation, self.time].into_iter().flatten().for_each(|index| cells[index].truncate(row));
         if let Some(index) = self.operation {
             match operation {
@@ -120,7 +120,7 @@ impl Own {
     }
 }
 
-/// A field of an Avro record of a change.
+/// How to handle one field of an Avro change event.
 pub(crate) enum Step {
     Before(TypeId),
     After(TypeId),
@@ -129,13 +129,13 @@ pub(crate) enum Step {
     Skip(TypeId),
 }
 
-/// How a row becomes columns: its record, and the fields of that.
+/// A row's record type, and the plan for decoding its fields into columns.
 pub(crate) struct Row {
     record: TypeId,
     fields: avro::plan::Fields,
 }
 
-/// The numbers of the fields of a change in Protobuf.
+/// The field numbers in a Protobuf change event.
 pub(crate) struct Numbers {
     before: u32,
     after: u32,
@@ -217,13 +217,13 @@ impl Plan {
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
     }
 
-    /// Reads a change into the next row of the columns. Returns by how many bytes it has grown them.
+    /// Decodes a change event into the next row. Returns the number of bytes by which the columns grew.
     pub(crate) fn read(&self, schema: &ParsedSchema, data: &[u8], cells: &mut [Cells], row: usize) -> Decoded<usize> {
         let grown = match (self, schema) {
             (Plan::Avro { record, steps, before, after, own }, ParsedSchema::Avro(schema)) => {
                 let (mut operation, mut time, mut input) = (None, None, avro::Input::new(schema, data));
                 let mut rows = [None; 2];
-                // Otherwise the whole change is null.
+                // A nullable envelope that is null has no fields to read.
                 let steps = if input.branch(schema.root())? == *record { steps.as_slice() } else { &[] };
                 for step in steps {
                     match step {
@@ -289,7 +289,7 @@ impl Plan {
     }
 }
 
-/// Reads `ts_ms` of the record that describes the source.
+/// Reads the event's `source` record and returns its `ts_ms` field.
 fn source_time(input: &mut avro::Input<'_, '_>, id: TypeId) -> Decoded<Option<i64>> {
     let (schema, id) = (input.schema, input.branch(id)?);
     let Kind::Record(source) = schema.kind(id) else {

@@ -1,4 +1,5 @@
-//! The cells of one array as data. The array's type is looked up once, so reading a cell is little more than an index.
+//! Reads the cells of an Arrow array as [`Datum`]s. The array is downcast once, so reading a cell is little more than
+//! indexing.
 
 use std::ops::Range;
 
@@ -19,18 +20,18 @@ use crate::EncodeResult;
 use crate::texts::nanos;
 use crate::write_cells::{as_text, is_nan, is_null};
 
-/// An array that was cast to its widest type, in a [`View`].
+/// An array, already cast to its widest type, read through a [`View`].
 pub(super) struct Cells<'a> {
     column: &'a ArrayRef,
     nulls: Option<&'a NullBuffer>,
-    /// What a null cell is.
+    /// The datum that a null cell produces.
     null: Datum<'static>,
-    /// The type id of the cells whose dicts lack this field, and the type id of each cell.
+    /// The union type ID that marks a key missing from a dict, and the type ID of every cell.
     absent: Option<(i8, &'a [i8])>,
     values: Values<'a>,
 }
 
-/// The values of an array. A time has the nanoseconds of its unit.
+/// An array's downcast values. A timestamp includes the number of nanoseconds per unit.
 enum Values<'a> {
     Null,
     Bool(&'a BooleanArray),
@@ -42,7 +43,7 @@ enum Values<'a> {
     Decimal(&'a [i128], i8),
     Date(&'a [i32]),
     Timestamp(&'a [i64], i128, bool),
-    /// Any other single value.
+    /// Any other scalar type, handled on the slow path.
     Rare(&'a View),
     Record(Vec<(&'a str, Cells<'a>)>),
     Entries(Vec<(&'a str, Cells<'a>)>),
@@ -66,7 +67,7 @@ impl<'a> Cells<'a> {
         Cells { column, nulls: column.nulls(), null: Datum::Null, absent, values: Values::new(view, column) }
     }
 
-    /// Returns the names and the cells of the fields, if each cell is a record that is not null.
+    /// Returns each field's name and cells, if this is a record array without nulls.
     pub(super) fn fields(&self) -> Option<&[(&'a str, Cells<'a>)]> {
         match &self.values {
             Values::Record(fields) if self.nulls.is_none() => Some(fields),
@@ -74,7 +75,7 @@ impl<'a> Cells<'a> {
         }
     }
 
-    /// Returns whether the dict of a row lacks this field.
+    /// Returns whether this field is missing from the dict in `row`.
     #[inline(always)]
     pub(super) fn is_absent(&self, row: usize) -> bool {
         self.absent.is_some_and(|(id, ids)| ids[row] == id)
@@ -84,7 +85,7 @@ impl<'a> Cells<'a> {
         is_null(self.column, row)
     }
 
-    /// Calls `take` with a cell. It is inlined into the loops over the cells, so a usual value costs no further call.
+    /// Calls `take` with the value in `row`. Inlined into the per-cell loops, so that common types need no extra call.
     #[inline(always)]
     pub(super) fn cell(&self, row: usize, mut take: impl FnMut(Datum<'_>) -> EncodeResult) -> EncodeResult {
         let datum = match &self.values {
@@ -133,7 +134,7 @@ impl<'a> Cells<'a> {
         }
     }
 
-    /// Returns these rows as one slice, if they are floats and none is null or NaN.
+    /// Returns `rows` as a slice, if they are all floats and none is null or NaN.
     fn vector(&self, rows: Range<usize>) -> Option<Vector<'a>> {
         let vector = match &self.values {
             Values::Float32(values) => Vector::Float32(&values[rows.clone()]),
@@ -192,7 +193,7 @@ impl<'a> Cells<'a> {
         }
     }
 
-    /// Calls `take` with the description of a cell that no type takes.
+    /// Calls `take` with a description of a cell that matches no schema type.
     #[cold]
     fn unfit(&self, row: usize, take: Take<'_>) -> EncodeResult {
         take(Datum::Other(&self.shown(row)))
@@ -271,7 +272,7 @@ impl<'a> Values<'a> {
 
 static KEY: View = View::Key;
 
-/// A row of a table, or of a struct.
+/// One row of a table or struct array.
 struct Row<'a, 'c> {
     fields: &'a [(&'c str, Cells<'c>)],
     row: usize,
@@ -313,7 +314,7 @@ impl CompositeDatum for Entries<'_, '_> {
     }
 }
 
-/// A list whose first item is a key.
+/// A key-value pair stored as a list, with the key first.
 struct Pair<'a, 'c>(&'a [Cells<'c>; 2], Range<usize>);
 
 impl CompositeDatum for Pair<'_, '_> {
@@ -323,7 +324,7 @@ impl CompositeDatum for Pair<'_, '_> {
     }
 }
 
-/// A cell for several branches of a union: see [`Datum::Choices`].
+/// A cell that may match several union branches. See [`Datum::Choices`].
 struct Choices<'a, 'c>(&'a [(usize, Cells<'c>)], usize);
 
 impl CompositeDatum for Choices<'_, '_> {

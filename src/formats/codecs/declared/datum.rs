@@ -1,4 +1,4 @@
-//! What is written under a declared schema: a view of a Python object, of an Arrow cell or of JSON text.
+//! The input to the encoder: a borrowed view of a Python object, an Arrow cell or JSON text.
 
 use std::fmt;
 
@@ -23,90 +23,91 @@ pub enum Datum<'a> {
     Int(i128),
     /// A double.
     Float(f64),
-    /// A decimal, or an integer of any size, as JSON writes it.
+    /// A decimal or an arbitrarily large integer, in JSON number syntax.
     Digits(&'a str),
-    /// A decimal: its digits as an integer, and its scale.
+    /// A decimal's unscaled value and scale.
     Decimal(i128, i8),
-    /// The number of a constant in Protobuf, which its enum need not name.
+    /// A Protobuf enum number, which does not have to be declared in the enum.
     Constant(i128),
-    /// A text.
+    /// A string.
     Text(&'a str),
     /// Bytes.
     Bytes(&'a [u8]),
     /// The 16 bytes of a UUID.
     Uuid(&'a [u8]),
-    /// The beginning of a day, since 1970.
+    /// Midnight at the start of a date, relative to the Unix epoch.
     Date(i128),
     /// A time since midnight.
     Time(i128),
-    /// A time since 1970, with whether it had a zone.
+    /// A time relative to the Unix epoch, and whether it had a time zone.
     Timestamp(i128, bool),
     /// A duration.
     Duration(i128),
     /// A list.
     List(&'a dyn CompositeDatum),
-    /// A record or a map, with the name of its class if it has one.
+    /// A record or map, and its class name, which may be empty.
     Map(&'a dyn CompositeDatum, &'a str),
-    /// A value for an Avro union, whose parts are the indexes of branches with the value for each. They are tried in their
-    /// order: the parts end with the first one that is taken.
+    /// A value for an Avro union. Each entry is a branch index and the value to write for that branch. Entries are
+    /// tried in order until one is accepted.
     Choices(&'a dyn CompositeDatum),
-    /// Any value as JSON text, in which bytes are hexadecimal digits.
+    /// Any value as JSON text, with bytes encoded as hex strings.
     Json(&'a str),
-    /// A serialized Protobuf message, after its full name.
+    /// A Protobuf message's full name and serialized bytes.
     Message(&'a str, &'a [u8]),
-    /// The description of an object that no type takes.
+    /// A description of an object that matches no schema type.
     Other(&'a str),
 }
 
-/// Takes the key and the value of a part. The key of a list's item is null.
+/// A callback that receives an entry's key and value. List items have a null key.
 pub type EntryVisitor<'a> = &'a mut dyn FnMut(Datum<'_>, Datum<'_>) -> EncodeResult;
 
-/// A value that contains others.
+/// A list, record or map value.
 pub trait CompositeDatum {
-    /// Calls `each` for all parts, in their order.
+    /// Calls `each` for every entry, in order.
     ///
     /// # Errors
-    /// The first error of `each`.
+    /// Returns the first error from `each`.
     fn each(&self, each: EntryVisitor<'_>) -> EncodeResult;
 
-    /// Calls `each` for the parts that a record gets. A part with several names has the one for which the record has a `place`.
+    /// Calls `each` for the entries to write to a record. An entry with several names uses the name that `place` finds
+    /// in the record.
     ///
     /// # Errors
-    /// The first error of `each`.
+    /// Returns the first error from `each`.
     fn each_field(&self, _place: &dyn Fn(&str) -> FieldLookup, each: EntryVisitor<'_>) -> EncodeResult {
         self.each(each)
     }
 
-    /// Returns a list's items as one slice, if they are floats and none is null or NaN.
+    /// Returns a list's items as a slice, if they are all floats and none is null or NaN.
     fn vector(&self) -> Option<Vector<'_>> {
         None
     }
 }
 
-/// What a record has for a name.
+/// The result of looking up a field name in a record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldLookup {
-    /// A field that each value must have.
+    /// The field exists and is required.
     Required,
-    /// A field that a value may lack.
+    /// The field exists and may be omitted.
     Optional,
-    /// No field, but it takes any name.
+    /// The field is not declared, but the record accepts additional names.
     Unnamed,
-    /// Nothing.
+    /// The record does not accept this name.
     Lacking,
 }
 
-/// Returns a float as the double with its digits.
+/// Widens an `f32` through its shortest decimal representation, so that 0.1 stays 0.1.
 pub fn short_float(number: f32) -> Datum<'static> {
     Datum::Float(number.to_string().parse().unwrap_or(number.into()))
 }
 
-/// Returns the text of a [`Datum::Decimal`].
+/// Formats a [`Datum::Decimal`] as a string.
 pub(super) fn decimal_digits(unscaled: i128, scale: i8) -> String {
     Decimal128Type::format_decimal(unscaled, u8::MAX, scale)
 }
 
-/// A list or an object in valid JSON.
+/// The text of a valid JSON array or object.
 struct Json<'a>(&'a [u8]);
 
 impl CompositeDatum for Json<'_> {
@@ -121,7 +122,7 @@ impl CompositeDatum for Json<'_> {
     }
 }
 
-/// Calls `take` with the value of valid JSON that has no whitespace around it.
+/// Calls `take` with the datum for `json`, which must be valid and have no surrounding whitespace.
 pub(super) fn of_json(json: &[u8], take: &mut dyn FnMut(Datum<'_>) -> EncodeResult) -> EncodeResult {
     match json {
         b"null" => take(Datum::Null),
@@ -138,7 +139,7 @@ pub(super) fn of_json(json: &[u8], take: &mut dyn FnMut(Datum<'_>) -> EncodeResu
 }
 
 impl Datum<'_> {
-    /// Appends a single value as JSON; `None` if JSON lacks it.
+    /// Appends a scalar as JSON. Returns `None` if the datum is not a scalar that JSON can represent.
     pub(super) fn put_json(self, out: &mut Vec<u8>) -> Option<()> {
         let parts = |nanos: i128| Some((nanos.div_euclid(SECOND).try_into().ok()?, nanos.rem_euclid(SECOND) as u32));
         match self {

@@ -1,4 +1,4 @@
-//! Values that are written before their table is sent, because they are objects that only their owner can read.
+//! Values that are encoded before their table is sent, because only the caller can read the source objects.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use super::{DeclaredSchema, FieldWarnings};
 use crate::EncodeResult;
 
-/// The values of all rows of a table.
+/// The encoded values for all rows of a table.
 #[derive(Debug)]
 pub struct EncodedValues {
     declared: Arc<DeclaredSchema>,
-    /// The values one after the other, without the id of their schema, which may not be registered yet.
+    /// The concatenated values. They have no schema ID prefix, because the schema may not be registered yet.
     bytes: Vec<u8>,
     rows: Vec<Encoded>,
     warnings: FieldWarnings,
 }
 
-/// What has become of one row.
+/// The result of encoding one row.
 #[derive(Debug)]
 enum Encoded {
     Null,
@@ -25,20 +25,20 @@ enum Encoded {
 }
 
 impl EncodedValues {
-    /// Creates it without rows.
+    /// Creates an empty set of values for the `declared` schema.
     pub fn new(declared: Arc<DeclaredSchema>) -> EncodedValues {
         EncodedValues { declared, bytes: Vec::new(), rows: Vec::new(), warnings: FieldWarnings::new() }
     }
 
-    /// Adds a row whose record has no value.
+    /// Adds a row with a null record value.
     pub fn push_null(&mut self) {
         self.rows.push(Encoded::Null);
     }
 
-    /// Adds a row whose value `write` appends, and returns whether it fits.
+    /// Adds a row that `write` encodes, and returns whether the row matched the schema.
     ///
     /// # Errors
-    /// The error of `write` that ends the table.
+    /// Propagates a fatal error from `write`, which aborts the whole table.
     pub fn push<E>(
         &mut self,
         write: impl FnOnce(&mut Vec<u8>, &mut FieldWarnings) -> Result<EncodeResult, E>,
@@ -53,10 +53,10 @@ impl EncodedValues {
         Ok(fits)
     }
 
-    /// Returns the value of a row, which it writes to `out`; `None` if its record has no value.
+    /// Writes a row's value to `out`, including the schema ID prefix, and returns it. Returns `None` for a null value.
     ///
     /// # Errors
-    /// Why the row does not fit the schema.
+    /// Returns the reason the row does not match the schema.
     pub fn value<'a>(&self, row: usize, out: &'a mut Vec<u8>) -> Result<Option<&'a [u8]>, String> {
         match self.rows.get(row) {
             Some(Encoded::Value(range)) => {
@@ -71,7 +71,7 @@ impl EncodedValues {
         }
     }
 
-    /// Returns the warnings about values that may be meant otherwise than they were written.
+    /// Returns warnings about values that were encoded but may have been misinterpreted.
     pub fn warnings(&self) -> Vec<String> {
         self.warnings.values().cloned().collect()
     }

@@ -1,14 +1,14 @@
-//! The one writer of values with a schema: one that the user has declared, that their topic has, or that inference has proposed.
-//! A value is converted to the type of its field if that is exact, and is an error otherwise.
+//! The encoder for all values that have a schema, whether user-declared, taken from the topic or inferred. A value is
+//! converted to its field's type if the conversion is lossless, and is rejected otherwise.
 //!
-//! | file | what is in it |
+//! | file | contents |
 //! |---|---|
-//! | `types` | the three languages as one list of types |
-//! | `model` | what a model says beyond its schema: enums, defaults, and other names |
-//! | `datum` | what is written: [`Datum`], and JSON text as one |
-//! | `view`, `cells` | the cells of Arrow's columns as data |
-//! | `rows`, `encoded` | the rows of a table: [`DeclaredRows`], or [`EncodedValues`] if they are objects |
-//! | `write`, `scalars` | the walk through a type and a datum together |
+//! | `types` | one type representation for Avro, Protobuf and JSON Schema |
+//! | `model` | model constraints that the schema cannot express: enums, defaults and aliases |
+//! | `datum` | the encoder's input, [`Datum`], and its conversion from JSON text |
+//! | `view`, `cells` | reading Arrow cells as datums |
+//! | `rows`, `encoded` | encoding a table: [`DeclaredRows`] for Arrow columns, [`EncodedValues`] for objects |
+//! | `write`, `scalars` | encoding a datum by walking it together with its type |
 
 mod cells;
 mod datum;
@@ -40,24 +40,24 @@ use crate::avro::schema_proposal::record_name;
 use crate::{EncodeResult, Error};
 pub use vectors::Vector;
 
-/// The warning for each field with a value that was written, and that probably means something else.
+/// Maps a field to a warning that one of its values was encoded but probably misinterpreted.
 pub type FieldWarnings = BTreeMap<String, String>;
 
-/// A schema as the user gives it.
+/// A schema as supplied by the user.
 #[derive(Debug, Clone, Default)]
 pub struct Declaration {
     /// The schema in Avro, JSON Schema or Protobuf; a Protobuf descriptor is in base64.
     pub text: String,
-    /// The format of the records. By default it is the language of the text.
+    /// The record format. Defaults to the schema language detected in `text`.
     pub format: Option<String>,
-    /// The full name of a Protobuf message. By default it is the first one of the file.
+    /// The full name of the Protobuf message. Defaults to the first message in the file.
     pub message: Option<String>,
-    /// The path and the text of each imported file, after those that it imports itself.
+    /// The path and text of each imported file, with dependencies first.
     pub imports: Vec<(String, String)>,
-    /// Set if the text was generated from a model or from Arrow: a JSON object with the default of each `Message.field`
-    /// that has one, because Protobuf cannot express them.
+    /// Set if `text` was generated from a model or an Arrow schema. A JSON object that maps `Message.field` to the
+    /// field's default, which Protobuf cannot express.
     pub defaults: Option<String>,
-    /// Set if the text was generated and lacks a part of its model: that model as a JSON Schema, which `model.rs` reads.
+    /// The model as a JSON Schema, read by `model.rs`. Set if `text` was generated and cannot express the whole model.
     pub model: Option<String>,
 }
 
@@ -68,14 +68,14 @@ pub struct DeclaredSchema {
     parsed: Arc<ParsedSchema>,
     kind: SchemaType,
     declaration: Declaration,
-    /// The bytes in front of each value, once the schema has an id. Plain JSON has none.
+    /// The prefix of each encoded value, set once the schema has an ID. Empty for plain JSON.
     prefix: OnceLock<Vec<u8>>,
 }
 
-/// Returns the language of a format; `None` for plain JSON. `what` is the name of the argument.
+/// Returns the schema language for a format name, or `None` for plain JSON. `what` names the argument in errors.
 ///
 /// # Errors
-/// There is no such format.
+/// Fails if the format is unknown.
 pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, String> {
     match format {
         "json" => Ok(None),
@@ -86,8 +86,8 @@ pub fn language(what: &str, format: &str) -> Result<Option<SchemaType>, String> 
     }
 }
 
-/// Returns the language of a text: JSON with `$schema`, `properties` or the type `object` is a JSON Schema, other JSON is Avro,
-/// and the rest is Protobuf.
+/// Detects the language of a schema text. JSON with `$schema`, `properties` or `"type": "object"` is JSON Schema, any
+/// other JSON is Avro, and anything else is Protobuf.
 fn language_of(text: &str) -> SchemaType {
     let json: Value = serde_json::from_str(text).unwrap_or_default();
     if json["type"] == "object" || json["$schema"].is_string() || json["properties"].is_object() {
@@ -96,7 +96,7 @@ fn language_of(text: &str) -> SchemaType {
     if text.trim_start().starts_with(['{', '[', '"']) { SchemaType::Avro } else { SchemaType::Protobuf }
 }
 
-/// Returns the subject for the keys or the values of a topic, whose type has this name.
+/// Returns the subject for a topic's keys or values. `name` is the record name, which some naming strategies use.
 fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&str>) -> String {
     let name = name.map_or_else(|| record_name(topic), str::to_owned);
     match is_key {
@@ -105,10 +105,10 @@ fn subject(registry: &RegistryClient, topic: &str, is_key: bool, name: Option<&s
     }
 }
 
-/// Returns the format of the latest schema of a topic's keys or values; `None` if the subject has no schema.
+/// Returns the format of the latest schema for a topic's keys or values, or `None` if the subject has no schema.
 ///
 /// # Errors
-/// The registry does not answer.
+/// Fails if the registry is unavailable.
 pub fn latest_format<'a>(
     registry: &'a RegistryClient,
     (topic, is_key): (&'a str, bool),
@@ -123,15 +123,16 @@ pub fn latest_format<'a>(
 }
 
 impl DeclaredSchema {
-    /// Parses and compiles a schema. It makes no request.
+    /// Parses and compiles a schema without contacting the registry.
     ///
     /// # Errors
-    /// The text is no schema, or not one of its format.
+    /// Fails if the text is not a valid schema or does not match the declared format.
     pub fn new(declaration: Declaration) -> Result<DeclaredSchema, String> {
         let named = declaration.format.as_deref().map(|format| language("the format", format)).transpose()?;
         let detected = language_of(&declaration.text);
         let kind = named.map_or(detected, |named| named.unwrap_or(SchemaType::Json));
-        // Avro would read a JSON Schema as an unknown type, but any Avro record is a JSON Schema that allows anything.
+        // Reject a language mismatch. Text detected as Avro may be a JSON Schema, unless it has `fields`: an Avro
+        // record would parse as a JSON Schema that accepts anything.
         if kind != detected
             && (detected != SchemaType::Avro || kind != SchemaType::Json || declaration.text.contains("\"fields\""))
         {
@@ -163,7 +164,7 @@ impl DeclaredSchema {
         })
     }
 
-    /// Compiles a schema that inference has found or proposed. `message` is the full name of a Protobuf message.
+    /// Compiles a schema that inference found or proposed. `message` is the full name of the Protobuf message.
     pub(crate) fn inferred(
         parsed: Arc<ParsedSchema>,
         kind: SchemaType,
@@ -173,10 +174,11 @@ impl DeclaredSchema {
             .map_err(Error::Invalid)
     }
 
-    /// Returns the latest schema of a topic's keys or values; `None` if the subject has none in this language.
+    /// Returns the latest schema for a topic's keys or values, or `None` if there is none or its language is not
+    /// `kind`.
     ///
     /// # Errors
-    /// The registry does not answer.
+    /// Fails if the registry is unavailable.
     pub fn latest<'a>(
         registry: &'a RegistryClient,
         (topic, is_key): (&'a str, bool),
@@ -203,10 +205,11 @@ impl DeclaredSchema {
         self.prefix.get().is_none()
     }
 
-    /// Registers the schema, or looks it up if the client may not register any. An imported file has its path as its subject.
+    /// Registers the schema, or only looks it up if registration is disabled. Each imported file uses its path as its
+    /// subject.
     ///
     /// # Errors
-    /// The registry does not answer, or refuses the schema.
+    /// Fails if the registry is unavailable or rejects the schema.
     pub fn register<'a>(
         &'a self,
         registry: &'a RegistryClient,
@@ -245,17 +248,18 @@ impl DeclaredSchema {
         self.prefix.get_or_init(|| prefix);
     }
 
-    /// Returns the bytes in front of each value; none before the schema has an id.
+    /// Returns the prefix of each encoded value, which is empty until the schema has an ID.
     pub fn prefix(&self) -> &[u8] {
         self.prefix.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether the values are JSON, with or without an id.
+    /// Returns whether values are encoded as JSON, with or without a schema ID.
     pub fn is_json(&self) -> bool {
         self.kind == SchemaType::Json
     }
 
-    /// Returns whether inference would choose the same type for any rows that fit: the schema is Avro, or has one message.
+    /// Returns whether inference would choose the same type for all matching rows, which is the case for Avro and for
+    /// Protobuf with a single message.
     pub fn is_unambiguous(&self) -> bool {
         match &*self.parsed {
             ParsedSchema::Protobuf(schema) => schema.file().messages.len() == 1,
@@ -263,15 +267,16 @@ impl DeclaredSchema {
         }
     }
 
-    /// Returns all names that the fields have, in any order, if the values are records.
+    /// Returns all field names and aliases in arbitrary order, or `None` if the values are not records.
     pub fn fields(&self) -> Option<Vec<String>> {
         let Type::Record(record) = self.types.without_null(self.types.root) else { return None };
         Some(record.by_name.keys().cloned().collect())
     }
 
-    /// Returns the names of the fields that have text, and of those that have numbers or booleans.
+    /// Returns the names of the string-like fields, and the names of the numeric and boolean fields.
     pub fn text_and_number_fields(&self) -> [Vec<String>; 2] {
-        // A string of a JSON Schema has only its name, because the check of the whole value decides what it takes.
+        // A JSON Schema string is identified only by its type name, because validation of the whole value decides what
+        // it accepts.
         let is_text = |node: &Node| {
             node.name == "string" || matches!(node.kind, Type::Text | Type::Enum(_) | Type::Bytes(_) | Type::Uuid)
         };
@@ -287,10 +292,10 @@ impl DeclaredSchema {
         Some(selected.map(|field| field.name.clone()).collect())
     }
 
-    /// Appends a value, without the [`DeclaredSchema::prefix`].
+    /// Encodes a value and appends it to `out`, without the [`DeclaredSchema::prefix`].
     ///
     /// # Errors
-    /// A sentence with the field, its value and its type.
+    /// Returns a message that names the mismatched field, its value and its type.
     pub fn write(
         &self,
         datum: Datum<'_>,
@@ -301,7 +306,7 @@ impl DeclaredSchema {
         let start = out.len();
         write::write(self, datum, fit, out, warnings).map_err(described)?;
         match &*self.parsed {
-            // The types have all that a generated schema says.
+            // A generated schema needs no validation, because the compiled types enforce all of its constraints.
             ParsedSchema::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
                 .check(schema.root(), &out[start..])
                 .map_err(|problem| format!("it is not valid under the JSON Schema: {problem}")),
@@ -310,7 +315,7 @@ impl DeclaredSchema {
     }
 }
 
-/// Returns the sentence for a problem that begins with the path to its value.
+/// Turns an error that starts with a value's path into a complete message.
 fn described(problem: String) -> String {
     match problem.strip_prefix('.') {
         Some(problem) => format!("field {problem}"),

@@ -1,14 +1,14 @@
-//! Adds what a model says to the types of the schema that was generated from it.
+//! Applies a Python model's extra constraints to the types compiled from the model's generated schema.
 //!
 //! | in the model's JSON Schema | meaning |
 //! |---|---|
-//! | `enum` | the only values. The enums of Avro and Protobuf take only names, so the schema has a plain string or number |
-//! | `strandline.type` with a decimal | Protobuf has its digits as a string |
+//! | `enum` | the allowed values. Avro and Protobuf enums only allow identifiers, so the schema uses a plain string or number |
+//! | `strandline.type` with a decimal | a decimal that Protobuf stores as a string |
 //! | `strandline.name` | the name of a field in Python, which a value may use in place of its alias |
 //! | `strandline.default` | a default that the schema cannot express, as JSON text |
 //! | `strandline.excluded` | the names of a record's fields that are never written |
 //!
-//! `python/strandline/_schemas/texts.py` writes it.
+//! `python/strandline/_schemas/texts.py` generates this JSON Schema.
 
 use arrow_schema::DataType;
 use serde_json::Value;
@@ -17,8 +17,8 @@ use super::datum::Datum;
 use super::types::{Missing, Node, Type};
 use crate::json_schema::{EXACT, exact_type};
 
-/// Returns the index of a type that follows `model`, which is the same type as a JSON Schema.
-/// A record is changed in place. Any other type is copied, because several fields may share it.
+/// Applies the constraints in `model`, the JSON Schema for type `id`, and returns the index of the resulting type. A
+/// record is modified in place. Any other type is copied, because several fields may share it.
 pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usize {
     let kind = match (&mut nodes[id].kind, model["enum"].as_array()) {
         (Type::Record(record), _) => {
@@ -48,7 +48,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
             restricted(nodes, values, &model["additionalProperties"]),
         ),
         (Type::Union(branches), _) => {
-            // The branches have the same order in both, except for null.
+            // The model lists the branches in the same order as the union, except for null.
             let (mut branches, mut models) = (branches.clone(), model["anyOf"].as_array().into_iter().flatten());
             for branch in &mut branches {
                 if !matches!(nodes[*branch].kind, Type::Null) {
@@ -68,7 +68,7 @@ pub(super) fn restricted(nodes: &mut Vec<Node>, id: usize, model: &Value) -> usi
     nodes.len() - 1
 }
 
-/// Returns whether a datum is equal to the value of an enum.
+/// Returns whether a datum equals an enum value.
 pub(super) fn is_equal(value: &Value, datum: Datum<'_>) -> bool {
     match datum {
         Datum::Text(text) => value == text,

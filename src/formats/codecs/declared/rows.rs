@@ -1,4 +1,4 @@
-//! Writes the rows of Arrow's columns under a schema that is declared, or that inference has proposed.
+//! Encodes the rows of Arrow columns with a declared or inferred schema.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use super::{DeclaredSchema, FieldWarnings, TypeCoercion, described, write};
 use crate::decoded::VALUE;
 use crate::write_cells::{recast, widest};
 
-/// How rows become keys or values with a schema.
+/// A plan for encoding rows as keys or values with a schema.
 #[derive(Debug)]
 pub struct DeclaredRows {
     declared: Arc<DeclaredSchema>,
-    /// The index of each column in the table, and the type to which it is cast.
+    /// Each column's index in the table, and the type that it is cast to.
     columns: Vec<(usize, DataType)>,
-    /// The view of the only column if that is the value itself, and otherwise that of a struct of all columns.
+    /// The view of the single column if `is_alone` is set, otherwise the view of a struct of all columns.
     view: View,
     is_alone: bool,
-    /// Whether such a column's null is written under the schema. Otherwise its record has no value.
+    /// With `is_alone`, whether a null cell is encoded with the schema instead of producing a null record value.
     writes_null: bool,
     warnings: Mutex<FieldWarnings>,
 }
 
 impl DeclaredRows {
-    /// Creates it for these columns, each with its index in the table. A column that is given `alone` is the value itself, unless
-    /// the schema is a record with a field of its name.
+    /// Creates a plan for `columns`, each paired with its index in the table. With `alone`, the single column is the
+    /// whole value, unless the schema is a record that has a field with the column's name.
     pub fn new(declared: Arc<DeclaredSchema>, columns: &[(usize, &Field)], alone: bool) -> DeclaredRows {
         let is_field = |column: &Field| declared.fields().is_some_and(|names| names.contains(column.name()));
         let (whole, is_alone) = match columns {
@@ -43,7 +43,8 @@ impl DeclaredRows {
         DeclaredRows::viewed(declared, columns, view, is_alone)
     }
 
-    /// Creates it with a view of the only column if that `is_alone`, and otherwise with one of a struct of all columns.
+    /// Creates a plan from an existing view: of the single column if `is_alone` is set, otherwise of a struct of all
+    /// columns.
     pub(crate) fn viewed(
         declared: Arc<DeclaredSchema>,
         columns: &[(usize, &Field)],
@@ -54,12 +55,12 @@ impl DeclaredRows {
         DeclaredRows { declared, columns, view, is_alone, writes_null: false, warnings: Mutex::default() }
     }
 
-    /// Sets whether the null of a column that is alone is written under the schema.
+    /// Sets whether a null in a single-column value is encoded with the schema.
     pub(crate) fn writing_null(self, writes_null: bool) -> DeclaredRows {
         DeclaredRows { writes_null, ..self }
     }
 
-    /// Returns the warnings about values that may be meant otherwise than they were written.
+    /// Returns warnings about values that were encoded but may have been misinterpreted.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.view.warnings(VALUE);
         warnings.extend(self.warnings.lock().values().cloned());
@@ -68,10 +69,10 @@ impl DeclaredRows {
         warnings
     }
 
-    /// Returns its columns of a batch as one array, for [`DeclaredRows::writer`].
+    /// Casts the plan's columns from `batch` and combines them into one array for [`DeclaredRows::writer`].
     ///
     /// # Errors
-    /// The batch has other columns than those for which it was created.
+    /// Fails if the batch's columns differ from the columns that the plan was created for.
     pub fn prepared(&self, batch: &RecordBatch) -> Result<ArrayRef, ArrowError> {
         let cast = self.columns.iter().map(|(index, kind)| recast(batch.column(*index), kind));
         let columns: Vec<ArrayRef> = cast.collect::<Result<_, _>>()?;
@@ -82,7 +83,7 @@ impl DeclaredRows {
         Ok(Arc::new(StructArray::try_new_with_length(fields, columns, None, batch.num_rows())?))
     }
 
-    /// Returns the writer of the rows that were [`prepared`](DeclaredRows::prepared).
+    /// Returns a writer for an array from [`prepared`](DeclaredRows::prepared).
     pub fn writer<'a>(&'a self, prepared: &'a ArrayRef) -> RowWriter<'a> {
         let cells = Cells::new(&self.view, prepared);
         let types = &self.declared.types;
@@ -96,7 +97,8 @@ impl DeclaredRows {
     }
 }
 
-/// Returns the index of the column for each field of a record; `None` if a row needs more checks than those of its cells.
+/// Maps each record field to its column index. Returns `None` if rows need more than per-cell checks, because a column
+/// is unknown, duplicated or part of a `oneof`.
 fn columns_by_field(record: &Record, columns: &[(&str, Cells<'_>)]) -> Option<Vec<Option<usize>>> {
     let mut order = vec![None; record.fields.len()];
     for (index, (name, _)) in columns.iter().enumerate() {
@@ -113,16 +115,17 @@ fn columns_by_field(record: &Record, columns: &[(&str, Cells<'_>)]) -> Option<Ve
 pub struct RowWriter<'a> {
     rows: &'a DeclaredRows,
     cells: Cells<'a>,
-    /// The record of the schema and the column of each of its fields, unless each row must match them by their names.
+    /// Fast path: the schema's record and each field's column index. If `None`, fields are matched by name in every
+    /// row.
     ordered: Option<(&'a Record, Vec<Option<usize>>)>,
     out: Vec<u8>,
 }
 
 impl RowWriter<'_> {
-    /// Returns the bytes of a row; `None` if its record has no value.
+    /// Encodes a row. Returns `None` for a null record value.
     ///
     /// # Errors
-    /// A sentence with the field, its value and its type.
+    /// Returns a message that names the mismatched field, its value and its type.
     pub fn write(&mut self, row: usize) -> Result<Option<&[u8]>, String> {
         let DeclaredRows { declared, is_alone, writes_null, warnings, .. } = self.rows;
         if *is_alone && !writes_null && self.cells.is_null(row) {

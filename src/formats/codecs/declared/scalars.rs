@@ -1,4 +1,4 @@
-//! Converts a single value to its type and writes it. Each function returns `None` if the conversion would change the value.
+//! Converts a scalar to its schema type and encodes it. Each function returns `None` if the conversion would be lossy.
 
 use arrow_buffer::i256;
 use arrow_schema::{DataType, TimeUnit};
@@ -39,7 +39,7 @@ impl Writer<'_> {
             }
             (Type::Double, _) if self.form == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
-            // It must be the same number, or have the same digits, such as 9.99.
+            // The `f32` must either equal the number or print with the same digits, as 9.99 does.
             (Type::Float, _) if self.fit != TypeCoercion::Own => {
                 let number = self.double(datum)?;
                 let float = number as f32;
@@ -120,7 +120,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes an integer that is within the range of its type.
+    /// Writes an integer that is already known to be in range for its type.
     #[inline]
     pub(super) fn integer(&mut self, node: &Node, number: i128) {
         match node.scalar {
@@ -132,7 +132,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns a number as a double. A decimal must keep its digits, as 9.99 does.
+    /// Converts a number to a double. A decimal is accepted only if its digits round-trip, as 9.99 does.
     #[inline]
     fn double(&self, datum: Datum<'_>) -> Option<f64> {
         match datum {
@@ -150,7 +150,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns a warning if a number may be meant otherwise than its field of times counts.
+    /// Returns a warning if a number written to a temporal field probably uses another unit or epoch than the field.
     pub(super) fn doubt_about(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
         let unit_warning =
             matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
@@ -163,7 +163,7 @@ impl Writer<'_> {
         unit_warning.flatten().or_else(|| (self.is_of_json && *kind == DataType::Date32).then(epoch_warning))
     }
 
-    /// Writes a date, a time, a timestamp or a duration. A time without a zone is in UTC.
+    /// Writes a date, time, timestamp or duration. A naive timestamp is treated as UTC.
     fn time(&mut self, kind: &DataType, datum: Datum<'_>) -> Option<()> {
         use DataType::{Date32, Duration, Time32, Time64, Timestamp};
         let (unit, own) = match kind {
@@ -185,7 +185,8 @@ impl Writer<'_> {
             (_, Datum::Text(text)) if text.contains(':') && !text.contains(['+', '-', 'Z', 'z']) => {
                 datetime::parse_nanos(&format!("1970-01-01T{text}"))?
             }
-            // A number has the unit of its field if the user has chosen that.
+            // An integer is interpreted in the field's unit if the schema is Avro and not generated, or if that unit is
+            // milliseconds.
             (_, Datum::Int(number))
                 if self.form == Avro && self.declared.declaration.defaults.is_none()
                     || own == Some(TimeUnit::Millisecond) =>
@@ -204,7 +205,8 @@ impl Writer<'_> {
             (Avro, Date32 | Time32(_)) => long(self.out, i32::try_from(nanos / unit).ok()?.into()),
             (Avro, _) => long(self.out, (nanos / unit).try_into().ok()?),
             (Protobuf, _) => {
-                // The nanoseconds of a timestamp before 1970 go forward, and those of a negative duration backward.
+                // In Protobuf, a timestamp's nanoseconds are never negative, while a duration's have the sign of its
+                // seconds.
                 let seconds = if let Timestamp(..) = kind { nanos.div_euclid(SECOND) } else { nanos / SECOND };
                 put_number(self.out, 1, i64::try_from(seconds).ok()? as u64);
                 put_number(self.out, 2, (nanos - seconds * SECOND) as u64);

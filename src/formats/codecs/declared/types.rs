@@ -1,4 +1,4 @@
-//! Compiles a schema in Avro, Protobuf or JSON Schema to one list of types, which refer to each other by index.
+//! Compiles an Avro, Protobuf or JSON schema into a flat list of types that refer to each other by index.
 
 use std::collections::HashMap;
 
@@ -20,51 +20,51 @@ use crate::json_schema::{EXACT, exact_type};
 use crate::logical::Logical;
 use crate::protobuf::types::{Special, scalar_type, special};
 
-/// How deep the definitions of a schema may lead into each other.
+/// Maximum nesting depth of a schema's type definitions.
 const MAX_DEPTH: usize = 400;
-/// How many values the default of an Avro field may have. Records may have themselves as their default.
+/// Maximum number of values in an Avro field's default. Bounds the expansion of a recursive record's default.
 const MAX_DEFAULT: usize = 500;
-/// The index of the type that takes any value, and of the type of text.
+/// Fixed indexes of the type that accepts any value, and of the string type.
 pub(super) const ANY: usize = 0;
 pub(super) const TEXT: usize = 1;
 
-/// What a type takes.
+/// A type in any of the three schema languages.
 #[derive(Debug)]
 pub(super) enum Type {
     Any,
     Null,
     Bool,
-    /// With the least and the greatest number.
+    /// An integer with its inclusive minimum and maximum.
     Int(i128, i128),
     Float,
     Double,
-    /// With its precision, its scale, and the number of bytes if that is fixed.
+    /// A decimal with its precision, its scale and, for a fixed type, its size in bytes.
     Decimal(i64, i64, Option<usize>),
     Text,
-    /// With their number if that is fixed.
+    /// Bytes, with the required length for a fixed type.
     Bytes(Option<usize>),
-    /// A UUID in 16 bytes.
+    /// A UUID stored as 16 bytes.
     Uuid,
     Enum(Vec<(String, i32)>),
-    /// Another type, with the only values that a model allows for it.
+    /// Another type, restricted to the values that a model allows.
     Choice(usize, Vec<Value>),
     /// A date, a time, a timestamp or a duration.
     Temporal(DataType),
     List(usize),
-    /// With the types of its keys and of its values.
+    /// A map with its key type and value type.
     Map(usize, usize),
     Record(Record),
     Union(Vec<usize>),
-    /// A Protobuf message with one value.
+    /// A Protobuf wrapper message, such as `Int64Value`.
     Wrapper(usize),
 }
 
-/// A type with its name in the schema.
+/// A type and its name in the schema.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) kind: Type,
     pub(super) name: String,
-    /// How Protobuf encodes a number.
+    /// The Protobuf scalar type, which determines the wire encoding.
     pub(super) scalar: Option<Scalar>,
 }
 
@@ -72,9 +72,9 @@ pub(super) struct Node {
 pub(super) struct Record {
     pub(super) fields: Vec<Field>,
     pub(super) by_name: HashMap<String, usize>,
-    /// The type of the fields that a JSON Schema does not name, if it allows any.
+    /// The type of undeclared fields, if a JSON Schema allows additional properties.
     pub(super) others: Option<usize>,
-    /// The fields of a model that are never written.
+    /// The model's fields that are never written.
     pub(super) excluded: Vec<String>,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Field {
     pub(super) name: String,
     pub(super) kind: usize,
     pub(super) missing: Missing,
-    /// Whether a null is written by leaving the field out.
+    /// Whether null is encoded by omitting the field.
     pub(super) omits_null: bool,
     pub(super) number: u32,
     pub(super) oneof: Option<usize>,
@@ -91,24 +91,24 @@ pub(super) struct Field {
     pub(super) direct: Option<Direct>,
 }
 
-/// How a field of Avro or Protobuf that has one type is written, if its value needs no conversion.
+/// The fast path for a single-type Avro or Protobuf field whose value needs no conversion.
 #[derive(Debug)]
 pub(super) struct Direct {
-    /// The type of its values that are not null.
+    /// The type of the field's non-null values.
     pub(super) kind: usize,
-    /// The varint in front of such a value: its branch in Avro, or its tag in Protobuf.
+    /// The varint that precedes a non-null value: the Avro union branch index or the Protobuf tag.
     pub(super) lead: Option<u64>,
-    /// The varint of the branch for null in Avro.
+    /// The varint that selects the null branch of an Avro union.
     pub(super) null: Option<u64>,
 }
 
-/// What is written for a field that a value lacks.
+/// What to write when a value omits a field.
 #[derive(Debug, Default)]
 pub(super) enum Missing {
     #[default]
     Refused,
     Bytes(Vec<u8>),
-    /// This JSON, as if it were the value.
+    /// A default in JSON, encoded as if the value had contained it.
     Json(String),
 }
 
@@ -117,9 +117,9 @@ pub(super) enum Missing {
 pub(super) struct CompiledTypes {
     pub(super) nodes: Vec<Node>,
     pub(super) root: usize,
-    /// The full name of the root, if it has one.
+    /// The root type's full name, if any.
     pub(super) name: Option<String>,
-    /// The indexes of a Protobuf message in its file.
+    /// The Protobuf message indexes, which locate the message in its file.
     pub(super) path: Option<Vec<usize>>,
 }
 
@@ -152,12 +152,12 @@ impl CompiledTypes {
         Ok(CompiledTypes { nodes: compiler.nodes, root, name, path })
     }
 
-    /// Returns the only type of a union beside null, the type in a wrapper, and any other type itself.
+    /// Returns the type `id`, unwrapping a nullable union, a Protobuf wrapper or a model's choice of values.
     pub(super) fn without_null(&self, id: usize) -> &Type {
         &self.node_without_null(id).kind
     }
 
-    /// As [`CompiledTypes::without_null`], with the name of that type.
+    /// Like [`CompiledTypes::without_null`], but returns the node, which includes the type's name.
     pub(super) fn node_without_null(&self, id: usize) -> &Node {
         let inner = match &self.nodes[id].kind {
             Type::Wrapper(inner) => *inner,
@@ -171,7 +171,7 @@ impl CompiledTypes {
     }
 }
 
-/// Returns the indexes of the message with this full name.
+/// Returns the message indexes for the Protobuf message named `full_name`.
 fn path(messages: &[Message], scope: &str, full_name: &str) -> Option<Vec<usize>> {
     messages.iter().enumerate().find_map(|(index, message)| match full(scope, &message.name) {
         name if name == full_name => Some(vec![index]),
@@ -179,7 +179,7 @@ fn path(messages: &[Message], scope: &str, full_name: &str) -> Option<Vec<usize>
     })
 }
 
-/// Returns the type of a column's values, unless they are nested.
+/// Maps a scalar Arrow type to a `Type`. Unsupported types map to `Any`.
 fn of_column(kind: DataType) -> Type {
     match kind {
         DataType::Boolean => Type::Bool,
@@ -201,7 +201,7 @@ fn record(fields: Vec<Field>, others: Option<usize>) -> Type {
     Type::Record(Record { by_name, fields, others, excluded: Vec::new() })
 }
 
-/// Returns how a field is written directly, if it can be.
+/// Returns the fast path for a field, if it has one.
 fn direct(nodes: &[Node], field: &Field, parsed: &ParsedSchema) -> Option<Direct> {
     let node = &nodes[field.kind];
     let is_null = |id: usize| matches!(nodes[id].kind, Type::Null);
@@ -233,7 +233,7 @@ fn set_direct(nodes: &mut [Node], parsed: &ParsedSchema) {
 
 struct Compiler {
     nodes: Vec<Node>,
-    /// The index of each definition by its address, because a type may contain itself.
+    /// Maps each definition's address to its index, so that recursive types are compiled once.
     known: HashMap<usize, usize>,
     /// See [`Declaration::defaults`].
     defaults: Option<Value>,
@@ -248,7 +248,7 @@ impl Compiler {
         self.nodes.len() - 1
     }
 
-    /// Returns the index of the definition at this address, which is compiled at its first use.
+    /// Returns the index of the definition at `address`, compiling it on first use.
     fn once(&mut self, address: usize, compile: Compile<'_>) -> Result<usize, String> {
         if let Some(id) = self.known.get(&address) {
             return Ok(*id);
@@ -292,7 +292,8 @@ impl Compiler {
                     let mut fields = Vec::new();
                     for field in &own.fields {
                         let (default, mut bytes) = (field.default.as_ref().unwrap_or(&Value::Null), Vec::new());
-                        // A model's field may have a default that its schema cannot express, and null would change it.
+                        // A model's field may have a default that the generated schema cannot express, so do not
+                        // substitute null.
                         let missing = put_default(schema, field.schema, default, &mut bytes, &mut { MAX_DEFAULT })
                             .ok()
                             .filter(|()| field.default.is_some() || this.defaults.is_none())
@@ -378,7 +379,7 @@ impl Compiler {
         id
     }
 
-    /// Compiles what a JSON Schema says about types. Its other conditions are checked on the written text.
+    /// Compiles the type information in a JSON Schema. The other constraints are validated against the encoded JSON.
     fn json(&mut self, schema: &JsonSchema, node: json::Node<'_>) -> Result<usize, String> {
         let value = node.value;
         self.once(address(value), &mut |this| {
@@ -393,7 +394,8 @@ impl Compiler {
             }
             if branches.is_empty() {
                 let target = value["$ref"].as_str().and_then(|name| schema.resolve(name, node.document));
-                // The conditions of another schema may decide among its choices, so they are all left to the check.
+                // Leave a general `anyOf` to the validator, because constraints other than the type may select the
+                // branch.
                 let choices = value["anyOf"]
                     .as_array()
                     .filter(|all| this.defaults.is_some() || all.len() == 2 && all[1]["type"] == "null");
@@ -403,7 +405,7 @@ impl Compiler {
             }
             Ok(match branches[..] {
                 [] => (Type::Any, this.nodes[ANY].name.clone()),
-                // A type that was added here is used nowhere else.
+                // The branch was just added and nothing else refers to it, so it can be moved.
                 [only] if value["type"].is_string() => {
                     (std::mem::replace(&mut this.nodes[only].kind, Type::Any), this.nodes[only].name.clone())
                 }

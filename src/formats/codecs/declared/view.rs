@@ -1,55 +1,55 @@
-//! What the cells of a column mean to the writer.
+//! Describes how the encoder interprets the cells of a column.
 //!
-//! Under a declared schema that follows from the column's type. Inference, which knows the field of each column, may choose
-//! another view: the text of each cell, the entries of a struct, or a branch of a union.
+//! With a declared schema, the view follows from the column's type. Inference knows each column's target field, so it
+//! may choose another view, such as cells as strings, a struct as map entries, or a specific union branch.
 
 use arrow_schema::{DataType, Field, Fields};
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::{children, flat, item_of, pair_of};
 
-/// How the cells of a column become data. A null cell is null in each view, except in [`View::NullAsNan`].
+/// How to convert a column's cells to datums. A null cell is null in every view except [`View::NullAsNan`].
 #[derive(Debug)]
 pub(crate) enum View {
-    /// A single value, of a column that had this type before it was cast to its widest one.
+    /// A scalar, with the column's original type from before the cast to its widest type.
     Single(DataType),
-    /// A single value of the type to which its column was cast, as the key of a map is.
+    /// A scalar read as the type that its column was cast to. Used for map keys.
     Key,
-    /// A text that is JSON.
+    /// A string that contains JSON.
     Json,
     /// The bytes of a UUID.
     Uuid,
-    /// A float of up to 32 bits with its own digits: as a double, 9.99 would have more.
+    /// A 16-bit or 32-bit float that keeps its shortest decimal form. Widening 9.99 to a double would add digits.
     ShortFloat,
-    /// Bytes that must be UTF-8, as text.
+    /// Bytes read as a string, which must be valid UTF-8.
     Utf8,
-    /// The number of an enum's constant.
+    /// A Protobuf enum number.
     Constant,
     /// A boolean that must be true, for a message without fields.
     Presence,
-    /// A cell of this type as text.
+    /// A cell of the given type, converted to a string.
     Text(DataType),
-    /// Each cell counts as null.
+    /// Every cell is read as null.
     Null,
-    /// Only nulls fit.
+    /// Only null cells are accepted.
     Nothing,
-    /// NaN counts as null.
+    /// NaN is read as null.
     NanAsNull(Box<View>),
-    /// A null was NaN, as in pandas.
+    /// Null is read as NaN, which it originally was in pandas.
     NullAsNan(Box<View>),
     /// The fields of a struct.
     Record(Vec<Member>),
-    /// The same without those that are null: a struct has null for the names that only other rows have.
+    /// The non-null fields of a struct. A null field stands for a key that only other rows contain.
     Entries(Vec<Member>),
     List(Box<View>),
     /// The keys and the values of a map.
     Map(Box<[View; 2]>),
-    /// A list of a key and a value with this view.
+    /// A two-item list of a key and a value, with the value's view.
     Pair(Box<View>),
-    /// The view of each child of Arrow's union, by its type id. A cell of another child fits nothing.
+    /// The view for each child of an Arrow union, by type ID. Cells of unlisted children are rejected.
     Kinds(Vec<(i8, View)>),
-    /// The branches of Avro's union that may take a cell, the best first.
+    /// The Avro union branches that may accept a cell, in order of preference.
     Choices(Vec<(usize, View)>),
-    /// The branch of Avro's union for each field of a struct, of which at most one is not null.
+    /// The Avro union branch for each field of a struct. At most one field may be non-null.
     Branches(Vec<(usize, View)>),
 }
 
@@ -57,13 +57,13 @@ pub(crate) enum View {
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) name: String,
-    /// Its index in the struct.
+    /// The field's index in the struct.
     pub(crate) index: usize,
     pub(crate) view: View,
 }
 
 impl View {
-    /// Returns the view of a column by its own type. `is_json` says whether it is written as JSON.
+    /// Returns the default view for a column's type. `is_json` is whether the output format is JSON.
     pub(crate) fn of(field: &Field, is_json: bool) -> View {
         let kind = flat(field.data_type());
         let inner = |field: &Field| View::of(field, is_json);
@@ -84,8 +84,9 @@ impl View {
         }
     }
 
-    /// Returns the view of a column as a map; `None` if it has no entries. `value` returns the view for values of a type, or
-    /// `None` if they do not fit. With `has_objects`, the cells of a struct were dicts, whose nulls are entries too.
+    /// Returns a view that reads a column as a map, or `None` if that is not possible. `value` returns the view for a
+    /// value type, or `None` if the type does not match. With `has_objects`, a struct's cells were dicts, so null
+    /// fields count as entries.
     pub(crate) fn of_entries<E>(
         kind: &DataType,
         has_objects: bool,
@@ -99,7 +100,7 @@ impl View {
                 let entries = views.map(|views| members(fields, views.into_iter()));
                 entries.map(if has_objects { View::Record } else { View::Entries })
             }
-            // polars has a map as a list of such structs, and pandas as a list of pairs.
+            // Polars represents a map as a list of key-value structs, and pandas as a list of pairs.
             (_, Some(DataType::Struct(pair))) if pair.iter().map(|field| field.name()).eq(["key", "value"]) => {
                 value(pair[1].data_type())?
                     .map(|value_view| list(View::Record(members(pair, [View::Key, value_view].into_iter()))))
@@ -116,7 +117,7 @@ impl View {
         })
     }
 
-    /// Returns the warnings about the values of a field that become text, at any depth.
+    /// Returns a warning for each field, at any depth, whose values are converted to strings.
     pub(crate) fn warnings(&self, field: &str) -> Vec<String> {
         match self {
             View::Text(own) => Vec::from_iter(text_warning(own, field)),
@@ -137,7 +138,8 @@ fn members(fields: &Fields, views: impl Iterator<Item = View>) -> Vec<Member> {
     numbered.map(|(index, (field, view))| Member { name: field.name().clone(), index, view }).collect()
 }
 
-/// Returns a warning for the cells that a field gets as text, unless they are UUIDs. Bytes may be meant as UTF-8.
+/// Returns the warning for converting cells of type `own` to strings, or `None` for UUIDs. Bytes get their own warning,
+/// because they may be UTF-8 text.
 fn text_warning(own: &DataType, field: &str) -> Option<String> {
     let problem = match own {
         DataType::FixedSizeBinary(16) => return None,

@@ -1,6 +1,7 @@
-//! Walks a type and a datum together, and writes the datum in the language of the schema.
+//! Encodes a datum in the schema's format by walking the datum and its type together.
 //!
-//! An error begins with the path to its value, which each level adds on the way out: `.items[2].price is "much": ...`.
+//! An error message starts with the path to the offending value. Each level prepends its segment as the error
+//! propagates: `.items[2].price is "much": ...`.
 
 use std::ops::Range;
 
@@ -18,23 +19,24 @@ use crate::EncodeResult;
 use crate::avro::wire::{long, put_decimal};
 use crate::decoded::VALUE;
 
-/// How deep a value may contain others; readers of Protobuf allow half of it.
+/// Maximum nesting depth of a value. Protobuf readers allow only half of this.
 const MAX_DEPTH: usize = 200;
-/// How often a list or an object may be tried for a branch of a union that it does not fit.
+/// Maximum number of failed attempts to match lists or objects against union branches, per value.
 const MAX_ATTEMPTS: usize = 100_000;
 
-/// The wire types of Protobuf for a value after its length, and for the beginning of a group.
+/// The Protobuf wire types for a length-delimited value and for the start of a group.
 const BYTES: u64 = 2;
 const GROUP: u64 = 3;
 
-/// Which values a type takes.
+/// How strictly a value must match its schema type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum TypeCoercion {
-    /// Only those of its own kind.
+    /// Accept only values that already have the type.
     Own,
-    /// Only those for which inference would keep the schema, so that a list of dicts need not become columns first.
+    /// Accept only values for which inference would keep the schema, so that a list of dicts can be encoded without
+    /// first converting it to columns.
     SchemaOrigin,
-    /// All that can be converted exactly.
+    /// Accept any value that converts losslessly.
     Exact,
 }
 
@@ -46,9 +48,9 @@ pub(super) struct Writer<'a> {
     pub(super) fit: TypeCoercion,
     /// Whether the current value comes from JSON text.
     pub(super) is_of_json: bool,
-    /// The index and the bytes of each field that was written for the records around the current value.
+    /// The field index and output range of each field written so far in the enclosing records.
     written: Vec<(usize, Range<usize>)>,
-    /// A number of the current field that was written as a time of this type, and that may mean another one.
+    /// An integer in the current field that was written as this temporal type, but may use another unit.
     pub(super) doubt: Option<(i128, DataType)>,
     warnings: &'a mut FieldWarnings,
     depth: usize,
@@ -64,7 +66,7 @@ pub(super) fn write(
 ) -> EncodeResult {
     let mut writer = Writer::new(declared, fit, out, warnings);
     writer.written.reserve(32);
-    // Confluent's serializers write bytes alone without their length, as Protobuf does within a field.
+    // Confluent's serializers write top-level Avro bytes without a length prefix, like a Protobuf field's payload.
     if writer.form == Avro && matches!(writer.nodes[declared.types.root].kind, Type::Bytes(None)) {
         writer.form = Protobuf;
     }
@@ -73,7 +75,8 @@ pub(super) fn write(
     written
 }
 
-/// Writes a row as a record of Avro or Protobuf. `columns` has the cells for each of its fields, none of which is in a oneof.
+/// Encodes a row as an Avro or Protobuf record. `columns` yields the cells for each field. No field may be in a
+/// `oneof`.
 pub(super) fn write_row<'c>(
     declared: &DeclaredSchema,
     record: &Record,
@@ -97,14 +100,15 @@ pub(super) fn write_row<'c>(
     Ok(())
 }
 
-/// Returns nanoseconds in a unit; `None` if that is not exact, or if they need more than 64 bits, whose division is slow.
+/// Converts nanoseconds to `unit`. Returns `None` if the result is inexact, or if `nanos` exceeds 64 bits, because
+/// 128-bit division is slow.
 #[inline(always)]
 fn in_unit(nanos: i128, unit: i64) -> Option<i64> {
     let nanos = i64::try_from(nanos).ok()?;
     (nanos % unit == 0).then_some(nanos / unit)
 }
 
-/// Returns the wire type of a Protobuf field that is no group.
+/// Returns the wire type of a Protobuf field that is not a group.
 #[inline]
 pub(super) fn wire_type(node: &Node) -> u64 {
     match node.scalar {
@@ -138,7 +142,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Turns the doubt about a number into the warning for its field.
+    /// Records a warning for `field` if its value was an integer with a suspicious time unit.
     #[inline]
     fn warn_about_time_unit(&mut self, field: &str) {
         if let Some((number, kind)) = self.doubt.take()
@@ -149,7 +153,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes a value. In Protobuf that is without its tag and its length.
+    /// Writes a value. For Protobuf, this excludes the tag and the length.
     fn value(&mut self, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
         match (&node.kind, datum) {
@@ -235,7 +239,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes an entry of a map. If the map is a list, as in pandas and polars, the value is a pair.
+    /// Writes a map entry. If the map is given as a list, as in pandas and Polars, `value` is a key-value pair.
     fn entry(
         &mut self,
         map: Datum<'_>,
@@ -258,7 +262,8 @@ impl<'a> Writer<'a> {
         if count == 2 { Ok(()) } else { Err(" is not a key-value pair".to_owned()) }
     }
 
-    /// Writes the key of a map. Avro and JSON have only text as keys, so an integer and its digits are the same.
+    /// Writes a map key. Avro and JSON only allow string keys, so an integer and its decimal string are
+    /// interchangeable.
     fn key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
         let digits;
         let key = match (&self.nodes[id].kind, key) {
@@ -278,7 +283,7 @@ impl<'a> Writer<'a> {
         if self.form == Protobuf { self.tagged(2, false, id, value) } else { self.value(id, value) }
     }
 
-    /// Inserts a varint before the bytes from `start` on.
+    /// Inserts a varint into the output at position `start`.
     fn insert(&mut self, start: usize, number: usize) {
         let end = self.out.len();
         put_varint(self.out, number as u64);
@@ -286,7 +291,7 @@ impl<'a> Writer<'a> {
         self.out[start..].rotate_right(size);
     }
 
-    /// Writes a field of Protobuf. The numbers of a list are packed into one value.
+    /// Writes a Protobuf field with its tag. A list of numbers uses the packed encoding.
     fn tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
         let (node, tag, before) = (&self.nodes[id], u64::from(number) << 3, self.out.len());
         match (&node.kind, datum) {
@@ -320,7 +325,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes the fields in the order of the value, and then sorts them if the schema has another order or further fields.
+    /// Writes a record's fields in the order given, then reorders them if the schema's order differs or fields are
+    /// missing.
     fn record(&mut self, id: usize, record: &'a Record, parts: &dyn CompositeDatum) -> EncodeResult {
         self.out.extend((self.form == Json).then_some(b'{'));
         let (fields, start, first) = (&record.fields, self.out.len(), self.written.len());
@@ -342,7 +348,7 @@ impl<'a> Writer<'a> {
                 (None, Some(kind), _) => {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first, fields)
                 }
-                // A null loses nothing.
+                // Dropping an unknown field loses no data if its value is null.
                 (None, None, Datum::Null) if self.fit != TypeCoercion::SchemaOrigin => return Ok(()),
                 (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
@@ -362,7 +368,8 @@ impl<'a> Writer<'a> {
         sorted
     }
 
-    /// Puts the fields from `start` on into their order, and adds those that are missing. They are in `written` from `first` on.
+    /// Reorders the output after `start` into schema order, and adds the missing fields. `written[first..]` lists the
+    /// record's fields.
     fn sort(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
         let (bytes, mut written) = (self.out.split_off(start), self.written.split_off(first));
         written.sort_unstable_by_key(|(at, range)| (*at, range.start));
@@ -381,7 +388,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes a field that a value lacks.
+    /// Writes the default for a field that the value omits, or fails if the field is required.
     fn missing(&mut self, field: &Field, first: usize, fields: &[Field]) -> EncodeResult {
         match &field.missing {
             Missing::Bytes(bytes) => {
@@ -395,7 +402,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes a field whose value needs no conversion, as most do. Otherwise it returns false and writes nothing.
+    /// Fast path: writes a field whose value needs no conversion. Otherwise returns `false` and writes nothing.
     #[inline(always)]
     fn try_write_direct(&mut self, field: &Field, datum: Datum<'_>) -> bool {
         let Some(direct) = &field.direct else { return false };
@@ -413,7 +420,7 @@ impl<'a> Writer<'a> {
             },
             (Type::Text, Datum::Text(text)) => {
                 lead(self.out);
-                // The length is signed in Avro.
+                // Avro lengths are zigzag-encoded, which doubles them.
                 put_varint(self.out, (text.len() as u64) << u8::from(is_avro));
                 self.out.extend_from_slice(text.as_bytes());
             }
@@ -467,7 +474,7 @@ impl<'a> Writer<'a> {
         true
     }
 
-    /// Writes a field of a record, whose earlier `fields` are in `written` from `first` on.
+    /// Writes one of a record's `fields`. `written[first..]` lists the record's fields written so far.
     fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let written = self.converted(field, datum, first, fields);
         self.warn_about_time_unit(&field.name);
@@ -501,7 +508,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Writes a value as the branch that it names, else as the first one of its own kind, else as the first one that takes it.
+    /// Writes a union value. Prefers the branch that the value names, then the first branch of the value's own type,
+    /// then the first branch that accepts it with coercion.
     fn union(&mut self, id: usize, branches: &'a [usize], datum: Datum<'_>) -> EncodeResult {
         let (nodes, start, fit) = (self.nodes, self.out.len(), self.fit);
         let null = branches.iter().position(|branch_id| matches!(nodes[*branch_id].kind, Type::Null));
@@ -532,7 +540,7 @@ impl<'a> Writer<'a> {
                 if let Some(at) = named(class).filter(|_| !class.is_empty()) {
                     return branch(self, at, datum);
                 }
-                // A scan has a union as a struct with a field for each branch, of which at most one is not null.
+                // A scan returns a union as a struct with one field per branch, of which at most one is non-null.
                 let (mut names, mut values) = (0, 0);
                 let as_struct = parts.each(&mut |name, part| {
                     let at = if let Datum::Text(name) = name { named(name) } else { None }.ok_or_else(String::new)?;
@@ -558,14 +566,14 @@ impl<'a> Writer<'a> {
                 if self.attempts > MAX_ATTEMPTS {
                     return Err(problem);
                 }
-                // A problem within a branch says more than the kinds of all branches.
+                // An error from inside a branch is more informative than a list of all branch types.
                 if attempt == fit && !problem.starts_with(" is ") {
                     inner.get_or_insert(problem);
                 }
             }
         }
         match (null, datum) {
-            // pandas has NaN for a missing value of any type.
+            // pandas uses NaN for a missing value of any type.
             (Some(at), Datum::Float(number)) if number.is_nan() && fit == TypeCoercion::Exact => {
                 branch(self, at, Datum::Null)
             }
@@ -580,7 +588,7 @@ impl<'a> Writer<'a> {
         format!(" is {datum}: it must be {}{advice}", self.expected(id))
     }
 
-    /// Returns a type as an error shows it.
+    /// Describes a type for an error message.
     #[cold]
     fn expected(&self, id: usize) -> String {
         let shown = |node: &Node| match &node.kind {

@@ -1,7 +1,7 @@
-//! Marks on the columns of a scan of JSON, which say what their cells mean if they are sent again.
+//! Marks that a JSON scan puts on its columns, so that sending the columns again restores the original values.
 //!
-//! The text `5` may be a number or a string, and the column `value` may have whole values or a property of that name. A
-//! mark is field metadata, so it stays with a table of Arrow, and is lost in pandas and polars.
+//! The string `5` may stand for a number or a string, and the column `value` may contain whole values or a property
+//! named `value`. Marks are field metadata, so they survive in an Arrow table but are lost in pandas and Polars.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,23 +16,26 @@ use strandline_columns::data;
 use strandline_columns::types::{by_name, flat, item_of, pair_of};
 use strandline_json::raw;
 
-/// The key of a mark in the metadata of a column.
+/// Metadata key for a column's [`Mark`].
 const KEY: &str = "strandline.json";
-/// The key of a column's [`places`] under the newest schema of its scan. They hold for the records of all versions.
+/// Metadata key for a column's [`places`] under the scan's newest schema. They apply to records of all schema versions.
 const PLACES: &str = "strandline.json.places";
-/// As [`Mark::Untyped`], in a scan without a schema. It is no [`Mark`], because none of that scan's texts can be restored.
+/// Like [`Mark::Untyped`], but for a scan without a schema. Not a [`Mark`], because such a scan's strings can never be
+/// restored.
 const INFERRED: &str = "inferred";
 
-/// What a column has. With any mark, its text is JSON if it is valid as JSON and the schema has several types there.
+/// What a column contains. In any marked column, a string that is valid JSON is treated as JSON wherever the schema
+/// allows several types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// A property, or the values of a schema that is not one of objects.
+    /// A property, or the values of a non-object schema.
     Text,
-    /// The values that are no objects.
+    /// Top-level values that are not objects.
     Whole,
-    /// Such values that cannot be restored: they look like the only property of objects, or are lists of several types.
+    /// Top-level non-object values that cannot be restored, because they are indistinguishable from objects with only a
+    /// `value` property, or are mixed-type lists.
     Mixed,
-    /// A field that the schema does not name has several types, and its text does not say which.
+    /// An undeclared field with mixed types, which cannot be recovered from its strings.
     Untyped,
 }
 
@@ -53,8 +56,8 @@ impl Mark {
     }
 }
 
-/// Returns where a column has the text of any JSON value: `true` for the column itself, an object for the fields of a struct,
-/// and a list for items or the values of a map. `kind` is the [`described`] type of its schema.
+/// Returns the positions in a column whose strings contain arbitrary JSON values: `true` for the column itself, an
+/// object for struct fields, or a list for list items and map values. `kind` is the schema's [`described`] type.
 fn places(kind: &DataType, column: &DataType) -> Option<Value> {
     match (kind, &flat(column)) {
         (_, column) if column.is_string() => is_any(kind).then_some(Value::Bool(true)),
@@ -73,7 +76,7 @@ fn places(kind: &DataType, column: &DataType) -> Option<Value> {
     }
 }
 
-/// Returns the [`places`] of columns by their names. With `is_alone`, a column has whole values.
+/// Returns the [`places`] of each column, keyed by name. With `is_alone`, each column contains whole values.
 pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bool) -> Value {
     let kind = described(schema);
     match is_alone {
@@ -82,22 +85,24 @@ pub(crate) fn places_by_name(schema: &JsonSchema, columns: &Fields, is_alone: bo
     }
 }
 
-/// Returns the [`places`] with which a scan has marked a column.
+/// Returns the [`places`] that a scan recorded in a column's metadata, if there are any.
 pub(crate) fn places_of(column: &Field) -> Option<Value> {
     scanned_places(column).filter(|places| !places.is_null())
 }
 
-/// Returns the same, and null if the scan has found no such place. A table of an earlier release has only a [`Mark`].
+/// Like [`places_of`], but returns JSON null if the scan recorded that there are none. Tables from earlier releases
+/// have only a [`Mark`].
 pub(crate) fn scanned_places(column: &Field) -> Option<Value> {
     serde_json::from_str(column.metadata().get(PLACES)?).ok()
 }
 
-/// Returns a warning if a column has the text of values whose types are lost.
+/// Returns a warning if a column contains stringified values whose original types are lost.
 pub fn warning(column: &Field) -> Option<String> {
     warning_unless_restored(column, &Value::Null)
 }
 
-/// Returns the [`warning`] for a column whose text is written as JSON at the [`places`] in `restored`.
+/// Returns the [`warning`] for a column, unless `restored` matches its [`places`], so that its strings are written back
+/// as JSON.
 pub(crate) fn warning_unless_restored(column: &Field, restored: &Value) -> Option<String> {
     let is_untyped = [Mark::Untyped.name(), INFERRED].contains(&column.metadata().get(KEY)?.as_str());
     (is_untyped || places_of(column).is_some_and(|own| own != *restored)).then(|| {
@@ -109,12 +114,12 @@ pub(crate) fn warning_unless_restored(column: &Field, restored: &Value) -> Optio
     })
 }
 
-/// Returns metadata with only the mark of a column.
+/// Returns only the mark-related entries of a column's metadata.
 pub fn metadata(column: &Field) -> HashMap<String, String> {
     [KEY, PLACES].into_iter().filter_map(|key| Some((key.to_owned(), column.metadata().get(key)?.clone()))).collect()
 }
 
-/// Returns the columns of a scan without a schema, with a mark on those that have values of several types as text.
+/// Marks the columns of a schemaless scan that contain mixed-type values as strings.
 pub fn with_untyped(columns: &Fields, untyped: &HashSet<String>) -> Fields {
     let put = |column: &FieldRef| match untyped.contains(column.name()) {
         true => with_key(column, KEY, INFERRED),
@@ -129,7 +134,7 @@ pub(super) fn with_key(column: &Field, key: &str, value: &str) -> FieldRef {
     column.into()
 }
 
-/// What a sample has, under schemas whose properties are the columns.
+/// Observations from a sample that determine the marks, for schemas whose properties become columns.
 #[derive(Default)]
 pub(crate) struct Marks {
     has_whole: bool,
@@ -139,7 +144,7 @@ pub(crate) struct Marks {
 }
 
 impl Marks {
-    /// Adds a value of the sample.
+    /// Observes a sampled value.
     pub(crate) fn see(&mut self, value: &[u8]) {
         let json = data(value).trim_ascii();
         if !json.starts_with(b"{") {
@@ -149,7 +154,8 @@ impl Marks {
         }
     }
 
-    /// Returns the columns of these schemas with their marks. The newest is the last, and the first `used` have records.
+    /// Returns `columns` with their marks. `schemas` ends with the newest schema, and only its first `used` entries
+    /// have records.
     pub(crate) fn put(&self, columns: &Fields, schemas: &[&JsonSchema], used: usize) -> Fields {
         let mut names = HashSet::new();
         for schema in schemas {
@@ -165,7 +171,7 @@ impl Marks {
         }
         let may_be_whole = || schemas.iter().any(|schema| !schema.root().value["type"].is_string());
         let mark = |name: &str, kind: &DataType| match (name, self.has_whole, self.has_property) {
-            // Only a whole value that is a string keeps its quotes, not an item of a list.
+            // A string keeps its quotes only as a whole value, not as a list item.
             (VALUE, true, _) if kind.is_nested() && self.untyped.contains(name) => Some(Mark::Mixed),
             (VALUE, true, false) if may_be_whole() => Some(Mark::Whole),
             (VALUE, true, true) if may_be_whole() => Some(Mark::Mixed),
@@ -173,7 +179,7 @@ impl Marks {
             (VALUE, false, true) if may_be_whole() => Some(Mark::Text),
             _ => names.contains(name).then_some(Mark::Text),
         };
-        // A version that is only registered must not change how the declared strings of older ones read.
+        // A version that no record uses yet must not change how the declared strings of older versions are read.
         let newest = schemas[..used].last().filter(|schema| !has_inferred(schema.root().value)).or(schemas.last());
         let places = newest.map(|schema| places_by_name(schema, columns, is_single(schema))).unwrap_or_default();
         let put = |column: &FieldRef| match mark(column.name(), column.data_type()) {
@@ -189,12 +195,12 @@ impl Marks {
     }
 }
 
-/// Returns the property `value` of an object, if all its others are null.
+/// Returns an object's `value` property, if all other properties are null.
 pub(crate) fn only_value<'a>(members: &[raw::Member<'a>]) -> Option<&'a [u8]> {
     raw::get(members, VALUE).filter(|_| members.iter().all(|(name, value)| name == VALUE || *value == b"null"))
 }
 
-/// Returns whether a [`described`] type may have JSON as text at any depth.
+/// Returns whether a [`described`] type may contain JSON strings at any depth.
 fn has_text(kind: &DataType) -> bool {
     match kind {
         DataType::Struct(fields) => fields.iter().any(|field| is_untyped(field) || has_text(field.data_type())),

@@ -1,7 +1,7 @@
-//! Keeps the strings of JSON out of columns of bytes, unless their own schema says that they are bytes.
+//! Keeps JSON strings out of binary columns, unless the value's own schema declares them as bytes.
 //!
-//! The decoder of JSON reads each string in such a column as hexadecimal digits. The column may have its type from another
-//! version, so a text such as `cafe` is found here first, and the column becomes text.
+//! The JSON decoder parses every string in a binary column as hex. The column's type may come from another schema
+//! version, so a plain string such as `cafe` is detected here first, and the column is widened to a string column.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,7 @@ use crate::decoded::Decoded;
 use strandline_columns::types::{Path, content_of, field_of};
 use strandline_json::raw;
 
-/// The columns with bytes in them, each with its index.
+/// The columns that contain a binary type, with their indexes.
 pub(crate) struct ByteColumns(Vec<(usize, FieldRef)>);
 
 impl ByteColumns {
@@ -25,10 +25,11 @@ impl ByteColumns {
         self.0.is_empty()
     }
 
-    /// Checks an object whose schema declares the fields `own`.
+    /// Checks a JSON object whose schema declares the fields `own`.
     ///
     /// # Errors
-    /// [`OVERFLOW`] if it has text in columns of bytes, which are added to `overflows`.
+    /// Returns [`OVERFLOW`] if the object has non-binary values in binary columns, and adds those columns to
+    /// `overflows`.
     pub(crate) fn check(&self, object: &[u8], own: &Fields, overflows: &mut HashSet<Path>) -> Decoded {
         let (mut members, mut found) = (None, Vec::new());
         for (index, column) in &self.0 {
@@ -47,7 +48,7 @@ impl ByteColumns {
     }
 }
 
-/// Returns whether a column has bytes in a place in which the type `own` has none.
+/// Returns whether `column` has a binary type at a position where the declared type `own` does not.
 fn has_other_bytes(column: &DataType, own: &DataType) -> bool {
     match column {
         DataType::Struct(fields) => {
@@ -58,7 +59,7 @@ fn has_other_bytes(column: &DataType, own: &DataType) -> bool {
     }
 }
 
-/// Adds the paths of the columns of bytes in which a value has something else.
+/// Adds to `found` the paths of the binary columns for which `value` contains non-binary data.
 fn find_text(value: &[u8], column: &DataType, own: &DataType, path: &mut Path, found: &mut Vec<Path>) {
     let mut inner = |index: usize, value: &[u8], column: &DataType, own: &DataType| {
         path.push(index);

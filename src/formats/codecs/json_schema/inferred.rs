@@ -1,18 +1,18 @@
-//! Properties whose types were inferred from Python's objects.
+//! Widens JSON Schema properties whose types were inferred from Python objects.
 //!
-//! Dicts, lists and objects of several kinds declare no types, so the first of them say little about later ones. Their property
-//! has the mark [`INFERRED`], and a new version widens it for each later column:
+//! Dicts, lists and mixed-type objects declare no types, so early values say little about later ones. Their property is
+//! marked [`INFERRED`], and each new schema version widens it as needed:
 //!
-//! | the types at one place | the new version has |
+//! | types at the same position | result in the new version |
 //! |---|---|
 //! | integer and number | number |
 //! | two decimals | the larger scale |
-//! | strings with two meanings, such as dates and text | string |
+//! | strings with different meanings, such as dates and plain text | string |
 //! | two objects | the properties of both |
-//! | any other two types | no condition |
+//! | any other two types | no constraint |
 //!
-//! A subject with the compatibility `FORWARD` or `FULL` refuses such versions. There, the first schema of a list of dicts
-//! has no condition for these properties, and the rows of a frame are checked against the latest one.
+//! A subject with `FORWARD` or `FULL` compatibility rejects such versions. For those subjects, the first schema for a
+//! list of dicts leaves these properties unconstrained, and DataFrame rows are validated against the latest schema.
 
 use arrow_schema::{DataType, Field};
 use serde_json::{Value, json};
@@ -23,13 +23,14 @@ use crate::column_hints::{TEXT, has_fractions};
 use crate::json_schema::write::{check_strings, is_map_as_list, value_schema};
 use crate::json_schema::{EXACT, exact_type};
 
-/// The keyword that marks such a property. Its value is the number of versions that have widened it.
+/// The keyword that marks an inferred property. Its value counts the versions that have widened the property.
 pub(super) const INFERRED: &str = "strandline.inferred";
-/// After this many a property allows all values. Otherwise names that are data, such as ids, would make versions without end.
+/// After this many widenings, a property accepts any value. Otherwise, keys that are data, such as IDs, would create an
+/// unlimited number of versions.
 const MAX_VERSIONS: u64 = 256;
 
-/// Returns a marked property, or one of integers for a pipeline's fractions, that also allows the values of a column;
-/// `None` if it stays as it is.
+/// Widens an inferred property to also accept a column's values. Also widens an integer property if a pipeline produces
+/// fractions. Returns `None` if no change is needed.
 pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
     if has_fractions(column) && *property == json!({"type": ["integer", "null"]}) {
         return Some(if column.data_type().is_numeric() {
@@ -47,19 +48,19 @@ pub(super) fn widened(property: &Value, column: &Field) -> Option<Value> {
     Some(wider)
 }
 
-/// Returns whether a schema has a marked property.
+/// Returns whether a schema has a property marked as inferred.
 pub(super) fn has_inferred(schema: &Value) -> bool {
     schema["properties"].as_object().is_some_and(|all| all.values().any(|property| property[INFERRED].is_u64()))
 }
 
-/// Marks a property, unless it allows all values.
+/// Marks a property as inferred, unless it accepts any value.
 pub(super) fn mark(property: &mut Value, versions: u64) {
     if property.get("type").is_some() {
         property[INFERRED] = versions.into();
     }
 }
 
-/// Returns the schema of a column, with the narrowest one for the kinds of each union in it.
+/// Returns the schema for a column, using the narrowest schema that covers the members of each union.
 fn of_kinds(column: &Field) -> Value {
     let mut schema = value_schema(column);
     match column.data_type() {
@@ -67,7 +68,8 @@ fn of_kinds(column: &Field) -> Value {
             let present = kinds.iter().filter(|(_, kind)| kind.name() != TEXT);
             return present.fold(json!({"type": "null"}), |all, (_, kind)| either(all, &of_kinds(kind)));
         }
-        // DuckDB has durations as intervals, whose text would make text of the earlier ones.
+        // DuckDB returns durations as intervals. Writing those as strings would also turn the earlier durations into
+        // strings.
         DataType::Interval(_) => return json!({"type": "null"}),
         DataType::Struct(fields) => {
             fields.iter().for_each(|field| schema["properties"][field.name()] = of_kinds(field))
@@ -78,7 +80,8 @@ fn of_kinds(column: &Field) -> Value {
     schema
 }
 
-/// Returns a schema for the values of both. Each was made for a column, so it names at most one type, and then null.
+/// Returns a schema that accepts the values of both schemas. Both were generated from columns, so each lists at most
+/// one type, followed by null.
 fn either(mut known: Value, generated: &Value) -> Value {
     let [one, other] = [&known, generated].map(|schema| schema["type"][0].as_str().or(schema["type"].as_str()));
     let widen = |part: &mut Value, generated: &Value| *part = either(part.take(), generated);
@@ -87,14 +90,14 @@ fn either(mut known: Value, generated: &Value) -> Value {
         (Some("null"), _) => return generated.clone(),
         _ if scale(&known).zip(scale(generated)).is_some_and(|(known, own)| own > known) => return generated.clone(),
         (Some("integer"), _) if scale(generated) == Some(0) => {}
-        // A scan widens the column of a number that has more digits than its mark says.
+        // No change is needed, because a scan widens the column if a number has more digits than the schema declares.
         (Some("integer"), Some("integer")) | (Some("number"), Some("integer" | "number")) => {}
         (Some("string"), Some("string"))
             if check_strings(&[Node { document: 0, value: &known }], generated).is_ok() => {}
         (Some("string"), Some("string")) | (Some("integer"), Some("number")) => {
             return json!({"type": generated["type"]});
         }
-        // An empty dict does not show that it is a map.
+        // An empty dict may be either a map or an object.
         (Some("object"), Some("object")) if generated["properties"] == json!({}) => {}
         _ if is_map_as_list(&known, generated) => {}
         _ if one != other || known[EXACT] != generated[EXACT] => return json!({}),
@@ -115,7 +118,7 @@ fn either(mut known: Value, generated: &Value) -> Value {
     known
 }
 
-/// Returns the number of digits after the point, if a schema is marked as one of decimals.
+/// Returns the scale, if the schema is marked as a decimal.
 fn scale(schema: &Value) -> Option<i8> {
     if let DataType::Decimal128(_, scale) = exact_type(schema[EXACT].as_str()?)? { Some(scale) } else { None }
 }

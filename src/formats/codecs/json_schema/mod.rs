@@ -1,14 +1,14 @@
-//! The types of columns for values with a JSON Schema. The values themselves are read like other JSON.
+//! Maps JSON Schemas to Arrow column types. The values themselves are decoded like any other JSON.
 //!
 //! | JSON Schema | column |
 //! |---|---|
-//! | integer, number, boolean, string | int64, float64, boolean, text |
+//! | integer, number, boolean, string | int64, float64, boolean, string |
 //! | object with properties, array with one schema for its items | struct, list |
-//! | a type with `strandline.type`, which the schema of a frame has | the date, time, decimal, bytes or map that it names |
+//! | a type with `strandline.type`, as generated from a DataFrame | the named date, time, decimal, bytes or map type |
 //! | a type or null | that type, with nulls |
-//! | anything else, such as an object with any properties | text: JSON |
+//! | anything else, such as an object with arbitrary properties | JSON string |
 //!
-//! Fields of the values themselves that the schema does not name become columns too, of the types that they have.
+//! Fields that the schema does not declare also become columns, with types inferred from the values.
 
 pub mod annotations;
 pub(crate) mod bytes;
@@ -29,19 +29,19 @@ use strandline_columns::types::{
     EnclosingTypes, MAX_DIGITS, by_name, field, list, map, marked, retyped, with_children,
 };
 
-/// The keyword with the type of a frame's column, if JSON lacks that type.
+/// The keyword that records a DataFrame column's type when JSON has no equivalent.
 pub(crate) const EXACT: &str = "strandline.type";
 
 /// The value of [`EXACT`] for an object that is a map.
 const MAP: &str = "map";
-/// In a [`described`] type, a column of text that has only strings. `Utf8` has any value there.
+/// In a [`described`] type, a column that contains only strings. `Utf8` stands for any JSON value.
 pub(crate) const STRING: DataType = DataType::LargeUtf8;
-/// In a [`described`] type, the field that marks a struct whose schema allows other values than objects too.
+/// In a [`described`] type, a marker field in a struct whose schema also allows non-object values.
 const UNTYPED: &str = "strandline.untyped";
-/// The key in the metadata of a field that values in JSON have.
+/// Metadata key that marks a field observed in the sampled JSON values.
 const OBSERVED: &str = "strandline.observed";
 
-/// Returns whether a field is the mark [`UNTYPED`].
+/// Returns whether a field is the [`UNTYPED`] marker.
 pub(crate) fn is_untyped(field: &FieldRef) -> bool {
     field.metadata().contains_key(UNTYPED)
 }
@@ -51,7 +51,7 @@ fn is_any(kind: &DataType) -> bool {
     *kind == DataType::Utf8 || matches!(kind, DataType::Struct(fields) if fields.iter().any(is_untyped))
 }
 
-/// Returns the values of [`EXACT`] with their types, except those of decimals.
+/// Returns each non-decimal value of [`EXACT`] with its Arrow type.
 fn exact_types() -> impl Iterator<Item = (String, DataType)> {
     let units = [("millis", TimeUnit::Millisecond), ("micros", TimeUnit::Microsecond), ("nanos", TimeUnit::Nanosecond)];
     let times = units.into_iter().flat_map(|(name, unit)| {
@@ -68,7 +68,7 @@ fn exact_types() -> impl Iterator<Item = (String, DataType)> {
     times.chain(others.map(|(name, kind)| (name.to_owned(), kind)))
 }
 
-/// Returns the value of [`EXACT`] for a column; `None` if it needs none.
+/// Returns the [`EXACT`] value for an Arrow type, or `None` if the type does not need one.
 pub(crate) fn exact_name(kind: &DataType) -> Option<String> {
     use DataType::*;
     let finer = |unit: &TimeUnit| if *unit == TimeUnit::Second { TimeUnit::Millisecond } else { *unit };
@@ -96,7 +96,7 @@ pub(crate) fn exact_type(name: &str) -> Option<DataType> {
     Some(if scale <= digits { DataType::Decimal128(digits, scale as i8) } else { DataType::Utf8 })
 }
 
-/// Returns a type with only the types of JSON in it.
+/// Replaces the types that JSON cannot represent with their plain JSON equivalents.
 pub(crate) fn without_exact(kind: &DataType) -> DataType {
     match kind {
         DataType::UInt64 => DataType::Int64,
@@ -107,7 +107,7 @@ pub(crate) fn without_exact(kind: &DataType) -> DataType {
     }
 }
 
-/// Returns the columns of the values that a schema describes.
+/// Returns the columns for a schema's values.
 pub(crate) fn columns(schema: &JsonSchema) -> Fields {
     match column_type(schema) {
         kind if is_single(schema) => vec![field(VALUE, kind)].into(),
@@ -116,7 +116,7 @@ pub(crate) fn columns(schema: &JsonSchema) -> Fields {
     }
 }
 
-/// Returns the type of a column for whole values, before it is [`resolved`].
+/// Returns the type of a single column for whole values, before it is [`resolved`].
 pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
     fn unmarked(kind: &DataType) -> DataType {
         match kind {
@@ -131,17 +131,17 @@ pub(crate) fn column_type(schema: &JsonSchema) -> DataType {
     unmarked(&kind_of(schema, schema.root(), &mut EnclosingTypes::new()))
 }
 
-/// Returns the type of a column for whole values, with [`STRING`] and [`UNTYPED`] in it.
+/// Returns the type of a single column for whole values, keeping the [`STRING`] and [`UNTYPED`] markers.
 pub(crate) fn described(schema: &JsonSchema) -> DataType {
     resolved(&kind_of(schema, schema.root(), &mut EnclosingTypes::new()))
 }
 
-/// Returns whether a part of a schema becomes a column of text with JSON.
+/// Returns whether a subschema maps to a string column that contains JSON.
 pub(crate) fn is_json_text(schema: &JsonSchema, node: Node<'_>) -> bool {
     resolved(&kind_of(schema, node, &mut EnclosingTypes::new())) == DataType::Utf8
 }
 
-/// Returns whether a schema is meant for strings, and maybe null.
+/// Returns whether a schema describes strings, optionally nullable.
 fn is_string_schema(object: &Map<String, Value>) -> bool {
     let is_string = |value: &Value| value.is_string() || value.is_null();
     match (object.get("type"), object.get("enum"), object.get("const")) {
@@ -158,12 +158,12 @@ fn is_string_schema(object: &Map<String, Value>) -> bool {
     }
 }
 
-/// Returns whether the values are no objects.
+/// Returns whether the schema describes non-object values, which map to a single column.
 pub(crate) fn is_single(schema: &JsonSchema) -> bool {
     allows_other(schema, schema.root(), &mut 1000, 0)
 }
 
-/// Returns whether a schema names a type that is neither an object nor null, also in a choice or by a reference.
+/// Returns whether a schema declares a type other than object or null, including through `anyOf`, `oneOf` or `$ref`.
 fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, depth: usize) -> bool {
     *remaining = remaining.saturating_sub(1);
     match node.value.get("type") {
@@ -183,7 +183,7 @@ fn allows_other(schema: &JsonSchema, node: Node<'_>, remaining: &mut usize, dept
     }
 }
 
-/// The schemas around one, by their addresses.
+/// The addresses of the enclosing schemas.
 type Schemas = EnclosingTypes<usize>;
 
 fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataType {
@@ -200,14 +200,14 @@ fn kind_of(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> DataTyp
     }
 }
 
-/// Returns how many schemas are directly within one.
+/// Returns the number of direct subschemas.
 fn size(object: &Map<String, Value>) -> usize {
     let lists =
         ["allOf", "anyOf", "oneOf", "prefixItems"].into_iter().filter_map(|keyword| object.get(keyword)?.as_array());
     lists.map(Vec::len).sum::<usize>() + object.get("properties").and_then(Value::as_object).map_or(0, Map::len)
 }
 
-/// Returns the fields that schemas declare, with those that only the values have, at every depth.
+/// Merges the fields observed in the values into the declared fields, at every depth.
 pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     fn merge(declared: &DataType, observed: &DataType) -> DataType {
         match (declared, observed) {
@@ -225,17 +225,17 @@ pub(crate) fn with_observed(declared: &Fields, observed: &Fields) -> Fields {
     merge_fields(declared, observed, merge).iter().map(with_mark).collect()
 }
 
-/// Returns whether a scan shows the parts of a field that have no values as text, as it does in plain JSON.
+/// Returns whether a scan gives the string type to the all-null parts of this field, as it does for plain JSON.
 pub fn settles(field: &Field) -> bool {
     field.metadata().contains_key(OBSERVED) && !is_inferred(field)
 }
 
-/// Returns whether a field is a property that each later version may widen, because Python's objects have made it.
+/// Returns whether a field was inferred from Python objects, so that later schema versions may widen it.
 pub fn is_inferred(field: &Field) -> bool {
     field.metadata().contains_key(inferred::INFERRED)
 }
 
-/// Returns the column for a schema that may have others in it.
+/// Returns the column type for a schema that may contain subschemas.
 fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, around: &mut Schemas) -> DataType {
     if let Some(reference) = object.get("$ref").and_then(Value::as_str) {
         return schema
@@ -262,7 +262,7 @@ fn parent(schema: &JsonSchema, node: Node<'_>, object: &Map<String, Value>, arou
     }
 }
 
-/// Returns the column for values of one type.
+/// Returns the column type for the JSON Schema type `name`.
 fn named(schema: &JsonSchema, node: Node<'_>, name: &str, around: &mut Schemas) -> DataType {
     match name {
         "null" => DataType::Null,
@@ -292,22 +292,23 @@ fn allows_no_property(object: &Value) -> bool {
     object["additionalProperties"] == false && lacks("properties") && lacks("patternProperties")
 }
 
-/// Returns the column for two choices, or with `all` for two conditions that each value keeps.
+/// Combines the column types of two alternatives or, with `all`, of two constraints that both apply.
 fn combined(one: &DataType, other: &DataType, all: bool) -> DataType {
     match (one, other) {
-        // A condition without a type, such as a pattern.
+        // A constraint without a type, such as a pattern.
         (DataType::Utf8, kind) | (kind, DataType::Utf8) if all => kind.clone(),
         (text, kind) | (kind, text) if all && *text == STRING => kind.clone(),
         _ => joined(one, other),
     }
 }
 
-/// Returns the fields of an object; `None` if it has no properties of its own.
+/// Returns an object schema's fields, or `None` if it declares no properties.
 fn properties(schema: &JsonSchema, node: Node<'_>, around: &mut Schemas) -> Option<Fields> {
     let properties = node.value.get("properties")?.as_object().filter(|properties| !properties.is_empty())?;
     let fields = properties.iter().map(|(name, value)| {
         let kind = kind_of(schema, Node { value, ..node }, around);
-        // Later dicts add fields to an empty one, which a stream or a pipeline could not add to text.
+        // Keep an empty inferred dict as a struct: later dicts may add fields, and a stream or pipeline cannot add
+        // fields to a string column.
         field(&column_name(name), if value[inferred::INFERRED].is_u64() { with_empty_structs(&kind) } else { kind })
     });
     Some(joined_fields(&Fields::empty(), &fields.collect()))

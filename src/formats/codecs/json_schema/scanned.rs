@@ -1,11 +1,11 @@
-//! Turns the rows of a scan into the JSON values that they came from: the reverse of `json_values`.
+//! Converts scanned rows back into the JSON values they came from. This is the inverse of `json_values`.
 //!
 //! | the row has | and the schema allows | it is written as |
 //! |---|---|---|
-//! | text that is valid JSON, for a property of several types | only that JSON | JSON |
+//! | a string of valid JSON, for a mixed-type property | only that JSON | JSON |
 //! | | the string too | JSON if the column has a [`Mark`]; otherwise the string, with a warning |
 //! | only the column `value` | no objects | that value |
-//! | | objects and other values | see [`RowLayout::of`] |
+//! | | objects and other values | see [`RowLayout::for_columns`] |
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -26,26 +26,27 @@ use strandline_columns::types::{children, item_of};
 use strandline_json::raw;
 use strandline_json::raw::is_json;
 
-/// What a row becomes.
+/// How a row maps to a JSON value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowLayout {
     /// An object with a property for each column.
     Object,
-    /// The value of the column that the caller has named.
+    /// The value of the column that the caller selected.
     Alone,
     /// The value of the only column, `value`, as a scan returns it.
     Single,
-    /// The value of the column `value` if the row has no other, and otherwise an object.
+    /// The `value` column's value if all other columns are null, and otherwise an object.
     Either,
-    /// An object. A row that may mean its `value` itself fails.
+    /// An object. A row that could also stand for its bare `value` is rejected.
     Mixed,
-    /// An object. A row that may mean its `value` itself causes a warning.
+    /// An object. A row that could also stand for its bare `value` causes a warning.
     Unknown,
 }
 
 impl RowLayout {
-    /// Returns what the rows of a frame become under a schema. If it allows objects and other values, the mark of the
-    /// column `value` decides. Without one, that column has whole values if the schema names other types and no such property.
+    /// Chooses the layout for a DataFrame's rows. If the schema allows both objects and other values, the mark on the
+    /// `value` column decides. An unmarked `value` column contains whole values if the schema declares non-object types
+    /// and no `value` property.
     pub(crate) fn of(schema: &JsonSchema, columns: &[&Field]) -> RowLayout {
         let Some(column) = columns.iter().find(|column| column.name() == VALUE) else { return RowLayout::Object };
         let (parts, mark, is_declared) = (parts(schema, schema.root()), Mark::of(column), declares_value(schema));
@@ -68,20 +69,20 @@ impl RowLayout {
         }
     }
 
-    /// Returns whether the only column is written instead of an object.
+    /// Returns whether a single column is written as the whole value instead of inside an object.
     pub fn is_alone(self) -> bool {
         matches!(self, RowLayout::Alone | RowLayout::Single)
     }
 }
 
-/// Returns whether a schema has the property `value`.
+/// Returns whether a schema declares a property named `value`.
 pub(crate) fn declares_value(schema: &JsonSchema) -> bool {
     parts(schema, schema.root()).iter().any(|part| part.value["properties"].get(VALUE).is_some())
 }
 
-/// The places in a value that have text for several types.
+/// The positions in a value where a string may stand for a JSON value of any type.
 enum Texts<'a> {
-    /// The schemas of this place, and whether the text is known to be that of a scan.
+    /// The schemas for this position, and whether its strings are known to come from a scan.
     Here(Vec<Node<'a>>, bool),
     Object(HashMap<String, Texts<'a>>),
     /// The items of a list, or the values of a map.
@@ -89,8 +90,8 @@ enum Texts<'a> {
 }
 
 impl<'a> Texts<'a> {
-    /// Returns the places of a column, if it has any. `kind` is the [`described`] type of the schemas in `nodes`.
-    /// `scanned` has the places at which a scan has returned JSON; `true` means all places.
+    /// Returns the positions in a column, if there are any. `kind` is the [`described`] type of the schemas in `nodes`.
+    /// `scanned` lists the positions at which a scan returned JSON, where `true` means all of them.
     fn of(
         schema: &'a JsonSchema,
         nodes: &dyn Fn() -> Vec<Node<'a>>,
@@ -135,26 +136,26 @@ impl<'a> Texts<'a> {
     }
 }
 
-/// Returns the schemas that `get` finds in the parts of these.
+/// Returns the subschemas that `get` selects from the parts of `nodes`.
 fn within<'a>(schema: &'a JsonSchema, nodes: &[Node<'a>], get: &dyn Fn(&'a Value) -> Vec<&'a Value>) -> Vec<Node<'a>> {
     let all = nodes.iter().flat_map(|node| parts(schema, *node)).take(MAX_PARTS);
     all.flat_map(|part| get(part.value).into_iter().map(move |value| Node { value, ..part })).collect()
 }
 
-/// Changes rows as the module says.
+/// Restores rows to their original JSON values, following the table in the module documentation.
 pub(crate) struct Restorer<'a> {
     root: Node<'a>,
     top: RowLayout,
     texts: Option<Texts<'a>>,
-    /// Whether the column `value` has the type JSON, whose strings are strings.
+    /// Whether the `value` column has the JSON extension type, so that its strings need no unquoting.
     has_json_value: bool,
 }
 
-/// The check of values, and the place for the first warning.
+/// The validator, and a slot for the first warning.
 pub(crate) type Context<'c, 'a> = (&'c mut Validator<'a>, &'c OnceLock<String>);
 
 impl<'a> Restorer<'a> {
-    /// Creates it for these columns; `None` if no row needs it.
+    /// Creates a restorer for `columns`, or returns `None` if their rows need no changes.
     pub(crate) fn new(schema: &'a JsonSchema, columns: &[&Field], top: RowLayout) -> Option<Restorer<'a>> {
         let row = match columns {
             [column] if top.is_alone() => (*column).clone(),
@@ -168,10 +169,10 @@ impl<'a> Restorer<'a> {
         is_needed.then_some(Restorer { root, top, texts, has_json_value })
     }
 
-    /// Writes the value of a row.
+    /// Writes the restored value for a row.
     ///
     /// # Errors
-    /// It is not known what the row means.
+    /// Fails if the row is ambiguous.
     pub(crate) fn write(&self, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) -> Result<(), String> {
         let may_be_whole = matches!(self.top, RowLayout::Either | RowLayout::Mixed | RowLayout::Unknown);
         let Some(mut members) = may_be_whole.then(|| raw::members(json)).flatten() else {
@@ -212,12 +213,13 @@ impl<'a> Restorer<'a> {
 
 const ADVICE: &str = "To write the values of a scan as they were, send the scan itself or its to_pyarrow()";
 
-/// Returns the content of a string if that is JSON. A scan never has null as text.
+/// Returns a string's content if it is valid JSON other than `null`, which a scan never returns as a string.
 fn json_in(value: &[u8]) -> Option<Cow<'_, str>> {
     raw::string(value).filter(|text| is_json(text.as_bytes()) && text.trim() != "null")
 }
 
-/// Writes a value with JSON in the place of its texts. `name` is that of its property.
+/// Writes a value, replacing the strings at the positions in `texts` with the JSON they contain. `name` is the property
+/// name.
 fn put<'a>(texts: Option<&Texts<'a>>, name: &str, json: &[u8], context: &mut Context<'_, 'a>, out: &mut Vec<u8>) {
     match texts {
         Some(Texts::Here(nodes, is_scanned)) => {

@@ -1,11 +1,11 @@
-//! Prepares values with a JSON Schema for the decoder of JSON, whose columns of text take any value.
+//! Prepares JSON Schema values for the JSON decoder, whose string columns accept any value.
 //!
 //! | the schema has | the value is | result |
 //! |---|---|---|
-//! | `string` | no string | an error; in a table it goes to the column of its own type |
-//! | several types, or none | a string that is valid JSON itself | it keeps its quotes, so that `"5"` differs from `5` |
-//! | several types, or none | anything else | a string as it is, any other value as JSON |
-//! | objects or other values at the top | no object | it is the field `value` |
+//! | `string` | not a string | an error; in an Iceberg table, it goes to the column for its own type |
+//! | several types, or none | a string that is itself valid JSON | the quotes are kept, so that `"5"` differs from `5` |
+//! | several types, or none | anything else | a string is unchanged, and any other value becomes JSON text |
+//! | objects or other values at the top level | not an object | it becomes the field `value` |
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
@@ -22,21 +22,21 @@ use strandline_columns::column_name;
 use strandline_columns::types::pair_of;
 use strandline_json::raw::{self, is_json};
 
-/// What a schema has at one place.
+/// What a schema expects at one position in a value.
 #[derive(Debug)]
 enum Expected {
     /// A type that the decoder checks itself.
     Typed,
     String,
     Any,
-    /// The fields that are not typed, and whether other values than objects are valid too.
+    /// The fields that are not `Typed`, and whether non-object values are also valid.
     Object(HashMap<String, Expected>, bool),
     List(Box<Expected>),
     Map(Box<Expected>),
 }
 
 impl Expected {
-    /// Expects any value at the places with which a scan has marked a column.
+    /// Accepts any value at `places`, the positions that a scan recorded for a column.
     fn allow_any(&mut self, places: &Value) {
         match (&*self, places) {
             (_, Value::Bool(_)) => *self = Expected::Any,
@@ -56,26 +56,26 @@ impl Expected {
     }
 }
 
-/// How the values of one schema are prepared.
+/// Prepares the values of one schema for decoding.
 #[derive(Debug)]
 pub(crate) struct Preparer {
     root: Expected,
-    /// The field that has the whole value; `None` if the fields of the value are the columns.
+    /// The field that receives the whole value, or `None` if the value's fields are the columns.
     alone: Option<&'static str>,
     /// Whether the values go to an Iceberg table, which has a column for each type of a field.
     for_table: bool,
     /// Whether a string may need quotes.
     quotes: bool,
-    /// The names of the structs, such as `order.to`, where other values than objects are valid too.
+    /// The dotted names, such as `order.to`, of the structs that also allow non-object values.
     untyped: HashSet<String>,
 }
 
-/// What one value needs.
+/// The changes and checks that one value needs.
 #[derive(Default)]
 struct Needs<'a> {
-    /// The parts that become strings, in their order.
+    /// The slices of the value that must be quoted as strings, in order.
     quoted: Vec<&'a [u8]>,
-    /// Whether something else is in the place of a string.
+    /// Whether a non-string value appears where a string is expected.
     has_other: bool,
 }
 
@@ -124,7 +124,7 @@ impl Preparer {
         each.filter(|(_, expected)| !matches!(expected, Expected::Typed)).collect()
     }
 
-    /// Makes it look only at the fields with these columns, and quote strings as the newest version of their scan does.
+    /// Restricts preparation to `columns`, and quotes strings according to the newest schema version in the scan.
     pub(crate) fn select(&mut self, columns: &Fields) {
         for (name, places) in columns.iter().filter_map(|column| Some((column.name(), places_of(column)?))) {
             self.quotes = true;
@@ -140,12 +140,12 @@ impl Preparer {
         }
     }
 
-    /// Makes it prepare values for an Iceberg table.
+    /// Prepares subsequent values for an Iceberg table.
     pub(crate) fn set_for_table(&mut self) {
         self.for_table = true;
     }
 
-    /// Returns whether an object needs nothing if its columns of text have only strings.
+    /// Returns whether an object can be decoded unchanged, provided that its string columns contain only strings.
     pub(crate) fn keeps_plain(&self) -> bool {
         !self.quotes && self.alone.is_none()
     }
@@ -155,15 +155,15 @@ impl Preparer {
         self.alone.is_none()
     }
 
-    /// Returns whether the struct with this name may have other values than objects.
+    /// Returns whether the struct `name` also allows non-object values.
     pub(crate) fn is_untyped(&self, name: &str) -> bool {
         self.untyped.contains(name)
     }
 
-    /// Returns the object for the decoder.
+    /// Returns the JSON object to pass to the decoder.
     ///
     /// # Errors
-    /// The condition of the schema that the value breaks, if something else is in the place of a string.
+    /// Returns the violated constraint if the value has a non-string where the schema requires a string.
     pub(crate) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
         let json = strandline_columns::data(data).trim_ascii();
         let check = || Validator::new(schema).check(schema.root(), json);
@@ -175,7 +175,7 @@ impl Preparer {
         };
         let mut needs = Needs::default();
         self.visit(root, json, &mut needs);
-        // Another branch of the schema may allow it.
+        // Another branch of the schema may allow the non-string value.
         if needs.has_other && !self.for_table {
             check()?;
         }
@@ -222,7 +222,7 @@ impl Preparer {
     }
 }
 
-/// Writes JSON as a string, without the blanks between its parts.
+/// Writes JSON as a quoted string, removing insignificant whitespace.
 fn quote(json: &[u8], out: &mut Vec<u8>) {
     let (mut in_string, mut is_escaped) = (false, false);
     out.push(b'"');

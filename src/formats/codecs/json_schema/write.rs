@@ -1,21 +1,21 @@
-//! The JSON Schema of rows that are written as JSON, and their framing.
+//! Chooses the JSON Schema and the schema ID prefix for rows that are written as JSON.
 //!
 //! | column | JSON Schema |
 //! |---|---|
 //! | integers; other numbers, decimals; boolean | integer; number; boolean |
-//! | text, bytes, dates and times | string, with the format `date` or `date-time` if the text has it |
+//! | string, bytes, dates and times | string, with the format `date` or `date-time` where it applies |
 //! | list; map; struct | array; object with any fields; object with these properties |
-//! | anything else | no condition |
+//! | anything else | no constraint |
 //!
-//! Everything may be null. An object has no other properties than the named ones, so that a registry accepts columns that
-//! are added later: without this condition, an earlier record could have such a property with another type.
+//! Every property is nullable. Objects set `additionalProperties` to false, so that a registry accepts columns added
+//! later. Without that constraint, an earlier record could contain the new property with a different type.
 //!
-//! If the latest schema of the topic's subject allows these columns, they get its id. Unless every possible value is valid
-//! under it, each row is then checked, and a null that it does not allow is left out. Otherwise a new version is the latest
-//! one with the properties that it lacks.
+//! If the subject's latest schema accepts the columns, rows use its ID. Unless every possible value is valid under that
+//! schema, each row is then validated, and disallowed nulls are omitted. If the schema does not accept the columns, the
+//! missing properties are added in a new version.
 //!
-//! A property of the type null, which a column without values has made, gets the type of a later column in a new version.
-//! A column of text may have JSON, as a scan returns it: see [`crate::json_schema::scanned`].
+//! An all-null column creates a property of type null, which a later version widens to the column's real type. A string
+//! column may contain JSON from a scan: see [`crate::json_schema::scanned`].
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
@@ -48,27 +48,28 @@ use strandline_columns::types::flat;
 use strandline_json::raw;
 use strandline_json::raw::is_json;
 
-/// How many parts of a schema are looked at for one value, by references and choices.
+/// Maximum number of subschemas to visit for one value through references and combinators.
 pub(crate) const MAX_PARTS: usize = 1000;
 
-/// How rows become values with a JSON Schema.
+/// How to encode rows as values with a JSON Schema.
 #[derive(Debug)]
 pub struct Framing {
-    /// What is in front of each value.
+    /// The schema ID prefix for each value.
     pub prefix: Vec<u8>,
-    /// The schema, if rows must be checked or changed.
+    /// The schema, if rows must be validated or rewritten.
     pub(crate) checked: Option<Arc<ParsedSchema>>,
-    /// What a row becomes.
+    /// How a row maps to a JSON value.
     pub top: RowLayout,
-    /// The warning about the first column that a scan will not return as it was given.
+    /// A warning about the first column that will not round-trip through a scan.
     pub warning: Option<String>,
 }
 
-/// Returns the framing with the id of a schema that these columns fit, which is registered if there is none.
-/// A single column that is no field of an object is given as `alone`.
+/// Returns the framing for a schema that matches `columns`, registering a new version if necessary. Set `alone` to
+/// write a single column as the whole value instead of as an object property.
 ///
 /// # Errors
-/// [`Error::Registry`]; [`Error::Invalid`] if no schema fits and none may be registered.
+/// Returns [`Error::Registry`] if a registry request fails, or [`Error::Invalid`] if no schema matches and none can be
+/// registered.
 pub async fn framing(
     registry: &RegistryClient,
     topic: &str,
@@ -102,7 +103,7 @@ pub async fn framing(
             changes.push((root, Some(column.name().clone()), wider));
             return any(&own);
         }
-        // The type of a column without values says nothing.
+        // The type of an all-null or inferred column is not reliable.
         let is_vague = is_empty(column) || is_inferred(column);
         let misfits = |known: &JsonSchema| {
             let property = inner(&parts(known, known.root()), |part| &part["properties"][column.name()]);
@@ -144,13 +145,13 @@ pub async fn framing(
     let mut next = (Definition::new(SchemaType::Json, generated.to_string()), schema.clone());
     let mut misfit = "it does not exist".to_owned();
     if let Some((latest, known)) = latest.as_ref().zip(known) {
-        // No row is meant as an object, so no property needs a column.
+        // No row is written as an object, so required properties do not need columns.
         if top == RowLayout::Either && columns.len() == 1 {
             return Ok(done(latest.id, latest.parsed.clone()));
         }
         misfit = "its values have a different type".to_owned();
         if compare(known, known.root(), &generated, &mut changes).map_err(invalid)? {
-            // Rows with only nulls fit the type null as it is.
+            // Without registration, keep a null type unchanged: rows that contain only nulls still match it.
             changes.retain(|(_, name, _)| name.is_some() || settings.registers);
             let Some((_, name, _)) = changes.first() else { return Ok(done(latest.id, latest.parsed.clone())) };
             if let Some(name) = name {
@@ -163,10 +164,10 @@ pub async fn framing(
     Ok(done(registry.register(&subject, &next.0).await?, Arc::new(next.1)))
 }
 
-/// Returns [`Framing::warning`].
+/// Computes [`Framing::warning`].
 fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<String> {
     let restored = places_by_name(schema, &columns.iter().copied().cloned().collect(), top.is_alone());
-    // A column of several kinds is only validated, which does not show what its strings mean.
+    // A mixed-type column is only validated, and validation does not check how its strings will be interpreted.
     let of_strings = |column: &Field| {
         let DataType::Union(kinds, _) = column.data_type() else { return None };
         let known = parts(schema, inner(&parts(schema, schema.root()), |part| &part["properties"][column.name()])?);
@@ -181,17 +182,18 @@ fn warning(schema: &JsonSchema, columns: &[&Field], top: RowLayout) -> Option<St
         .find_map(|field| warning_unless_restored(field, &restored[field.name()]).or_else(|| of_strings(field)))
 }
 
-/// Returns whether the type of a column is only what Python's objects have in common.
+/// Returns whether a column's type was inferred from Python objects instead of declared.
 fn is_inferred(column: &Field) -> bool {
     may_be_text(column) || has_objects(column) && column.data_type().is_nested()
 }
 
-/// Returns a column whose values may be anything.
+/// Returns a column of the same name that accepts any JSON value.
 fn any(column: &Field) -> Field {
     Field::new(column.name(), DataType::Utf8, true).with_metadata([("ARROW:extension:name", JSON)])
 }
 
-/// Returns a column with the type that its schema describes. Python's objects may be anything where their kinds conflict.
+/// Returns the column as its schema should describe it. Wherever Python objects have conflicting types, any value is
+/// allowed.
 fn described(column: &Field) -> Field {
     fn marked(field: &Field) -> Field {
         match field.data_type() {
@@ -208,18 +210,18 @@ fn described(column: &Field) -> Field {
     if has_objects(column) && has_union(column.data_type()) { marked(&merged_field(column)) } else { column.clone() }
 }
 
-/// Returns whether the latest schema of a topic has this property.
+/// Returns whether a topic's latest schema has the property `name`.
 ///
 /// # Errors
-/// The registry does not answer.
+/// Fails if the registry is unavailable.
 pub async fn has_property(registry: &RegistryClient, topic: &str, name: &str) -> Result<bool, Error> {
     let latest = registry.latest(&registry.settings().subjects.subject(topic, &record_name(topic))).await?;
     let Some(ParsedSchema::Json(schema)) = latest.as_ref().map(|latest| &*latest.parsed) else { return Ok(false) };
     Ok(json_schema::columns(schema).find(name).is_some())
 }
 
-/// A property that an object of the schema needs: that object, and the property's name and schema. Without a name, it is
-/// a schema of the type null, and the keywords that widen it.
+/// A schema edit: the object to edit, and the name and schema of the property to set. Without a name, the object is a
+/// null-typed schema and the value contains the keywords that widen it.
 type Change<'a> = (&'a Value, Option<String>, Value);
 
 fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
@@ -240,13 +242,13 @@ fn edits(changes: Vec<Change<'_>>) -> DocumentEdits {
     edits
 }
 
-/// Returns whether these parts allow objects or lists, and no strings.
+/// Returns whether `parts` allow objects or arrays, but not strings.
 fn is_nested(parts: &[Node<'_>]) -> bool {
     let has = |name: &str| parts.iter().flat_map(|part| types(part.value)).any(|own| own == name);
     (has("object") || has("array")) && !has("string")
 }
 
-/// Returns a part of a schema with those that its references and choices lead to.
+/// Returns `node` and every subschema reachable from it through `$ref`, `allOf`, `anyOf` and `oneOf`.
 pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>> {
     let (mut found, mut at, mut targets) = (vec![node], 0, HashSet::new());
     while let Some(node) = found.get(at).copied().filter(|_| found.len() < MAX_PARTS) {
@@ -259,25 +261,25 @@ pub(crate) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Node<'a>>
     found
 }
 
-/// Returns the first schema that `get` finds in these parts.
+/// Returns the first subschema that `get` finds in `parts`.
 fn inner<'a>(parts: &[Node<'a>], get: impl Fn(&'a Value) -> &'a Value) -> Option<Node<'a>> {
     parts.iter().map(|part| Node { value: get(part.value), ..*part }).find(|inner| !inner.value.is_null())
 }
 
-/// Returns the types that a schema names; an integer is a number.
+/// Returns a schema's non-null type names, with `integer` reported as `number`.
 pub(crate) fn types(schema: &Value) -> impl Iterator<Item = &str> {
     let names = schema["type"].as_array().into_iter().flatten().chain([&schema["type"]]).filter_map(Value::as_str);
     names.filter(|name| *name != "null").map(|name| if name == "integer" { "number" } else { name })
 }
 
-/// Returns what the strings of a schema mean, if [`EXACT`] says so.
+/// Returns the logical type of a schema's strings, if [`EXACT`] declares one.
 fn meaning(schema: &Value) -> Option<&'static str> {
     let name = schema[EXACT].as_str()?.trim_start_matches("local-").split('-').next()?;
     ["bytes", "date", "timestamp", "time", "duration"].into_iter().find(|known| *known == name)
 }
 
-/// Checks that a column which is written as strings means the same as the strings of these parts. A plain string takes any,
-/// because schemas of other programs and of earlier releases have no marks.
+/// Checks that a column written as strings has the same logical type as the strings in `parts`. A plain string schema
+/// accepts any logical type, because schemas from other applications and earlier releases have no [`EXACT`] keyword.
 pub(super) fn check_strings(parts: &[Node<'_>], generated: &Value) -> Result<(), String> {
     let own = meaning(generated);
     let marked: Vec<&str> = parts.iter().filter_map(|part| meaning(part.value)).collect();
@@ -292,26 +294,25 @@ pub(super) fn check_strings(parts: &[Node<'_>], generated: &Value) -> Result<(),
     ))
 }
 
-/// Returns whether a schema is one of maps, and a column may have them as [`pairs`].
+/// Returns whether `schema` describes a map and the column's schema, `generated`, could be a list of [`pairs`].
 pub(super) fn is_map_as_list(schema: &Value, generated: &Value) -> bool {
     let has_pairs =
         types(&generated["items"]).all(|name| name == "array") || generated["items"]["properties"]["key"].is_object();
     schema[EXACT] == MAP && types(generated).eq(["array"]) && has_pairs
 }
 
-/// Returns whether the schema of a column has bytes at any depth.
+/// Returns whether a column's schema contains bytes at any depth.
 fn has_bytes(generated: &Value) -> bool {
     let properties = generated["properties"].as_object().into_iter().flat_map(Map::values);
     let mut inner = properties.chain(generated.get("items")).chain(generated.get("additionalProperties"));
     meaning(generated) == Some("bytes") || inner.any(has_bytes)
 }
 
-/// Returns whether a part of a schema allows the kind of a column, whose own schema is `generated`, and adds the properties that
-/// it needs for that.
+/// Returns whether `node` can accept a column whose own schema is `generated`. Adds the required edits to `changes`.
 ///
 /// # Errors
-/// A required property has no column, a property is needed in a referenced schema, or strings would get another
-/// meaning, which a registry does not notice.
+/// Fails if a required property has no column, if a referenced schema would need a new property, or if strings would
+/// change their logical type, which a registry does not detect.
 fn compare<'a>(
     schema: &'a JsonSchema,
     node: Node<'a>,
@@ -337,7 +338,7 @@ fn compare<'a>(
     }
     let values = inner(&parts, |part| &part["additionalProperties"]).filter(|values| values.value.is_object());
     if let Some(values) = values.filter(|_| generated["additionalProperties"].is_object()) {
-        // Each row is checked for the types of its values.
+        // Keep only the changes that widen a null type. Map values are validated row by row.
         let mut own = Vec::new();
         compare(schema, values, &generated["additionalProperties"], &mut own)?;
         changes.extend(own.into_iter().filter(|(_, name, _)| name.is_none()));
@@ -352,7 +353,7 @@ fn compare<'a>(
     if objects.is_empty() && values.is_none() && meaning(generated).is_none() && has_bytes(generated) {
         return Err(format!("the column has bytes, which the schema lacks: cast them, or mark them with {EXACT:?}"));
     }
-    // Among several objects, each row is checked for the one that it fits.
+    // With several candidate objects, validation decides row by row which one matches.
     let ([object], Some(columns)) = (&objects[..], generated["properties"].as_object()) else { return Ok(true) };
     let mut required = object.value["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
     if let Some(name) = required.find(|name| !columns.contains_key(*name)) {
@@ -363,7 +364,7 @@ fn compare<'a>(
         let fits = match object.value["properties"].get(name) {
             Some(value) => compare(schema, Node { value, ..**object }, column, changes)
                 .map_err(|problem| format!("{name}: {problem}"))?,
-            // Without a property that marks them, bytes would be read as text.
+            // Bytes need a property that marks them, or they would be read back as strings.
             None => !is_closed && !has_bytes(column),
         };
         match (fits, object.document) {
@@ -377,7 +378,7 @@ fn compare<'a>(
     Ok(true)
 }
 
-/// Checks rows against a schema.
+/// Validates rows against a schema.
 pub struct RowValidator<'a> {
     schema: &'a JsonSchema,
     validator: Validator<'a>,
@@ -385,7 +386,7 @@ pub struct RowValidator<'a> {
 }
 
 impl<'a> RowValidator<'a> {
-    /// Creates it for these columns; `None` if their rows need no check.
+    /// Creates a validator for `columns`, or returns `None` if their rows need no validation.
     pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<RowValidator<'a>> {
         let ParsedSchema::Json(schema) = framing.checked.as_deref()? else { return None };
         Some(RowValidator {
@@ -395,11 +396,11 @@ impl<'a> RowValidator<'a> {
         })
     }
 
-    /// Checks the JSON from `start` on, after leaving out the nulls that the schema does not allow, and the quotes
-    /// around JSON. The first text that may be meant otherwise sets `warning`.
+    /// Validates the JSON in `buffer[start..]`, after dropping disallowed nulls and unquoting embedded JSON. The first
+    /// ambiguous string sets `warning`.
     ///
     /// # Errors
-    /// The condition that it breaks.
+    /// Returns the violated constraint.
     pub fn check(&mut self, buffer: &mut Vec<u8>, start: usize, warning: &OnceLock<String>) -> Result<(), String> {
         let root = self.schema.root();
         if let Some(restorer) = &self.restorer {
@@ -448,7 +449,7 @@ impl<'a> RowValidator<'a> {
     }
 }
 
-/// Returns the entries of a map that is written as a list: of pairs by pandas, and of `key` and `value` by polars.
+/// Returns the entries of a map given as a list: of pairs in pandas, or of `key` and `value` objects in Polars.
 fn pairs(json: &[u8]) -> Option<Vec<raw::Member<'_>>> {
     let pair = |entry| match (raw::items(entry).as_deref(), raw::members(entry).as_deref()) {
         (Some(&[key, value]), _) => Some((raw::string(key)?, value)),
@@ -464,7 +465,7 @@ fn object<'a>(columns: impl Iterator<Item = &'a Field>) -> Value {
     json!({"type": "object", "properties": properties, "additionalProperties": false})
 }
 
-/// Returns the schema of a column's values, as [`strandline_columns::encoder`] writes them.
+/// Returns the schema for a column's values as [`strandline_columns::encoder`] writes them.
 pub(super) fn value_schema(column: &Field) -> Value {
     let mut schema = plain_schema(column);
     if let Some(name) = exact_name(&flat(column.data_type())).filter(|_| column.extension_type_name().is_none()) {

@@ -1,4 +1,5 @@
-//! The next version of a Protobuf schema for the columns of a frame: it keeps everything, and gets the fields that it lacks.
+//! Generates the next version of a Protobuf schema for a DataFrame's columns, keeping the existing fields and adding
+//! the missing ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,10 +17,10 @@ use crate::protobuf::types::special;
 use crate::results::has_null;
 use strandline_columns::types::{flat, pair_of};
 
-/// The names and types of a frame's columns, or of a struct's fields.
+/// The names and types of a DataFrame's columns or a struct's fields.
 pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
 
-/// Returns the names of columns, each with the type that a new field would get.
+/// Returns each column's name and the type that a new field for it would have.
 pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
     let mut added = Added { syntax: Syntax::Proto3, is_result: false, imports: Vec::new() };
     let columns = fields.iter().map(|field| {
@@ -32,21 +33,21 @@ pub(crate) fn named(fields: &Fields) -> Vec<(&str, &DataType)> {
     columns.collect()
 }
 
-/// Returns the full name of the type of a field, or of the values of a map, unless it is a scalar.
+/// Returns the full name of a field's type, or of a map's value type. Returns `None` for scalars.
 pub(crate) fn message_of<'a>(schema: &'a ProtoSchema, field: &Field, scope: &str) -> Option<&'a str> {
     let kind = if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind };
     schema.type_of(kind, scope).map(|(name, _)| name)
 }
 
-/// What new fields depend on, and what they need.
+/// The context for adding fields, and the imports that the new fields require.
 struct Added {
     syntax: Syntax,
     is_result: bool,
     imports: Vec<&'static str>,
 }
 
-/// Returns the text of a schema in which the message at `path`, and those within it, have fields for all columns.
-/// `history` has the earlier versions. `is_result` says that the columns come from a pipeline.
+/// Returns the schema text after adding fields for all `columns` to the message at `path` and its nested messages.
+/// `history` contains the earlier versions. `is_result` is whether the columns come from a pipeline.
 pub(crate) fn extended(
     schema: &ProtoSchema,
     path: &[usize],
@@ -94,7 +95,7 @@ pub(crate) fn extended(
     Ok(file.text())
 }
 
-/// Returns the earlier versions of a message: those with its name, and otherwise those with its indexes in the file.
+/// Returns a message's earlier versions, matched by name or, failing that, by message indexes.
 fn earlier<'a>(history: &'a [Arc<ParsedSchema>], name: &str, path: Option<&[usize]>) -> Vec<&'a Message> {
     let messages = history.iter().filter_map(|version| {
         let ParsedSchema::Protobuf(schema) = &**version else { return None };
@@ -113,7 +114,8 @@ fn find<'a>(messages: &'a mut [Message], scope: &str, wanted: &str) -> Option<&'
     })
 }
 
-/// Adds fields with numbers that no earlier version has: its records would show their values in the new fields.
+/// Adds fields for `columns`, using numbers that no earlier version used. Reusing a number would expose old records'
+/// values under the new field.
 fn add_fields(
     message: &mut Message,
     columns: &Columns<'_>,
@@ -141,7 +143,7 @@ fn add_fields(
         let (label, kind) = field_type(message, name, kind, added)?;
         let (label, options) = match (&added.syntax, label, &kind) {
             (Syntax::Proto2, None, FieldType::Named(_)) => (Some(Label::Optional), Vec::new()),
-            // Editions have no such label, and the file may have implicit presence.
+            // Editions have no `optional` label, and the file may default to implicit presence.
             (Syntax::Edition(_), Some(Label::Optional), _) => (
                 None,
                 vec![ProtoOption { name: "features.field_presence".into(), value: Constant::Word("EXPLICIT".into()) }],
@@ -172,7 +174,7 @@ fn add_fields(
     Ok(())
 }
 
-/// Returns the default JSON name of a field, and that of its option `json_name`. protoc refuses a conflict with either.
+/// Returns a field's default JSON name and its `json_name` option. `protoc` rejects a conflict with either.
 fn json_names(field: &Field) -> impl Iterator<Item = String> {
     let own = field.options.iter().filter_map(|option| match &option.value {
         Constant::Text(text) if option.name == "json_name" => Some(String::from_utf8_lossy(text).into_owned()),
@@ -181,7 +183,7 @@ fn json_names(field: &Field) -> impl Iterator<Item = String> {
     own.chain([json_name(&field.name)])
 }
 
-/// Returns the label and type of a new field. The type of a struct is added to the message.
+/// Returns the label and type for a new field. For a struct column, also adds a nested message to `message`.
 fn field_type(
     message: &mut Message,
     column: &str,

@@ -1,4 +1,4 @@
-//! Reads single fields of Protobuf messages.
+//! Decodes individual Protobuf fields.
 
 use strandline_registry::protobuf::Scalar;
 use strandline_registry::protobuf::wire::{Reader, Value, unzigzag};
@@ -8,7 +8,7 @@ use crate::texts::{hex, number, text, utf8};
 
 pub(crate) const WRONG: &str = "a field's type does not match its schema";
 
-/// Returns the next field of a message; a group is returned as the bytes of its fields.
+/// Reads a message's next field. A group is returned as the bytes of its fields.
 #[inline]
 pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a>)>> {
     match reader.field()? {
@@ -18,7 +18,7 @@ pub(crate) fn next<'a>(reader: &mut Reader<'a>) -> Decoded<Option<(u32, Value<'a
     }
 }
 
-/// Returns the number of an integer or a boolean. Protobuf takes the lower half of a number that is too large.
+/// Decodes an integer or boolean field. As in Protobuf, a varint that is too large for a 32-bit type is truncated.
 #[inline]
 pub(crate) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
     Some(match (kind, value) {
@@ -35,7 +35,7 @@ pub(crate) fn integer(kind: Scalar, value: Value<'_>) -> Option<i128> {
     })
 }
 
-/// Writes a scalar as JSON. At depth 0, texts have no quotes.
+/// Writes a scalar as JSON. At depth 0, strings are written without quotes.
 pub(crate) fn scalar_json(kind: Scalar, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Decoded {
     match (kind, integer(kind, value), value) {
         (Scalar::Bool, Some(number), _) => out.extend_from_slice(if number == 0 { b"false" } else { b"true" }),

@@ -1,16 +1,16 @@
-//! Chooses the message of a Protobuf file that the rows of a frame become. The first line that applies counts:
+//! Chooses which message in a Protobuf file to use for a DataFrame's rows. The first rule that applies wins:
 //!
-//! | the frame | its message |
+//! | the DataFrame | chosen message |
 //! |---|---|
-//! | fits messages of the topic's newest records | that one |
-//! | fits messages that are no type of another one's field | that one |
-//! | fits none of them, and the topic has records | the message of these records, which gets the fields that it lacks |
-//! | fits the file's first message | that one |
-//! | fits only the type of a field | none: it may be meant as that type, or as new fields of another message |
-//! | fits no message | a message that is no type of a field, which gets the fields that it lacks |
+//! | matches a message used by the topic's newest records | that message |
+//! | matches a message that is not the type of another message's field | that message |
+//! | matches neither, and the topic has records | those records' message, extended with the missing fields |
+//! | matches the file's first message | that message |
+//! | matches only a field's type | none: it could mean that type, or new fields in another message |
+//! | matches no message | a message that is not a field's type, extended with the missing fields |
 //!
-//! Among several that fit, the one with a column for each field is chosen. Among several that lack fields, it is the one
-//! with most of the columns. Otherwise the choice is ambiguous, which is an error.
+//! If several messages match, the message with a column for every field wins. If none matches, the message that shares
+//! the most columns wins. Any remaining tie is an error.
 
 use std::collections::HashSet;
 
@@ -24,7 +24,7 @@ use crate::Error;
 use crate::protobuf::evolve::{Columns, message_of};
 use crate::protobuf::schema_proposal::RecentSchemas;
 
-/// A message of the file.
+/// A message that the rows could be encoded as.
 struct Candidate<'a> {
     path: Vec<usize>,
     name: String,
@@ -34,10 +34,11 @@ struct Candidate<'a> {
     is_part: bool,
 }
 
-/// Returns the indexes of the message for these columns. `fits` returns whether a message takes them as it is.
+/// Returns the indexes of the message to use for `columns`. `fits` returns whether a message accepts the columns
+/// unchanged.
 ///
 /// # Errors
-/// The choice is ambiguous, or the cluster or the registry does not answer.
+/// Fails if the choice is ambiguous, or if the cluster or the registry is unavailable.
 pub(crate) async fn choose<E: From<Error>>(
     schema: &ProtoSchema,
     columns: &Columns<'_>,
@@ -84,7 +85,7 @@ pub(crate) async fn choose<E: From<Error>>(
     }
 }
 
-/// Returns the messages of a file, also those within others, without the entries of maps.
+/// Returns all messages in a file, including nested messages but excluding map entries.
 fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Candidate<'_>> {
     let (file, mut all, mut parts) = (schema.file(), Vec::new(), HashSet::new());
     let mut pending = vec![(Vec::new(), file.package.clone(), &file.messages)];
@@ -101,7 +102,7 @@ fn candidates(schema: &ProtoSchema, fits: impl Fn(&[usize]) -> bool) -> Vec<Cand
     all
 }
 
-/// Returns the full names of messages, from their schemas and indexes.
+/// Resolves schema IDs and message indexes to full message names.
 async fn names_of(
     registry: &RegistryClient,
     subject: &str,

@@ -1,6 +1,6 @@
-//! Protobuf messages to columns.
+//! Decodes Protobuf messages into columns.
 //!
-//! A message is read from its bytes straight into the cells, as [`protobuf_plan`](super::protobuf_plan) has compiled it.
+//! Each message is decoded directly into the column builders, following a compiled [`Plan`].
 
 mod evolve;
 mod fields;
@@ -24,32 +24,32 @@ use crate::protobuf::fields::{WRONG, integer, next, scalar_json};
 use crate::protobuf::plan::{Plan, Read, Shape};
 use crate::texts::utf8;
 
-/// How deep a value may contain others.
+/// Maximum nesting depth of a message.
 pub(crate) const MAX_DEPTH: usize = 100;
 pub(crate) const DEEP: &str = "its messages are nested more than 100 deep";
 
-/// Reads messages of a schema.
+/// Decodes the messages of one schema.
 pub(crate) struct Input<'s> {
     pub(crate) schema: &'s ProtoSchema,
     pub(crate) budget: Budget,
 }
 
 impl<'s> Input<'s> {
-    /// Begins to read a value.
+    /// Creates a decoder for one encoded value.
     #[inline]
     pub(crate) fn new(schema: &'s ProtoSchema, data: &[u8]) -> Input<'s> {
         Input { schema, budget: Budget::of(data) }
     }
 
-    /// Returns a message as Protobuf's parsers understand it: of a oneof only the last field counts, and the pieces of an
-    /// inner message are one message.
+    /// Normalizes a message using Protobuf's merge rules: only the last field of a `oneof` is kept, and repeated
+    /// occurrences of an embedded message are concatenated.
     #[cold]
     pub(crate) fn merged(&self, name: &str, message: &Message, bytes: &[u8]) -> Decoded<Vec<u8>> {
         self.budget.work(bytes.len() + message.fields.len())?;
         let fields: HashMap<u32, &Field> =
             self.schema.fields(name, message).map(|field| (field.number.unsigned_abs(), field)).collect();
         let (mut out, mut reader) = (Vec::new(), Reader::new(bytes));
-        // The single fields, by their oneof or their own number, each with the bytes of its pieces.
+        // The singular fields, keyed by `oneof` or field number, with the concatenated bytes of their occurrences.
         type Single<'a> = (u32, Value<'a>, Vec<u8>);
         let mut singles: HashMap<(Option<usize>, u32), Single<'_>> = HashMap::new();
         while let Some((number, value)) = next(&mut reader)? {
@@ -74,7 +74,7 @@ impl<'s> Input<'s> {
         Ok(out)
     }
 
-    /// Reads a message into its columns, which all have `row` cells before it.
+    /// Decodes a message into `cells`, which already contain `row` rows.
     pub(crate) fn message(&self, bytes: &[u8], plan: &Plan, cells: &mut [Cells], row: usize, depth: usize) -> Decoded {
         let merged;
         let mut reader = Reader::new(bytes);
@@ -89,7 +89,7 @@ impl<'s> Input<'s> {
             let cells = &mut cells[column.index];
             match (column.shape, &mut cells.store) {
                 (Shape::Optional | Shape::Plain, _) => {
-                    // Of several values the last one counts.
+                    // If a singular field occurs more than once, the last value wins.
                     if cells.len() > row {
                         cells.truncate(row);
                     }
@@ -120,7 +120,7 @@ impl<'s> Input<'s> {
         Ok(())
     }
 
-    /// Completes a list for a single field of a version in which it is not repeated.
+    /// Completes a list cell for a field that is not repeated in this schema version.
     #[cold]
     fn single_item(&self, read: &Read, is_plain: bool, cells: &mut Cells) -> Decoded {
         let Store::List(ends, items) = &mut cells.store else { return Err(MISFIT) };
@@ -166,7 +166,7 @@ impl<'s> Input<'s> {
         unpack(scalar, packed, |value| self.one(read, value, items, depth))
     }
 
-    /// Reads one value into a cell.
+    /// Decodes one value and appends it to `cells`.
     #[inline]
     pub(crate) fn one(&self, read: &Read, value: Value<'_>, cells: &mut Cells, depth: usize) -> Decoded {
         match (read, value, &mut cells.store) {
@@ -219,12 +219,12 @@ impl<'s> Input<'s> {
         Ok(())
     }
 
-    /// Adds the value that a field has if it was not sent.
+    /// Appends the default value for an absent field.
     fn default(&self, read: &Read, cells: &mut Cells) -> Decoded {
         let value = match read {
             Read::Scalar(scalar) => zero(*scalar),
             Read::Enum(_) | Read::Name(_) => Value::Varint(0),
-            // An empty message: the value of a map without one.
+            // An empty message, for a map entry without a value.
             _ => Value::Bytes(&[]),
         };
         self.one(read, value, cells, 0)
@@ -233,7 +233,7 @@ impl<'s> Input<'s> {
     #[inline]
     fn scalar(&self, kind: Scalar, value: Value<'_>, cells: &mut Cells) -> Decoded {
         match (&mut cells.store, integer(kind, value), value) {
-            // The plan has checked that the type of the column holds each number of the field's type.
+            // The plan has already checked that the column's type can store every value of the field's type.
             (Store::I32(values), Some(number), _) => values.push(number as i32),
             (Store::I64(values), Some(number), _) => values.push(number as i64),
             (Store::U32(values), Some(number), _) => values.push(number as u32),
@@ -259,7 +259,7 @@ impl<'s> Input<'s> {
     }
 }
 
-/// Calls `each` for the numbers that are packed into one value, whatever the schema says about that.
+/// Calls `each` for every number in a packed field, whether or not the schema declares the field as packed.
 pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(Value<'a>) -> Decoded) -> Decoded {
     let mut reader = Reader::new(packed);
     while !reader.rest().is_empty() {
@@ -273,7 +273,7 @@ pub(crate) fn unpack<'a>(scalar: Scalar, packed: &'a [u8], mut each: impl FnMut(
     Ok(())
 }
 
-/// Returns the default of a type as if it was sent.
+/// Returns the wire value of a scalar type's default.
 #[inline]
 pub(crate) fn zero(kind: Scalar) -> Value<'static> {
     match kind {
@@ -298,7 +298,7 @@ fn put(out: &mut Vec<u8>, number: u32, value: Value<'_>) {
     }
 }
 
-/// Returns the fields 1 and 2 of a message: the key and value of an entry, or the seconds and nanoseconds of a time.
+/// Returns fields 1 and 2 of a message: a map entry's key and value, or a time's seconds and nanoseconds.
 #[inline]
 pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
     let (mut found, mut reader) = ([None; 2], Reader::new(bytes));
@@ -319,7 +319,8 @@ pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
     }
 }
 
-/// Returns a `Timestamp` or a `Duration` in units of this many nanoseconds; `None` if that is no int64.
+/// Converts a `Timestamp` or `Duration` to units of `unit` nanoseconds. Returns `None` if the result is inexact or
+/// overflows an `i64`.
 #[inline]
 fn in_unit(bytes: &[u8], unit: i64) -> Decoded<Option<i64>> {
     let (seconds, nanos) = time_of(bytes)?;

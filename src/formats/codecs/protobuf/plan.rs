@@ -1,4 +1,4 @@
-//! Compiles a Protobuf message for columns: how each field becomes a cell.
+//! Compiles a Protobuf message into a plan for decoding its fields into the target columns.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -16,29 +16,29 @@ use crate::protobuf::placeholder::is_placeholder;
 use crate::protobuf::types::{Special, scalar_type, special};
 use strandline_columns::types::{per_second, range_of};
 
-/// How a value becomes a cell.
+/// How to decode a value into a cell.
 #[derive(Debug)]
 pub(crate) enum Read {
     Scalar(Scalar),
-    /// The keys of the constants in the column's dictionary, by their numbers.
+    /// Maps each enum number to its key in the column's dictionary.
     Enum(Vec<(i32, i32)>),
-    /// The names of the constants, for a column of text.
+    /// Maps each enum number to its name, for a string column.
     Name(Vec<(i32, String)>),
-    /// A `Timestamp` or a `Duration`, in units of this many nanoseconds, with the range of its column.
+    /// A `Timestamp` or `Duration`, with the column's nanoseconds per unit and valid range.
     Time(i64, RangeInclusive<i64>),
     Wrapper(Scalar),
-    /// A string with the digits of a decimal that has this precision and scale.
+    /// A decimal stored as a string, with its precision and scale.
     Decimal(u8, i8),
     Message(Box<Plan>),
-    /// A message without fields: whether it is there.
+    /// A message without fields, decoded as `true` when present.
     Presence,
-    /// A string that another producer has put into a placeholder, whose column must become one of text.
+    /// A string that another producer wrote to a placeholder field. The column must be widened to a string column.
     Overflow,
-    /// A message as text, by its full name.
+    /// A message rendered as JSON, with the message's full name.
     Json(String),
 }
 
-/// How a field becomes a column.
+/// How to decode a field into its column.
 #[derive(Debug)]
 pub(crate) struct Column {
     pub(crate) number: u32,
@@ -49,41 +49,41 @@ pub(crate) struct Column {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Shape {
-    /// Null if it was not sent.
+    /// Null if absent.
     Optional,
-    /// The default of its type if it was not sent.
+    /// The type's default value if absent.
     Plain,
     Repeated,
     Map(Scalar),
-    /// A single value in a column of lists.
+    /// A singular field in a list column.
     Item {
         is_plain: bool,
     },
-    /// A list or a map in a column of text.
+    /// A repeated or map field in a string column.
     Json,
 }
 
-/// How a message becomes columns.
+/// How to decode a message into columns.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// Its full name.
+    /// The message's full name.
     pub(crate) name: String,
     pub(crate) columns: Vec<Column>,
     by_number: ByNumber,
-    /// For the fields of which a later value does not simply replace an earlier one: a bit for each, or for its oneof.
+    /// Assigns a bit to each field or `oneof` whose repeated occurrences must be merged instead of overwritten.
     bits: Option<ByNumber>,
-    /// The columns that the message lacks, and the cell that each gets.
+    /// The columns that are missing from the message, with their default values.
     pub(crate) missing: Vec<(usize, Preset)>,
 }
 
-/// A small number for some field numbers.
+/// A map from field numbers to small integers.
 #[derive(Debug, Default)]
 struct ByNumber {
     small: Vec<Option<u32>>,
     large: HashMap<u32, u32>,
 }
 
-/// The numbers up to which fields are found by a table.
+/// Field numbers below this limit use a lookup table instead of the hash map.
 const TABLE: u32 = 256;
 
 impl ByNumber {
@@ -103,10 +103,10 @@ impl ByNumber {
 }
 
 impl Plan {
-    /// Compiles the reading of a message into columns. The fields without a column are added to `lacks`.
+    /// Compiles a plan for decoding a message. The names of fields without a column are appended to `lacks`.
     ///
     /// # Errors
-    /// A column cannot take the values of its field.
+    /// Fails if a column cannot store its field's values.
     pub(crate) fn new(
         schema: &ProtoSchema,
         (scope, message): (&str, &Message),
@@ -164,7 +164,7 @@ impl Plan {
         Ok(Plan { name: scope.to_owned(), columns, by_number, bits, missing })
     }
 
-    /// Compiles the reading of a message into a column of structs.
+    /// Compiles a plan for decoding a message into a struct column.
     fn nested(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Plan> {
         let DataType::Struct(fields) = cells.kind().clone() else { return Err(MISFIT) };
         let Store::Struct(columns) = &mut cells.store else { return Err(MISFIT) };
@@ -176,7 +176,8 @@ impl Plan {
         self.columns.get(self.by_number.get(number)? as usize)
     }
 
-    /// Returns whether a message may have two fields of one oneof, or an inner message in several pieces.
+    /// Returns whether an encoded message may set two fields of one `oneof`, or repeat an embedded message, and so
+    /// needs merging.
     #[inline]
     pub(crate) fn has_conflict(&self, bytes: &[u8]) -> Decoded<bool> {
         let Some(bits) = &self.bits else { return Ok(false) };
@@ -223,7 +224,7 @@ fn read(schema: &ProtoSchema, kind: &FieldType, scope: &str, cells: &mut Cells) 
     }
 }
 
-/// Compiles the reading of a message into one column, as a struct or as text.
+/// Compiles a plan for decoding a message into a single struct or string column.
 pub(crate) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: &mut Cells) -> Decoded<Read> {
     match cells.store {
         Store::Text(_) => Ok(Read::Json(name.to_owned())),
@@ -231,7 +232,7 @@ pub(crate) fn whole(schema: &ProtoSchema, name: &str, message: &Message, cells: 
     }
 }
 
-/// Returns whether a column takes the values of a scalar type.
+/// Returns whether a column can store the values of a scalar type.
 fn can_store(cells: &Cells, scalar: Scalar) -> bool {
     use DataType::{Boolean, Decimal128, Float32, Float64, Int32, Int64, UInt32, UInt64};
     match (scalar_type(scalar), cells.kind()) {

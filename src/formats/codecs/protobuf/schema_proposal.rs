@@ -1,17 +1,18 @@
-//! Proposes the Protobuf message for rows: one of their topic's schema, or one that is made from the columns.
+//! Chooses the Protobuf message for writing rows: a message from the topic's schema, or one generated from the columns.
 //!
 //! | column | Protobuf |
 //! |---|---|
 //! | int8 to int32, uint8, uint16; int64; uint32; uint64 | int32; int64; uint32; uint64 |
 //! | float16, float32; float64; boolean | float; double; bool |
-//! | text, also as a dictionary; bytes | string; bytes |
+//! | string, including dictionary-encoded; binary | string; bytes |
 //! | timestamp (without a zone: UTC); duration | google.protobuf.Timestamp; google.protobuf.Duration |
 //! | list; map; struct | repeated; map; message |
 //!
-//! Fields are `optional`, so that null is not 0. Protobuf has no null lists and maps: they are empty.
+//! Fields are `optional`, so that null differs from 0. Protobuf cannot represent null lists or maps, so they become
+//! empty.
 //!
-//! If the schema that is there has these fields, a row whose value does not fit fails. Otherwise a new version has the
-//! fields that it lacks in addition, with numbers that no version has used.
+//! If the existing schema has all the fields, it is used unchanged, and any row that does not match fails. Otherwise, a
+//! new version adds the missing fields, with numbers that no version has used.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -40,13 +41,14 @@ use crate::results::is_untyped;
 use crate::write_cells::may_be_whole;
 use strandline_columns::types::{flat, item_of};
 
-/// Returns the schemas of a topic's newest records, each with the indexes of its message.
+/// A future that yields the schema IDs and message indexes of a topic's newest records.
 pub type RecentSchemas<'a, E> = BoxFuture<'a, Result<HashSet<(SchemaKey, Vec<usize>)>, E>>;
 
-/// Finds or registers the schema for these columns, each with its index in the table, and returns how their rows are written.
+/// Finds or registers the schema for `columns`, each paired with its index in the table, and returns the row encoder.
 ///
 /// # Errors
-/// [`Error::Registry`]; [`Error::Invalid`] for a column that Protobuf cannot have.
+/// Returns [`Error::Registry`] if a registry request fails, or [`Error::Invalid`] if Protobuf cannot represent a
+/// column.
 pub async fn protobuf_rows<E: From<Error>>(
     registry: &RegistryClient,
     (topic, newest): (&str, RecentSchemas<'_, E>),
@@ -55,7 +57,8 @@ pub async fn protobuf_rows<E: From<Error>>(
     let subject = registry.settings().subjects.subject(topic, &record_name(topic));
     let fields: Fields = columns.iter().map(|(_, field)| (*field).clone()).collect();
     let all: Fields = fields.iter().map(|field| merged_field(field)).collect();
-    // Compiled readers rely on the numbers, so the nulls that a query makes itself take none, unless there is nothing else.
+    // Compiled readers depend on field numbers, so a null column that the query itself produces gets no field, unless
+    // all columns are null.
     let needs_field = |column: &&FieldRef| {
         !is_untyped(column)
             || column.metadata().contains_key(PLACEHOLDER)
@@ -121,8 +124,8 @@ pub async fn protobuf_rows<E: From<Error>>(
     Ok(rows(Arc::new(parsed), id, &path, view)?)
 }
 
-/// Returns the view in which columns fit a message. `all` is the [`merged`] type of all values at its place, and
-/// `top` is the column of the frame that has an inner message.
+/// Returns the view that encodes `columns` as a message. `all` is the [`merged`] type of all values at this position.
+/// For a nested message, `top` is the enclosing DataFrame column.
 fn compile_message(
     schema: &ProtoSchema,
     scope: &str,
@@ -178,7 +181,7 @@ fn compile_message(
     Ok(View::Record(members))
 }
 
-/// Returns whether the values of a column are of the kind of a scalar type.
+/// Returns whether a column's type is compatible with a scalar type.
 fn fits(scalar: Scalar, column: &DataType) -> bool {
     use DataType::*;
     match scalar_type(scalar) {
@@ -190,19 +193,19 @@ fn fits(scalar: Scalar, column: &DataType) -> bool {
     }
 }
 
-/// A field, with the schema and the name of its message.
+/// A field, with its schema and the name of its message.
 struct Place<'a> {
     schema: &'a ProtoSchema,
     scope: &'a str,
     field: &'a protobuf::Field,
-    /// Whether it has one value, which may be null.
+    /// Whether the field is singular and nullable.
     is_optional: bool,
-    /// Its column of the frame.
+    /// The DataFrame column that contains the field.
     top: &'a Field,
 }
 
 impl Place<'_> {
-    /// Returns whether it has one value, which may be NaN.
+    /// Returns whether the field is a singular float or double, which can store NaN.
     fn takes_nan(&self) -> bool {
         let scalar = match (&self.field.kind, self.schema.type_of(&self.field.kind, self.scope)) {
             (FieldType::Scalar(scalar), _) => Some(*scalar),
@@ -215,8 +218,9 @@ impl Place<'_> {
         !self.field.is_repeated() && matches!(scalar, Some(Scalar::Float | Scalar::Double))
     }
 
-    /// Returns the view in which the values of a column fit a type, or a list of it; `None` if they do not fit. Among values of
-    /// several kinds, one that does not fit becomes text if the field takes that. Otherwise its row fails.
+    /// Returns the view that encodes a column as type `kind`, or as a list of that type, or `None` if the column does
+    /// not match. In a mixed-type column, a mismatched value becomes a string if the field accepts strings, and
+    /// otherwise its row fails.
     fn compile(
         &self,
         kind: &FieldType,

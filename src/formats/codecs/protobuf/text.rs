@@ -1,6 +1,6 @@
-//! Protobuf messages as JSON: for messages within themselves, for columns of text, and for the console.
+//! Renders Protobuf messages as JSON, for recursive messages, string columns and the console.
 //!
-//! As in Protobuf's own JSON, a message has the fields that were sent.
+//! As in Protobuf's JSON mapping, only the fields present on the wire are included.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use crate::protobuf::fields::{WRONG, next, scalar_json};
 use crate::protobuf::{DEEP, Input, MAX_DEPTH, entry_of, time_of, unpack, zero};
 use crate::texts::{fraction, moment, text};
 
-/// The values of a message by the numbers of their fields.
+/// A message's wire values, grouped by field number.
 type Sent<'a> = HashMap<u32, Vec<Value<'a>>>;
 
 fn sent(bytes: &[u8]) -> Decoded<Sent<'_>> {
@@ -26,7 +26,8 @@ fn sent(bytes: &[u8]) -> Decoded<Sent<'_>> {
 }
 
 impl Input<'_> {
-    /// Writes a message that is a cell of text: a time as in Protobuf's JSON but without quotes, anything else as JSON.
+    /// Renders a message for a string cell. A `Timestamp` or `Duration` uses Protobuf's JSON format without quotes, and
+    /// any other message is written as JSON.
     pub(crate) fn cell_json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
         let nanos = || time_of(bytes).map(|(seconds, nanos)| i128::from(seconds) * 1_000_000_000 + i128::from(nanos));
         let shown = match name {
@@ -41,7 +42,7 @@ impl Input<'_> {
         Ok(())
     }
 
-    /// Adds the list or map in a field of a message to a column of text.
+    /// Appends a message's repeated or map field to a string column, as JSON.
     #[cold]
     pub(crate) fn field_text(&self, name: &str, number: u32, bytes: &[u8], cells: &mut Cells, depth: usize) -> Decoded {
         let (Some(ResolvedType::Message(message)), Store::Text(run)) = (self.schema.get(name), &mut cells.store) else {
@@ -55,7 +56,7 @@ impl Input<'_> {
         Ok(())
     }
 
-    /// Writes a message as JSON, with the fields that were sent.
+    /// Writes a message as JSON, including only the fields present on the wire.
     pub(crate) fn json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
         if depth > MAX_DEPTH {
             return Err(DEEP);
@@ -64,13 +65,13 @@ impl Input<'_> {
         let merged = self.merged(name, message, bytes)?;
         let sent = sent(&merged)?;
         let values_of = |field: &Field| sent.get(&field.number.unsigned_abs());
-        // These messages are JSON values themselves.
+        // These well-known types represent JSON values directly.
         match (name, message.fields.first()) {
             ("google.protobuf.Struct" | "google.protobuf.ListValue", Some(only)) => {
                 return self.field_json(only, name, values_of(only).map_or(&[], Vec::as_slice), out, depth);
             }
             ("google.protobuf.Value", _) => {
-                // The field with number 1 is null.
+                // Field 1 is `null_value`.
                 match message
                     .fields
                     .iter()
@@ -118,7 +119,7 @@ impl Input<'_> {
         }
     }
 
-    /// Returns the scalar type of numbers and enums, which a repeated field may have packed into one value.
+    /// Returns the scalar type of a numeric or enum field. Only these types can be packed.
     fn number_type(&self, kind: &FieldType, scope: &str) -> Option<Scalar> {
         match kind {
             FieldType::Scalar(Scalar::String | Scalar::Bytes) => None,
@@ -140,7 +141,7 @@ impl Input<'_> {
         for entry in entries {
             let Value::Bytes(entry) = entry else { return Err(WRONG) };
             let [own, value] = entry_of(entry)?;
-            // The names of JSON are texts, whatever the type of the key.
+            // JSON object keys are strings, whatever the map's key type.
             let mut name = Vec::new();
             scalar_json(key, own.unwrap_or(zero(key)), &mut name, 0)?;
             strandline_json::raw::put_name(out, &String::from_utf8_lossy(&name));

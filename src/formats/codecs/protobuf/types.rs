@@ -1,21 +1,22 @@
-//! The columns for Protobuf messages.
+//! Maps Protobuf messages to Arrow column types.
 //!
 //! | Protobuf | column |
 //! |---|---|
 //! | int32, sint32, sfixed32; int64, sint64, sfixed64 | int32; int64 |
 //! | uint32, fixed32; uint64, fixed64 | uint32; uint64 |
-//! | float, double, bool, string, bytes | float32, float64, boolean, text, bytes |
-//! | enum | dictionary of texts; the number of an unknown constant as text |
-//! | message | struct; one without fields: true, or null |
+//! | float, double, bool, string, bytes | float32, float64, boolean, string, binary |
+//! | enum | dictionary of strings; an unknown constant appears as its number |
+//! | message | struct; a message without fields is true or null |
 //! | an extension | a column `[package.name]` |
 //! | the fields of a oneof | columns, of which at most one is not null |
 //! | repeated, map | list, map |
 //! | google.protobuf.Timestamp, Duration | timestamp in UTC, duration, both in nanoseconds |
 //! | google.protobuf.Int64Value and the other wrappers | their value, or null |
-//! | a message within itself, google.protobuf.Struct | text: JSON |
+//! | a recursive message, google.protobuf.Struct | JSON string |
 //!
-//! A field that was not sent is null if the schema can tell: a message, a field of a oneof, one with `optional`, or one of an
-//! edition without implicit presence. Otherwise it has the default of its type, as in every language.
+//! An absent field is null if it tracks presence: a message, a `oneof` member, an `optional` field, or a field in an
+//! edition without implicit presence. Any other absent field has its type's default value, as in generated Protobuf
+//! code.
 
 use std::collections::HashSet;
 
@@ -62,7 +63,7 @@ fn fields_of<'a>(
         };
         field(&proto_field.name, kind)
     };
-    // A descriptor may have a name twice.
+    // A descriptor may contain duplicate field names.
     let mut names = HashSet::new();
     schema.fields(name, message).filter(|field| names.insert(&field.name)).map(column).collect()
 }
@@ -97,7 +98,7 @@ fn kind_of<'a>(
     }
 }
 
-/// A message with a meaning of its own.
+/// A well-known message type that gets special handling.
 pub(crate) enum Special {
     Timestamp,
     Duration,

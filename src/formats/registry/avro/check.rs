@@ -1,6 +1,6 @@
-//! The rules for new Avro schemas: names and default values, as Avro's own parser checks them.
+//! Validates the names and default values in new Avro schemas, as Avro's own parser does.
 //!
-//! Decoding needs neither, and other registries have schemas that break these rules.
+//! Decoding does not depend on these rules, and other registries contain schemas that break them.
 
 use std::collections::HashSet;
 
@@ -10,14 +10,14 @@ use super::parse::MAX_DEPTH;
 use super::{AvroSchema, Field, Kind, TypeId};
 use crate::sizes::check_length;
 
-/// How many pairs of a type and a value are looked at for all defaults: unions of records could have any number of them.
+/// Limit on the steps for validating all defaults. Unions of records could otherwise take unbounded time.
 const MAX_STEPS: usize = 1_000_000;
 
 impl AvroSchema {
-    /// Checks the schema's own types; referenced ones were checked when they were registered.
+    /// Validates the types that this schema defines. Referenced types were validated when they were registered.
     ///
     /// # Errors
-    /// A sentence with the place in the schema.
+    /// Returns a message that identifies the invalid part of the schema.
     pub fn check(&self) -> Result<(), String> {
         let mut steps_left = MAX_STEPS;
         for known in &self.types[self.referenced..] {
@@ -68,7 +68,7 @@ impl AvroSchema {
         }
     }
 
-    /// Returns whether a JSON value is a default for this type.
+    /// Returns whether a JSON value is a valid default for type `id`.
     fn is_valid_default(&self, id: TypeId, value: &Value, depth: usize, steps_left: &mut usize) -> bool {
         if depth > MAX_DEPTH || *steps_left == 0 {
             return false;
@@ -88,7 +88,7 @@ impl AvroSchema {
             Kind::Array(items) => value.as_array().is_some_and(|list| list.iter().all(|item| fits(*items, item))),
             Kind::Map(values) => value.as_object().is_some_and(|map| map.values().all(|item| fits(*values, item))),
             Kind::Union(branches) => branches.iter().any(|branch| fits(*branch, value)),
-            // The default of a field that the value lacks is checked with that field.
+            // If the value omits a field, that field's own default is validated separately.
             Kind::Record(record) => value.as_object().is_some_and(|map| {
                 let given = |field: &Field| map.get(&field.name);
                 let mut fields = record.fields.iter();

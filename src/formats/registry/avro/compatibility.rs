@@ -1,9 +1,9 @@
-//! Whether one Avro schema reads what another wrote, by the rules of schema resolution.
+//! Checks whether a reader schema can read data from a writer schema, following Avro's schema resolution rules.
 //!
 //! | types | readable if |
 //! |---|---|
 //! | record | each field of the reader is in the writer, under its name or an alias, or has a default |
-//! | int, long, float, double | the reader's is the same or a later one |
+//! | int, long, float, double | the reader's type is the same or later in this list |
 //! | string, bytes | either way |
 //! | enum | the reader has all symbols of the writer, or a default |
 //! | fixed | the sizes are equal |
@@ -17,12 +17,12 @@ use std::collections::{HashMap, HashSet};
 use super::{AvroSchema, Field, Kind, Named, Record, TypeId};
 use crate::difference::{Difference, SchemaPair};
 
-/// How many pairs of types are compared: unions of unions could have any number of them.
+/// Limit on the number of type pairs compared. Nested unions could otherwise take unbounded time.
 const MAX_PAIRS: usize = 300_000;
-/// How deep the comparison follows types into each other.
+/// Maximum recursion depth of the comparison.
 const MAX_DEPTH: usize = 150;
 
-/// Returns why `reader` cannot read records of `writer`; empty if it can.
+/// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &AvroSchema, writer: &AvroSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let (compared, order, found) = (HashSet::new(), Vec::new(), Vec::new());
     let mut check = Check { reader, writer, roles, compared, order, found, left: MAX_PAIRS, depth: 0 };
@@ -43,13 +43,13 @@ struct Check<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
     roles: SchemaPair<'a>,
-    /// Pairs that were compared already, or are being compared: a record may contain itself.
+    /// Pairs that have been or are being compared. Stops the recursion for recursive records.
     compared: HashSet<(TypeId, TypeId)>,
-    /// The same pairs, the latest one last.
+    /// The same pairs, in insertion order.
     order: Vec<(TypeId, TypeId)>,
     found: Vec<Difference>,
     depth: usize,
-    /// How many pairs may still be compared.
+    /// The remaining budget of pair comparisons.
     left: usize,
 }
 
@@ -59,11 +59,11 @@ impl Check<'_> {
         self.found.push(Difference::new(code, path, problem, &advice));
     }
 
-    /// Returns the differences of a pair, apart from those that are known.
+    /// Compares a pair in isolation, returning its differences without adding them to `found`.
     fn compare_isolated(&mut self, reader: TypeId, writer: TypeId, path: &str) -> Vec<Difference> {
         let (compared, found) = (self.order.len(), std::mem::take(&mut self.found));
         self.types(reader, writer, path);
-        // Pairs that are readable need no second comparison. The others need one in each branch.
+        // Compatible pairs stay memoized. Incompatible pairs must be compared again in each union branch.
         if !self.found.is_empty() {
             for pair in self.order.drain(compared..) {
                 self.compared.remove(&pair);
@@ -152,10 +152,10 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that a union reads a type that is no union.
+    /// Checks that a reader union can read a non-union writer type.
     fn branch(&mut self, reader: TypeId, writer: TypeId, path: &str) {
         let Kind::Union(branches) = self.reader.kind(reader) else { return };
-        // Why a record of the same name does not fit is more useful than that no branch does.
+        // Prefer reporting why a branch with the same name is incompatible over reporting that no branch matches.
         let named = self.writer.kind(writer).named().map(|named| &named.name.name);
         let mut same_name_differences = None;
         self.spend(branches.len() / 16);
@@ -232,7 +232,7 @@ impl Check<'_> {
 const KEEP: &str = "keep the size";
 const KEEP_TYPE: &str = "keep the type, or add a field with another name";
 
-/// Returns whether values of a type are read as another one.
+/// Returns whether the primitive type `writer` equals `reader` or can be promoted to it.
 fn is_promoted(reader: &Kind, writer: &Kind) -> bool {
     use Kind::{Boolean, Bytes, Double, Float, Int, Long, Null, String};
     matches!(

@@ -1,13 +1,13 @@
-//! Avro schemas: their types, how they are read and written as text, and whether one reads what another wrote.
+//! Avro schemas: the type model, parsing, serialization and compatibility checks.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | [`parse`] | from JSON text to a schema, with everything that the text has |
-//! | [`check`] | the rules for new schemas |
-//! | [`text`] | from a schema to its JSON text |
+//! | [`parse`] | parsing JSON text into a schema, preserving all attributes |
+//! | [`check`] | validation of new schemas |
+//! | [`text`] | serializing a schema as JSON text |
 //! | [`compatibility`] | the rules of schema resolution |
 //!
-//! The types of a schema are in one list and refer to each other by index, because a record may contain itself.
+//! A schema's types are stored in one list and refer to each other by index, because records may be recursive.
 
 pub mod check;
 pub mod compatibility;
@@ -18,12 +18,12 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-/// A schema.
+/// A parsed Avro schema.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AvroSchema {
     types: Vec<Type>,
     root: TypeId,
-    /// The number of types at the beginning of the list that are from referenced schemas.
+    /// The number of leading entries in `types` that come from referenced schemas.
     referenced: usize,
 }
 
@@ -34,13 +34,13 @@ pub struct TypeId(usize);
 /// A type with its attributes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Type {
-    /// What it is.
+    /// The kind of type, and its structure.
     pub kind: Kind,
-    /// The attributes that Avro itself does not use, such as `logicalType` and those of Kafka Connect, in their order.
+    /// Additional attributes in source order, such as `logicalType` and Kafka Connect's attributes.
     pub properties: Map<String, Value>,
 }
 
-/// What a type is.
+/// The kinds of Avro types.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Kind {
     /// `null`
@@ -76,18 +76,18 @@ pub enum Kind {
 /// A name with its namespace, which may be empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name {
-    /// The part before the last dot.
+    /// The part of the full name before the last dot.
     pub namespace: String,
-    /// The part after it.
+    /// The part of the full name after the last dot.
     pub name: String,
 }
 
-/// What the named types have in common.
+/// The attributes shared by records, enums and fixed types.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Named {
     /// The full name.
     pub name: Name,
-    /// Other names under which writers may know the type.
+    /// Alternative names that a writer schema may use for the type.
     pub aliases: Vec<Name>,
     /// The description.
     pub doc: Option<String>,
@@ -96,71 +96,71 @@ pub struct Named {
 /// A record type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
-    /// Its names.
+    /// The record's name, aliases and description.
     pub named: Named,
-    /// Its fields.
+    /// The record's fields.
     pub fields: Vec<Field>,
-    /// Whether the text calls it `error`.
+    /// Whether the type was declared as `error` instead of `record`.
     pub is_error: bool,
 }
 
 /// A field of a record.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Field {
-    /// Its name.
+    /// The field's name.
     pub name: String,
-    /// Other names under which writers may know it.
+    /// Alternative names that a writer schema may use for the field.
     pub aliases: Vec<String>,
     /// The description.
     pub doc: Option<String>,
-    /// Its type.
+    /// The field's type.
     pub schema: TypeId,
-    /// The value for readers of records without the field.
+    /// The value to use when the writer schema does not have the field.
     pub default: Option<Value>,
     /// `descending` or `ignore`; `None` for `ascending`.
     pub order: Option<String>,
-    /// Its other attributes.
+    /// The field's additional attributes.
     pub properties: Map<String, Value>,
 }
 
 /// An enum type.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Enum {
-    /// Its names.
+    /// The enum's name, aliases and description.
     pub named: Named,
-    /// Its symbols.
+    /// The enum's symbols.
     pub symbols: Vec<String>,
-    /// The symbol for readers that do not know the written one.
+    /// The symbol to use when the written symbol is unknown to the reader.
     pub default: Option<String>,
 }
 
 /// A type with a fixed number of bytes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fixed {
-    /// Its names.
+    /// The type's name, aliases and description.
     pub named: Named,
     /// The number of bytes.
     pub size: usize,
 }
 
 impl AvroSchema {
-    /// Returns the schema's own type.
+    /// Returns the schema's top-level type.
     pub fn root(&self) -> TypeId {
         self.root
     }
 
-    /// Returns a type.
+    /// Returns the type with this ID.
     pub fn get(&self, id: TypeId) -> &Type {
-        // Ids are created by the parser, for types of the same list.
+        // The parser only creates IDs that index this list.
         &self.types[id.0]
     }
 
-    /// Returns what a type is.
+    /// Returns the kind of the type with this ID.
     pub fn kind(&self, id: TypeId) -> &Kind {
         &self.get(id).kind
     }
 
-    /// Returns the full name of the schema's own type, if it has a name.
+    /// Returns the full name of the top-level type, if it is a named type.
     pub fn name(&self) -> Option<String> {
         self.kind(self.root).named().map(|named| named.name.to_string())
     }
@@ -183,14 +183,14 @@ impl AvroSchema {
     }
 }
 
-/// Sorts the keys of an object, and of the objects in it.
+/// Sorts an object's keys recursively.
 fn sort(properties: &mut Map<String, Value>) {
     properties.sort_keys();
     properties.values_mut().for_each(Value::sort_all_objects);
 }
 
 impl Kind {
-    /// Returns the word for it in a schema.
+    /// Returns the type's keyword, such as `record`.
     pub fn word(&self) -> &'static str {
         match self {
             Kind::Null => "null",
@@ -231,19 +231,19 @@ impl Kind {
 }
 
 impl Type {
-    /// Returns the `logicalType`, if it has one.
+    /// Returns the `logicalType` attribute, if any.
     pub fn logical(&self) -> Option<&str> {
         self.properties.get("logicalType").and_then(Value::as_str)
     }
 
-    /// Returns a property that is a number.
+    /// Returns the value of an integer attribute.
     pub fn number(&self, name: &str) -> Option<i64> {
         self.properties.get(name).and_then(Value::as_i64)
     }
 }
 
 impl Name {
-    /// Splits a full name, or qualifies a simple one by `namespace`.
+    /// Splits a full name, or qualifies a simple name with `namespace`.
     pub fn new(name: &str, namespace: &str) -> Name {
         match name.rsplit_once('.') {
             Some((namespace, name)) => Name { namespace: namespace.to_owned(), name: name.to_owned() },

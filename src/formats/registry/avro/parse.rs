@@ -1,7 +1,7 @@
-//! Reads the JSON text of an Avro schema.
+//! Parses the JSON text of an Avro schema.
 //!
-//! Everything that the text has is kept, also attributes that Avro does not know. Only what decoding needs is
-//! checked here: [`check`](super::check) has the rules for new schemas. As in Java, the text may have comments.
+//! All attributes are preserved, including those that Avro does not define. The parser only checks what decoding
+//! requires; [`check`](super::check) validates new schemas. As in Java, the text may contain comments.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,35 +11,35 @@ use strandline_json::Reader;
 use super::{AvroSchema, Enum, Field, Fixed, Kind, Name, Named, Record, Type, TypeId};
 use crate::document::Document;
 
-/// How deep types may contain each other.
+/// Maximum nesting depth of types.
 pub(super) const MAX_DEPTH: usize = 100;
-/// The largest size of a fixed type.
+/// Maximum size of a fixed type, in bytes.
 const MAX_FIXED: u64 = 1 << 28;
 
-/// How many bytes the namespaces of all types, aliases and uses of a type may have together.
+/// Limit on the total bytes of namespaces copied for all type definitions, aliases and references.
 const MAX_NAMESPACES: usize = 16 << 20;
 
-/// The attributes that have a meaning of their own, and so are no properties.
+/// The attributes that Avro defines, which are therefore not stored as additional properties.
 const TYPE_ATTRIBUTES: [&str; 10] =
     ["type", "name", "namespace", "doc", "fields", "items", "values", "symbols", "size", "aliases"];
 const FIELD_ATTRIBUTES: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
 
 impl AvroSchema {
-    /// Parses a new schema. `references` are the texts of the schemas whose types it names, each after those that it needs
-    /// itself.
+    /// Parses and validates a new schema. `references` are the texts of the schemas that it refers to, with
+    /// dependencies first.
     ///
     /// # Errors
-    /// A sentence with the place in the schema.
+    /// Returns a message that identifies the invalid part of the schema.
     pub fn parse(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
         let schema = AvroSchema::read(text, references)?;
         schema.check()?;
         Ok(schema)
     }
 
-    /// Parses a schema that a registry has: its names and default values may be invalid.
+    /// Parses an already registered schema, without validating its names and default values.
     ///
     /// # Errors
-    /// A sentence with the place in the schema.
+    /// Returns a message that identifies the invalid part of the schema.
     pub fn read(text: &str, references: &[&str]) -> Result<AvroSchema, String> {
         let mut parser = Parser { types: Vec::new(), names: HashMap::new(), left: MAX_NAMESPACES };
         for reference in references {
@@ -54,7 +54,7 @@ impl AvroSchema {
         Ok(schema)
     }
 
-    /// Returns whether a type stays within the limit if referenced types are defined where they are first used.
+    /// Returns whether a type stays within the depth limit when referenced types are inlined at their first use.
     fn is_shallow(&self, id: TypeId, depth: usize, seen: &mut HashSet<TypeId>) -> bool {
         let mut fits = |inner: TypeId| !seen.insert(inner) || self.is_shallow(inner, depth + 1, seen);
         depth <= MAX_DEPTH
@@ -66,7 +66,7 @@ impl AvroSchema {
             }
     }
 
-    /// Returns a type for an error message: its name, or what it is.
+    /// Describes a type for an error message.
     pub fn described(&self, id: TypeId) -> String {
         match self.kind(id) {
             Kind::Union(branches) => {
@@ -91,12 +91,12 @@ impl AvroSchema {
 struct Parser {
     types: Vec<Type>,
     names: HashMap<Name, TypeId>,
-    /// How many more bytes of namespaces may be copied.
+    /// The remaining budget of namespace bytes.
     left: usize,
 }
 
 impl Parser {
-    /// Splits a full name, or qualifies a simple one by `namespace`.
+    /// Splits a full name, or qualifies a simple name with `namespace`.
     fn name(&mut self, name: &str, namespace: &str) -> Result<Name, String> {
         let left = self.left.checked_sub(namespace.len());
         self.left = left.ok_or("the full names of its types have more than 16 MiB in total: use shorter namespaces")?;
@@ -135,14 +135,14 @@ impl Parser {
         }
     }
 
-    /// Returns a primitive type, or the named type that was defined before.
+    /// Resolves a name to a primitive type or a previously defined named type.
     fn reference(&mut self, name: &str, namespace: &str, properties: Map<String, Value>) -> Result<TypeId, String> {
         if let Some(kind) = primitive(name) {
             return Ok(self.add(kind, properties));
         }
         let full = self.name(name, namespace)?;
         let known = self.names.get(&full);
-        // A type without a namespace can be named from everywhere.
+        // A type without a namespace is visible from every namespace.
         let known = known.or_else(|| self.names.get(&Name::new(name, "")));
         known.copied().ok_or_else(|| {
             format!("type {name:?} is not defined: define it before it is used, or add a reference to its schema")
@@ -170,7 +170,7 @@ impl Parser {
     fn object(&mut self, object: &Map<String, Value>, namespace: &str, depth: usize) -> Result<TypeId, String> {
         let word = match object.get("type") {
             Some(Value::String(word)) => word.as_str(),
-            // A type in a type, as some tools write it.
+            // Some tools nest a full type definition under `type`.
             Some(inner) => return self.schema(inner, namespace, depth + 1),
             None => return Err("an object has no \"type\"".to_owned()),
         };
@@ -219,7 +219,7 @@ impl Parser {
     ) -> Result<TypeId, String> {
         let named = self.named(object, namespace)?;
         let (name, is_error) = (named.name.clone(), object["type"] == "error");
-        // The fields may name the record, so it is defined before them.
+        // Define the record before its fields, which may refer to it.
         let id = self.define(Kind::Record(Record { named, fields: Vec::new(), is_error }), properties)?;
         let Some(Value::Array(list)) = object.get("fields") else {
             return Err(format!("record {name} has no list of \"fields\""));
@@ -254,7 +254,7 @@ impl Parser {
             aliases: object.get("aliases").map_or(Ok(Vec::new()), |list| strings(list, "aliases")).map_err(at)?,
             doc: text_of(object, "doc"),
             schema: self.schema(kind, &record.namespace, depth + 1).map_err(|problem| match depth {
-                // The place is named once, by the innermost field.
+                // Only the innermost field adds its location to the message.
                 _ if problem.starts_with("field ") => problem,
                 _ => at(problem),
             })?,
@@ -308,7 +308,7 @@ fn strings(value: &Value, what: &str) -> Result<Vec<String>, String> {
     list.ok_or_else(|| format!("{what} is {value}: it must be a list of strings"))
 }
 
-/// Returns a text without comments, and with quotes around the numbers that JSON lacks.
+/// Converts lenient JSON to strict JSON by removing comments and quoting `NaN` and `Infinity`.
 fn strict_json(text: &str) -> Vec<u8> {
     let (mut rest, mut out) = (text.as_bytes(), Vec::new());
     let after = |rest: &[u8], end: &[u8]| memchr::memmem::find(&rest[2..], end).map(|at| at + 2 + end.len());

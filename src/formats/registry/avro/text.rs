@@ -1,7 +1,7 @@
-//! Writes an Avro schema as compact JSON, with everything that was read.
+//! Serializes an Avro schema as compact JSON, including all parsed attributes.
 //!
-//! A named type is written whole the first time, and by its name after that. Types of referenced schemas are always
-//! written by their names.
+//! A named type is defined at its first occurrence and referred to by name afterwards. Types from referenced schemas
+//! are referred to by name, unless they are explicitly inlined.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ impl AvroSchema {
         self.write(false).to_string()
     }
 
-    /// Returns the schema as text with the types of referenced schemas built in.
+    /// Returns the schema as text, with types from referenced schemas inlined.
     pub fn resolved_text(&self) -> String {
         self.write(true).to_string()
     }
@@ -114,7 +114,7 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the shortest name by which a type is found from `namespace`.
+/// Returns the shortest name that resolves to `name` within `namespace`.
 fn relative(name: &Name, namespace: &str) -> String {
     if name.namespace == namespace { name.name.clone() } else { name.to_string() }
 }

@@ -1,8 +1,10 @@
-//! A client of any schema registry: Confluent's, Karapace, Apicurio, or the one beside a broker of this package.
+//! A schema registry client that works with Confluent Schema Registry, Karapace, Apicurio and Strandline's built-in
+//! registry.
 //!
-//! Its [`settings`] are read from the config keys of Java's and Python's clients.
+//! The client's [`settings`] use the same config keys as the Java and Python clients.
 //!
-//! Schemas by id never change, so each is requested once. They come with everything that they refer to, parsed.
+//! The schema for an ID never changes, so each is fetched once, together with its references, and cached in parsed
+//! form.
 
 mod oauth;
 mod requests;
@@ -26,9 +28,9 @@ use super::percent;
 use super::subject::{DEFAULT_CONTEXT, Subject};
 use settings::Settings;
 
-/// How many schemas one schema may refer to, with their own references.
+/// Maximum number of schemas that one schema may reference, directly or transitively.
 const MAX_REFERENCES: usize = 1000;
-/// How many requests justify the handshakes of another connection, and the most connections for one call.
+/// Open one connection per this many requests, to amortize the handshake, up to `MAX_CONNECTIONS` per call.
 const REQUESTS_PER_CONNECTION: usize = 5;
 const MAX_CONNECTIONS: usize = 8;
 
@@ -37,34 +39,35 @@ pub fn concurrency(requests: usize) -> usize {
     requests.div_ceil(REQUESTS_PER_CONNECTION).clamp(1, MAX_CONNECTIONS)
 }
 
-/// Why a schema registry did not answer as it should.
+/// An error from a schema registry request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistryError {
-    /// None of its servers can be reached, or they answer with something else.
+    /// No server was reachable, or the response was not a valid registry response.
     #[error("the schema registry did not respond: {0}")]
     Unreachable(String),
-    /// It refused the request.
+    /// The registry rejected the request.
     #[error("schema registry at {url}: {message} (error {code})")]
     Refused {
-        /// The server.
+        /// The server's address.
         url: String,
-        /// Its code for the error, or the HTTP status.
+        /// The registry's error code, or the HTTP status.
         code: i64,
-        /// Its sentence.
+        /// The error message.
         message: String,
     },
-    /// It has a schema that this client cannot use.
+    /// The registry returned a schema that this client cannot use.
     #[error("{0}")]
     Schema(String),
 }
 
 impl RegistryError {
-    /// Returns whether the registry does not have what was requested. A plain 404 is from a wrong address.
+    /// Returns whether the requested resource does not exist. A plain 404 does not count, because it indicates a wrong
+    /// URL.
     pub fn is_missing(&self) -> bool {
         matches!(self, RegistryError::Refused { code: 40401..=40499, .. })
     }
 
-    /// Returns whether the problem is one schema, and not the registry.
+    /// Returns whether the error concerns a single schema instead of the registry as a whole.
     pub fn is_of_schema(&self) -> bool {
         self.is_missing() || matches!(self, RegistryError::Schema(_))
     }
@@ -73,47 +76,47 @@ impl RegistryError {
 /// The result of a request.
 pub type Result<T> = std::result::Result<T, RegistryError>;
 
-/// A schema of the registry, parsed.
+/// A parsed schema from the registry.
 #[derive(Debug, Clone)]
 pub struct RegisteredSchema {
-    /// Its id; 0 if only its GUID is known.
+    /// The schema ID, or 0 if only the GUID is known.
     pub id: i32,
     /// The schema.
     pub parsed: Arc<ParsedSchema>,
 }
 
-/// The latest version of a subject, with what a new version needs.
+/// The latest version of a subject, including everything needed to derive a new version.
 #[derive(Debug, Clone)]
 pub struct LatestVersion {
-    /// Its id.
+    /// The schema ID.
     pub id: i32,
     /// The schema.
     pub parsed: Arc<ParsedSchema>,
     definition: Definition,
-    /// The schemas that it refers to.
+    /// The schemas that this version references.
     referenced: Vec<(String, Arc<Definition>)>,
 }
 
 impl LatestVersion {
-    /// Returns the version with another text: it keeps the references, the metadata and the rules.
+    /// Derives a new version from `text`, keeping the references, metadata and rules.
     ///
     /// # Errors
-    /// Why the text is no schema.
+    /// Fails if `text` is not a valid schema.
     pub fn changed(&self, text: String) -> std::result::Result<(Definition, ParsedSchema), String> {
         let parsed = ParsedSchema::read(self.definition.kind, &text, &self.referenced)?;
         Ok((Definition { text, ..self.definition.clone() }, parsed))
     }
 }
 
-/// A client; see the module.
+/// A caching schema registry client.
 pub struct RegistryClient {
     settings: Settings,
     transport: SharedTransport,
     connections: HttpPool,
     clock: SharedClock,
-    /// The schemas by subject and id. Ids count in each context, and the subject decides which one is meant.
+    /// Cached schemas by subject and ID. IDs are only unique within a context, and the subject selects the context.
     known: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
-    /// The ids of registered schemas, by subject and hash.
+    /// Cached IDs of the schemas that this client registered, by subject and hash.
     registered: Mutex<HashMap<(String, [u8; 16]), i32>>,
 }
 
@@ -142,21 +145,21 @@ impl RegistryClient {
         &self.settings
     }
 
-    /// Returns a schema that was requested before for this subject.
+    /// Returns the cached schema for this ID and subject, without making a request.
     pub fn known_of(&self, key: &SchemaKey, subject: &str) -> Option<RegisteredSchema> {
         self.known.lock().get(subject)?.get(key).cloned()
     }
 
-    /// Returns the schema with this id, from the context in which this subject has it. The subject need not exist.
+    /// Returns the schema with this ID, using `subject` to select the context. The subject does not have to exist.
     ///
     /// # Errors
-    /// [`RegistryError`], also if the subject has other schemas with this id in several contexts.
+    /// Fails if the request fails, or if the ID is ambiguous because the subject uses it in several contexts.
     pub async fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<RegisteredSchema> {
         self.requested(key, subject, false).await
     }
 
-    /// Returns a schema like [`RegistryClient::schema_of`]. If the id is that of a version of the subject, as `is_version`
-    /// says, it is not ambiguous.
+    /// Implements [`RegistryClient::schema_of`]. With `is_version`, the ID is known to belong to a version of
+    /// `subject`, so it is not ambiguous.
     async fn requested(&self, key: &SchemaKey, subject: &str, is_version: bool) -> Result<RegisteredSchema> {
         if let Some(known) = self.known_of(key, subject) {
             return Ok(known);
@@ -166,7 +169,8 @@ impl RegistryClient {
             SchemaKey::Id(id) if subject.is_empty() => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
             SchemaKey::Id(id) => {
                 match self.send("GET", &format!("/schemas/ids/{id}?subject={}", percent::encode(subject)), None).await {
-                    // Some registries refuse a subject that lacks the id, or that the user may not read.
+                    // Some registries reject the request if the subject does not contain the ID, or if the user may not
+                    // read the subject.
                     Err(RegistryError::Refused { .. }) => self.send("GET", &format!("/schemas/ids/{id}"), None).await?,
                     response => response?,
                 }
@@ -186,10 +190,11 @@ impl RegistryClient {
         Ok(registered)
     }
 
-    /// Returns each usable schema that a subject has had, also in soft-deleted versions: its records may have any of them.
+    /// Returns every usable schema in a subject's history, including soft-deleted versions, which records may still
+    /// use.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if a request fails.
     pub async fn history(&self, subject: &str) -> Result<Vec<Arc<ParsedSchema>>> {
         let path = format!("/subjects/{}/versions", percent::encode(subject));
         let numbers = self.send("GET", &format!("{path}?deleted=true"), None).await?;
@@ -218,16 +223,16 @@ impl RegistryClient {
     /// Returns the names of the subjects in all contexts.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if the request fails.
     pub async fn subjects(&self) -> Result<Vec<String>> {
         let names = self.send("GET", "/subjects", None).await?;
         Ok(names.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect())
     }
 
-    /// Returns the numbers of a subject's versions, the oldest first; none if there is no such subject.
+    /// Returns a subject's version numbers, oldest first. Empty if the subject does not exist.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if the request fails.
     pub async fn version_numbers(&self, subject: &str) -> Result<Vec<i64>> {
         match self.send("GET", &format!("/subjects/{}/versions", percent::encode(subject)), None).await {
             Err(error) if error.is_missing() => Ok(Vec::new()),
@@ -235,10 +240,10 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the id and the schema of a version, as the registry has it.
+    /// Returns a version's schema ID and unparsed definition.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if the request fails or the version does not exist.
     pub async fn version(&self, subject: &str, number: i64) -> Result<(i32, Definition)> {
         let response =
             self.send("GET", &format!("/subjects/{}/versions/{number}", percent::encode(subject)), None).await?;
@@ -246,19 +251,19 @@ impl RegistryClient {
         Ok((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, read(&response)?))
     }
 
-    /// Returns the latest version of a subject; `None` if there is none.
+    /// Returns the latest version of a subject, or `None` if there is none.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if a request fails or the schema is unusable.
     pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
         let Some((id, _)) = self.fetch_latest(subject).await? else { return Ok(None) };
         self.requested(&SchemaKey::Id(id), subject, true).await.map(Some)
     }
 
-    /// Returns the latest version of a subject, from which a new one can be made; `None` if there is none.
+    /// Like [`RegistryClient::latest`], but includes what is needed to derive a new version.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if a request fails or the schema is unusable.
     pub async fn latest_version(&self, subject: &str) -> Result<Option<LatestVersion>> {
         let Some((id, response)) = self.fetch_latest(subject).await? else { return Ok(None) };
         self.parse(id, &response, &SchemaKey::Id(id)).await.map(Some)
@@ -267,7 +272,7 @@ impl RegistryClient {
     async fn fetch_latest(&self, subject: &str) -> Result<Option<(i32, Value)>> {
         let path = format!("/subjects/{}/versions/latest", percent::encode(subject));
         let response = match self.send("GET", &path, None).await {
-            // If the address is wrong, the next request reports it.
+            // A plain 404 may mean a wrong URL, which the next request will report.
             Err(RegistryError::Refused { code: 404 | 40401..=40499, .. }) => return Ok(None),
             response => response?,
         };
@@ -275,10 +280,11 @@ impl RegistryClient {
         Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, response)))
     }
 
-    /// Returns whether the earlier versions of a subject must be able to read the values of a new one.
+    /// Returns whether a subject requires forward compatibility, so that earlier versions must be able to read new
+    /// values.
     ///
     /// # Errors
-    /// [`RegistryError`]
+    /// Fails if the request fails.
     pub async fn checks_forward(&self, subject: &str) -> Result<bool> {
         let path = format!("/config/{}?defaultToGlobal=true", percent::encode(subject));
         let config = self.send("GET", &path, None).await?;
@@ -290,7 +296,7 @@ impl RegistryClient {
     /// Registers a schema, and returns its id.
     ///
     /// # Errors
-    /// [`RegistryError`], for example if it is not compatible with earlier versions.
+    /// Fails if the request fails, for example because the schema is incompatible with earlier versions.
     pub async fn register(&self, subject: &str, schema: &Definition) -> Result<i32> {
         let key = (subject.to_owned(), schema.hash());
         if let Some(id) = self.registered.lock().get(&key) {
@@ -304,10 +310,10 @@ impl RegistryClient {
         Ok(id)
     }
 
-    /// Returns the id and the version that a schema has in a subject.
+    /// Looks up a schema's ID and version number in a subject.
     ///
     /// # Errors
-    /// [`RegistryError`], for example if the subject lacks the schema.
+    /// Fails if the request fails, for example because the subject does not contain the schema.
     pub async fn look_up(&self, subject: &str, schema: &Definition) -> Result<(i32, i32)> {
         let response =
             self.send("POST", &format!("/subjects/{}", percent::encode(subject)), Some(body(schema))).await?;
@@ -315,13 +321,14 @@ impl RegistryClient {
         number("id").zip(number("version")).ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))
     }
 
-    /// Parses the schema of a response with those that it refers to, which are requested.
+    /// Parses the schema in a response, fetching the schemas that it references.
     async fn parse(&self, id: i32, response: &Value, key: &SchemaKey) -> Result<LatestVersion> {
         let unusable = |problem: String| RegistryError::Schema(format!("{key} cannot be used: {problem}"));
         let definition = read(response)?;
         let subject = response.get("subject").and_then(Value::as_str).unwrap_or_default();
         let mut found: Vec<(String, Arc<Definition>)> = Vec::new();
-        // A schema is on the stack again until those that it refers to are found.
+        // Depth-first traversal: each fetched schema is pushed back on the stack, and completes after its own
+        // references.
         let mut pending = pending_references(&definition, subject);
         while let Some((name, open, reference)) = pending.pop() {
             if found.iter().any(|(known, _)| *known == name) {
@@ -352,14 +359,14 @@ impl RegistryClient {
     }
 }
 
-/// Returns the body of a request with a schema.
+/// Builds the JSON request body for a schema.
 fn body(schema: &Definition) -> String {
     let mut body = json!({"schema": schema.text, "schemaType": schema.kind.name(), "references": []});
     body.as_object_mut().into_iter().for_each(|body| schema.describe(body));
     body.to_string()
 }
 
-/// Returns the references of a schema as they are put on the stack. They are in the context of its subject.
+/// Returns stack entries for a schema's references, with their subjects qualified by the context of `subject`.
 fn pending_references(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
     let context = Subject::parse(subject, DEFAULT_CONTEXT).context;
     let waiting = schema.references.iter().rev().map(|reference| {

@@ -1,4 +1,4 @@
-//! Tokens for a schema registry from an OAuth server, by client credentials.
+//! Fetches schema registry tokens using the OAuth client credentials flow.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) struct Issuer {
     pub(super) url: HttpUrl,
     pub(super) tls: Option<TlsClient>,
     pub(super) proxy: Option<HttpProxy>,
-    /// The header with the client's id and secret.
+    /// The `Authorization` header value, which contains the client ID and secret.
     pub(super) authorization: Secret,
     pub(super) scope: Option<String>,
     pub(super) timeout: Duration,

@@ -1,4 +1,4 @@
-//! Sends requests to a registry: its servers in turn, with retries and redirects.
+//! Sends registry requests, with failover between servers, retries and redirects.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use strandline_security::http::{HttpClientResponse, HttpRequestSpec, HttpUrl};
 
 use super::{RegistryClient, RegistryError, Result};
 
-/// The largest response.
+/// Maximum response size in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// How many redirects one request follows.
+/// Maximum number of redirects to follow per request.
 const MAX_REDIRECTS: usize = 5;
-/// The type of requests.
+/// The content type of requests.
 const JSON: &str = "application/vnd.schemaregistry.v1+json";
 
 impl RegistryClient {
-    /// Sends a request to the first server that answers.
+    /// Sends a request to each server in turn until one responds, retrying transient failures.
     pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
         let content = HttpRequestSpec {
             method,
@@ -73,7 +73,7 @@ impl RegistryClient {
         Err(RegistryError::Unreachable(problem))
     }
 
-    /// Sends one request, and follows redirects. Credentials go only to the configured servers.
+    /// Sends one request and follows redirects. Credentials are only sent to the configured servers.
     async fn exchange(
         &self,
         mut url: HttpUrl,
@@ -108,12 +108,12 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Returns whether the same request may succeed later.
+/// Returns whether an HTTP status indicates a transient failure.
 fn is_retriable(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502 | 503 | 504)
 }
 
-/// Returns the content of a response.
+/// Parses a response's JSON body, converting a failure status into an error.
 fn parse_response(url: &HttpUrl, response: &HttpClientResponse) -> Result<Value> {
     let at = url.authority();
     let value = serde_json::from_slice::<Value>(&response.body);

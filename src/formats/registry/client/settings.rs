@@ -1,22 +1,22 @@
-//! How to reach a schema registry: its addresses, authentication and TLS.
+//! Schema registry connection settings: URLs, authentication and TLS.
 //!
-//! The keys are those of Java's and of Python's clients. In the configuration of a Kafka client they begin with
-//! `schema.registry.`, so that they differ from those for the brokers; there `basic.auth.` and `bearer.auth.` may also
-//! stand alone, and so may the keys for serializers.
+//! The keys match those of the Java and Python clients. In a Kafka client's configuration, they are prefixed with
+//! `schema.registry.` to distinguish them from the broker settings. The prefix is optional for `basic.auth.`,
+//! `bearer.auth.` and serializer keys.
 //!
 //! | key | meaning |
 //! |---|---|
-//! | `url` | the addresses, separated by commas; `https://user:password@host` has the login too |
+//! | `url` | comma-separated URLs; `https://user:password@host` also sets the credentials |
 //! | `basic.auth.user.info` | `user:password` |
 //! | `basic.auth.credentials.source` | `USER_INFO`, `URL`, or `SASL_INHERIT` for the user of the Kafka client |
 //! | `bearer.auth.token` | a token, with `bearer.auth.logical.cluster` and `bearer.auth.identity.pool.id` |
 //! | `bearer.auth.credentials.source` | `STATIC_TOKEN`, or `OAUTHBEARER` for tokens from `bearer.auth.issuer.endpoint.url` |
-//! | `bearer.auth.client.id`, `bearer.auth.client.secret`, `bearer.auth.scope` | what these tokens are requested with |
-//! | `proxy` | the URL of an HTTP proxy, also with user and password; or `proxy.host` and `proxy.port` |
-//! | `timeout` | how many seconds a request may take |
-//! | `max.retries`, `retries.wait.ms`, `retries.max.wait.ms` | how often a request is repeated, the first delay, the longest |
-//! | `ssl.*` | TLS, as for brokers; without them, those of the Kafka client |
-//! | `auto.register.schemas` | `false` if values are only written with schemas that the registry has |
+//! | `bearer.auth.client.id`, `bearer.auth.client.secret`, `bearer.auth.scope` | the OAuth client credentials and scope |
+//! | `proxy` | an HTTP proxy URL, optionally with user and password; or `proxy.host` and `proxy.port` |
+//! | `timeout` | the request timeout in seconds |
+//! | `max.retries`, `retries.wait.ms`, `retries.max.wait.ms` | the retry limit, initial backoff and maximum backoff |
+//! | `ssl.*` | TLS settings, as for brokers; defaults to the Kafka client's |
+//! | `auto.register.schemas` | `false` to write only with schemas that are already registered |
 //! | `value.subject.name.strategy` | the subject of a written value: `TopicNameStrategy`, `RecordNameStrategy`, `TopicRecordNameStrategy` |
 
 use std::collections::BTreeMap;
@@ -37,10 +37,10 @@ use strandline_security::{Secret, SecurityConfigError, jaas};
 use super::oauth::Issuer;
 use crate::percent;
 
-/// What the keys of a registry begin with in the configuration of a Kafka client.
+/// The prefix of registry keys in a Kafka client's configuration.
 const PREFIX: &str = "schema.registry.";
 
-/// The keys besides those of TLS. The last ones are for the caches and keys of other clients, and need no effect here.
+/// All known keys except the TLS keys. The last ones configure other clients' caches, and are accepted but ignored.
 const KEYS: [&str; 23] = [
     "url",
     "basic.auth.user.info",
@@ -67,20 +67,20 @@ const KEYS: [&str; 23] = [
     "cache.latest.ttl.sec",
 ];
 
-/// How a request is repeated after a failure that may pass.
+/// How to retry a request after a transient failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// The time spent in failed attempts after which no retry starts.
+    /// No further retry starts once failed attempts have taken this long in total.
     pub budget: Duration,
-    /// How often.
+    /// The maximum number of retries.
     pub most: u32,
-    /// The first delay; each is twice the one before.
+    /// The initial backoff, which doubles after each retry.
     pub first: Duration,
-    /// The longest delay, also if the registry requests a longer one.
+    /// The maximum backoff, even if the registry requests a longer delay.
     pub longest: Duration,
 }
 
-/// How the subject of a value is named.
+/// A subject name strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SubjectNames {
     /// `topic-value`
@@ -93,7 +93,7 @@ pub enum SubjectNames {
 }
 
 impl SubjectNames {
-    /// Reads the name of a strategy, also as the name of a Java class.
+    /// Parses a strategy name, which may be a fully qualified Java class name.
     fn parse(key: &str, text: &str) -> Result<SubjectNames, SecurityConfigError> {
         match text.rsplit('.').next().unwrap_or_default() {
             "TopicNameStrategy" => Ok(SubjectNames::Topic),
@@ -105,12 +105,12 @@ impl SubjectNames {
         }
     }
 
-    /// Returns the subject for keys of a topic with a record of this name.
+    /// Returns the subject for a topic's keys, given the record name.
     pub fn key_subject(self, topic: &str, record: &str) -> String {
         if let SubjectNames::Topic = self { format!("{topic}-key") } else { self.subject(topic, record) }
     }
 
-    /// Returns the subject for values of a topic with a record of this name.
+    /// Returns the subject for a topic's values, given the record name.
     pub fn subject(self, topic: &str, record: &str) -> String {
         match self {
             SubjectNames::Topic => format!("{topic}-value"),
@@ -138,39 +138,39 @@ fn inherited_user_info(kafka: &[(String, String)]) -> Result<String, SecurityCon
     }
 }
 
-/// The settings of a client; see the module.
+/// The settings of a registry client. The module documentation lists the config keys.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The addresses.
+    /// The registry URLs.
     pub urls: Vec<HttpUrl>,
-    /// The headers of the login.
+    /// The authentication headers.
     pub headers: Vec<(String, Secret)>,
-    /// TLS, if an address needs it.
+    /// The TLS client, if any URL uses HTTPS.
     pub tls: Option<TlsClient>,
-    /// The subjects of written values.
+    /// The subject name strategy for values.
     pub subjects: SubjectNames,
-    /// The subjects of written keys.
+    /// The subject name strategy for keys.
     pub key_subjects: SubjectNames,
-    /// Whether new schemas of written values are registered.
+    /// Whether to register new schemas automatically.
     pub registers: bool,
-    /// The tokens for requests, if an OAuth server issues them.
+    /// The token cache, if OAuth is configured.
     pub tokens: Option<Arc<OAuthTokenCache>>,
     /// The proxy for all requests.
     pub proxy: Option<HttpProxy>,
-    /// How long a request may take.
+    /// The request timeout.
     pub timeout: Duration,
-    /// How requests are repeated.
+    /// The retry policy.
     pub retries: RetryPolicy,
-    /// Sentences about keys that have no effect.
+    /// Warnings about keys that have no effect.
     pub notices: Vec<String>,
 }
 
 impl Settings {
-    /// Reads the settings: `own` are the keys of the registry, `kafka` those of the Kafka client. Returns `None` if there
-    /// is no address.
+    /// Parses the settings from the registry's config, `own`, and the Kafka client's config, `kafka`. Returns `None` if
+    /// no URL is configured.
     ///
     /// # Errors
-    /// A sentence with the key.
+    /// Returns a message that names the invalid key.
     pub fn of<'a>(
         own: impl IntoIterator<Item = (&'a str, &'a str)>,
         kafka: &[(String, String)],
@@ -232,7 +232,7 @@ if url.contains('@') {
         let timeout = Duration::from_secs_f64(number(&keys, "timeout", 30.0)?);
         let millis = |key, default| number(&keys, key, default).map(|millis| Duration::from_secs_f64(millis / 1000.0));
         let (first, longest) = (millis("retries.wait.ms", 300.0)?, millis("retries.max.wait.ms", 20_000.0)?);
-        // By default, a silent server is reported within a minute.
+        // By default, an unresponsive server is reported within a minute.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
         let retries = RetryPolicy { budget, most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
@@ -269,7 +269,7 @@ if url.contains('@') {
 
 type Keys<'a> = BTreeMap<&'a str, &'a str>;
 
-/// Returns a sentence about a key that is not known.
+/// Returns a warning if `key` is unknown.
 fn unknown(key: &str) -> Option<String> {
     let is_known = KEYS.contains(&key) || is_tls(key);
     let shared = |known: &&&str| known.bytes().zip(key.bytes()).take_while(|(one, other)| one == other).count();
@@ -298,7 +298,7 @@ fn proxy(keys: &Keys<'_>) -> Result<Option<HttpProxy>, SecurityConfigError> {
     Ok(Some(HttpProxy { url: HttpUrl::parse(&plain).ok_or_else(wrong)?, authorization }))
 }
 
-/// Returns the endpoint that issues tokens, if they come from one.
+/// Returns the OAuth token endpoint, if OAuth is configured.
 fn issuer(keys: &Keys<'_>, notices: &mut Vec<String>) -> Result<Option<HttpUrl>, SecurityConfigError> {
     match keys.get("bearer.auth.credentials.source").copied() {
         Some("OAUTHBEARER") => {
@@ -330,7 +330,7 @@ fn for_oauth<'a>(keys: &Keys<'a>, name: &str) -> Result<&'a str, SecurityConfigE
         .ok_or_else(|| SecurityConfigError(format!("bearer.auth.credentials.source is OAUTHBEARER: {key} must be set")))
 }
 
-/// Reads the settings of TLS: the registry's own, or otherwise those of the Kafka client.
+/// Builds the TLS client from the registry's own TLS settings, or from the Kafka client's if there are none.
 fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsClient, SecurityConfigError> {
     let own: Vec<(&str, &str)> =
         keys.iter().map(|(key, value)| (*key, *value)).filter(|(key, _)| is_tls(key)).collect();
@@ -340,7 +340,7 @@ fn tls(keys: &BTreeMap<&str, &str>, kafka: &[(String, String)]) -> Result<TlsCli
         }
         false => own,
     };
-    // This key has no default, and no meaning here.
+    // `bootstrap.servers` is required by the config parser, but unused here.
     let pairs = pairs.into_iter().chain([("bootstrap.servers", "registry:0")]);
     let (values, _) = ConfigValues::client(ConfigScope::Client, pairs)
         .map_err(|error| SecurityConfigError(format!("schema registry: {error}")))?;

@@ -1,4 +1,5 @@
-//! An index of the anchors in a document, so that the work of a `$ref` does not grow with the number of definitions.
+//! An index of a document's anchors, so that the cost of resolving a `$ref` does not grow with the number of
+//! definitions.
 
 use std::collections::HashMap;
 
@@ -6,15 +7,15 @@ use serde_json::Value;
 
 use crate::sizes::MAX_NAME;
 
-/// How deep definitions within each other are searched.
+/// Maximum depth of nested definitions to search.
 const MAX_DEPTH: usize = 10;
 
-/// The parts with an `$anchor`, or with `#anchor` as their `$id`.
+/// The subschemas that have an `$anchor`, or an `$id` of the form `#anchor`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Anchors {
-    /// The index of the first definition with each anchor; `None` for the root.
+    /// Maps each anchor to the index of the first definition that has it, or to `None` for the root.
     by_name: HashMap<String, Option<usize>>,
-    /// Each definition: the index of the one around it, its keyword and its name.
+    /// Each definition's parent index, keyword and name.
     definitions: Vec<(Option<usize>, &'static str, String)>,
 }
 
@@ -39,7 +40,7 @@ impl Anchors {
         }
     }
 
-    /// Returns the part of the document with this anchor.
+    /// Returns the subschema with this anchor.
     pub(super) fn find<'a>(&self, root: &'a Value, anchor: &str) -> Option<&'a Value> {
         self.part(root, *self.by_name.get(anchor)?)
     }

@@ -1,4 +1,4 @@
-//! Whether a text is a JSON Schema: the keywords have values of their kind, and references exist.
+//! Validates a JSON Schema: each keyword's value must have the right type, and every reference must resolve.
 
 use std::fmt;
 
@@ -7,11 +7,11 @@ use serde_json::Value;
 use super::{JsonSchema, Node};
 use crate::sizes::check_length;
 
-/// How deep schemas may contain each other.
+/// Maximum nesting depth of subschemas.
 const MAX_DEPTH: usize = 100;
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
 
-/// What the value of a keyword must be.
+/// The required type of a keyword's value.
 #[derive(Clone, Copy)]
 enum Must {
     Schema,
@@ -59,7 +59,7 @@ const KEYWORDS: &[(&str, Must)] = &[
     ("$ref", Must::Text),
 ];
 
-/// A place in a schema: the place around it, and its own name. It becomes text only for an error.
+/// A location in a schema, as a parent link and a last segment. Only formatted when there is an error.
 struct Path<'a>(Option<&'a Path<'a>>, &'a dyn fmt::Display);
 
 impl fmt::Display for Path<'_> {
@@ -72,7 +72,7 @@ impl fmt::Display for Path<'_> {
 }
 
 impl JsonSchema {
-    /// Checks the schema itself; referenced ones were checked when they were registered.
+    /// Validates this schema. Referenced schemas were validated when they were registered.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.node(self.root(), &Path(None, &"#"), 0)
     }
@@ -95,7 +95,7 @@ impl JsonSchema {
                 return Err(format!("{path}/type is {other}: it must be one or more of {}", TYPES.join(", ")));
             }
         }
-        // `required: true` beside a property is from draft 3, and has no effect.
+        // `required: true` on a property is draft 3 syntax, and has no effect.
         if let Some(required) = object.get("required").filter(|required| !required.is_boolean()) {
             must(Must::Strings, required)
                 .ok_or_else(|| format!("{path}/required is {required}: it must be a list of names"))?;

@@ -1,16 +1,16 @@
-//! Whether one JSON Schema reads what another wrote: all values that the writer allows must be valid for the reader.
+//! Checks JSON Schema compatibility: every value that the writer schema allows must be valid under the reader schema.
 //!
-//! An object is open unless `additionalProperties` is false: then it may have properties of any name and type. So a
-//! reader that restricts a property, which an open writer did not name, does not read all of its values.
+//! Unless `additionalProperties` is false, an object is open and may have properties of any name and type. So if a
+//! reader restricts a property that an open writer did not declare, it cannot read all of the writer's values.
 //!
 //! | the reader | open writer | closed writer |
 //! |---|---|---|
-//! | has another optional property | not readable, unless its schema is empty | readable |
-//! | has another required property | not readable | readable with a default |
-//! | lacks a property | readable if the reader is open | the same |
+//! | adds an optional property | not readable, unless its schema is empty | readable |
+//! | adds a required property | not readable | readable with a default |
+//! | omits a property | readable if the reader is open | the same |
 //!
-//! A missing value of a required property is read as its default. With the policy `LENIENT` optional properties may be
-//! added to open objects, and removed from closed ones.
+//! A missing required property is read as its default. The `LENIENT` policy allows adding optional properties to open
+//! objects, and removing them from closed objects.
 
 use std::collections::HashSet;
 
@@ -23,12 +23,12 @@ use super::{JsonSchema, Node};
 use crate::difference::{Difference, SchemaPair};
 use crate::sizes::clipped;
 
-/// How many pairs of parts are compared: choices in choices could have any number of them.
+/// Limit on the number of subschema pairs compared. Nested alternatives could otherwise take unbounded time.
 const MAX_PAIRS: usize = 200_000;
-/// How deep the comparison follows parts into each other.
+/// Maximum recursion depth of the comparison.
 const MAX_DEPTH: usize = 150;
 
-/// Returns why `reader` cannot read records of `writer`; empty if it can.
+/// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(
     reader: &JsonSchema,
     writer: &JsonSchema,
@@ -52,14 +52,14 @@ struct Check<'a> {
     writer: &'a JsonSchema,
     roles: SchemaPair<'a>,
     is_lenient: bool,
-    /// Pairs that are being compared, by their addresses: a schema may refer to itself.
+    /// The addresses of the pairs currently being compared. Stops the recursion for recursive schemas.
     comparing: HashSet<(usize, usize)>,
     patterns: Patterns<'a>,
     left: usize,
     depth: usize,
 }
 
-/// The schema of a property or an item that has none of its own.
+/// The fallback schema for a property that is not declared by name.
 #[derive(Clone, Copy)]
 struct Otherwise<'a>(Node<'a>);
 
@@ -68,7 +68,7 @@ impl<'a> Check<'a> {
         Difference::new(code, path, problem, &self.roles.advice(reads, writes))
     }
 
-    /// Returns why values of `theirs` are not valid for `ours`.
+    /// Returns the reasons that values allowed by the writer's `theirs` may be invalid under the reader's `ours`.
     fn nodes(&mut self, ours: Node<'a>, theirs: Node<'a>, path: &str) -> Vec<Difference> {
         let pair = (std::ptr::from_ref(ours.value) as usize, std::ptr::from_ref(theirs.value) as usize);
         if self.left == 0 || !self.comparing.insert(pair) {
@@ -88,9 +88,10 @@ impl<'a> Check<'a> {
         self.left = self.left.saturating_sub(pairs);
     }
 
-    /// Returns why values that keep all conditions of `written` do not keep `part`.
+    /// Returns the reasons that values satisfying all constraints in `written` may violate `part`.
     fn part(&mut self, part: &Part<'a>, written: &[Part<'a>], path: &str) -> Vec<Difference> {
-        // Long paths are copied for each part, and choices that multiply are deep.
+        // Charge extra for long paths, which are copied for each part, and for depth, which indicates exploding
+        // alternatives.
         self.spend(if self.depth < MAX_DEPTH {
             written.len().max(1) + path.len() / 256 + self.depth.saturating_sub(20) / 2
         } else {
@@ -118,7 +119,7 @@ impl<'a> Check<'a> {
             let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");
             return vec![self.difference("COMBINED_TYPE_CHANGED", path, problem, "keep anyOf", "keep oneOf")];
         }
-        // Each value keeps one schema of a choice, so all of them must be valid.
+        // A written value may match any alternative, so every alternative must be compatible.
         let mut choice_differences = None;
         for constraint in written {
             let Part::Choice { schemas, .. } = constraint else { continue };
@@ -155,7 +156,7 @@ impl<'a> Check<'a> {
             }
         };
         match choice_differences {
-            // The condition of the choice says more than those beside it.
+            // Differences found in the alternatives are more informative than those from the sibling keywords.
             Some(choice_differences) if !found.is_empty() => choice_differences,
             _ => found,
         }
@@ -170,7 +171,7 @@ impl<'a> Check<'a> {
             })
             .collect();
         for theirs in excluded {
-            // What is excluded here must be excluded there too, so the roles are exchanged.
+            // The writer must exclude everything that the reader excludes, so compare with the roles swapped.
             let mut swapped = Check {
                 reader: self.writer,
                 writer: self.reader,
@@ -346,10 +347,11 @@ impl<'a> Check<'a> {
         found
     }
 
-    /// Returns the schema of a property that is not listed: that of a pattern, or the one for all others.
+    /// Returns the schema for an undeclared property: a matching `patternProperties` entry, or the schema for
+    /// additional properties.
     fn fallback_schema(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
         let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
-            // Without steps the result has no meaning, so the search ends.
+            // Once the budget is exhausted the result is meaningless, so stop searching.
             let mut fits = |pattern| self.patterns.matches(pattern, name, &mut self.left).unwrap_or(self.left == 0);
             patterns.iter().find(|&(pattern, _)| fits(pattern.as_str())).map(|(_, value)| Node { document, value })
         });
@@ -359,7 +361,7 @@ impl<'a> Check<'a> {
     fn required(&mut self, ours: &Plain<'a>, theirs: &Plain<'a>, path: &str) -> Vec<Difference> {
         let (needed, given) = (strings(ours.get("required")), strings(theirs.get("required")));
         let known = object(ours, "properties").map(|(_, known)| known);
-        // Other registries pass over a name that is not among the properties.
+        // Other registries ignore a required name that is not listed in `properties`.
         let is_needed = |name: &str| match known {
             Some(known) => known.get(name).is_some_and(|schema| schema.get("default").is_none()),
             None => true,
@@ -432,7 +434,7 @@ impl<'a> Check<'a> {
 
 const KEEP: &str = "keep the condition";
 
-/// Returns the object of a keyword, with its document.
+/// Returns a keyword's object value and the index of its document.
 fn object<'a>(plain: &Plain<'a>, keyword: &str) -> Option<(usize, &'a Map<String, Value>)> {
     let node = plain.get(keyword)?;
     Some((node.document, node.value.as_object()?))
@@ -443,13 +445,13 @@ fn strings(node: Option<Node<'_>>) -> Vec<&str> {
     list.iter().filter_map(Value::as_str).collect()
 }
 
-/// Returns the schema of properties that have none of their own.
+/// Returns the schema for additional properties.
 fn others<'a>(plain: &Plain<'a>) -> Node<'a> {
     let others = plain.get("additionalProperties").or_else(|| plain.get("unevaluatedProperties"));
     others.unwrap_or(Node { document: 0, value: &ANYTHING })
 }
 
-/// Returns whether items are described by their positions; `None` if they are not described.
+/// Returns whether an array schema uses positional (tuple) items, or `None` if it does not constrain items.
 fn has_positions(plain: &Plain<'_>) -> Option<bool> {
     if plain.get("prefixItems").is_some() {
         return Some(true);
@@ -457,7 +459,7 @@ fn has_positions(plain: &Plain<'_>) -> Option<bool> {
     plain.get("items").map(|items| items.value.is_array())
 }
 
-/// Returns the schemas of the first items, and that of all others.
+/// Returns the schemas of the positional items, and the schema for all remaining items.
 fn items<'a>(plain: &Plain<'a>) -> (Vec<Node<'a>>, Node<'a>) {
     let open = plain.get("unevaluatedItems").unwrap_or(Node { document: 0, value: &ANYTHING });
     let list = |node: Node<'a>| {
@@ -476,7 +478,7 @@ fn has_type(types: &[&str], kind: &str) -> bool {
     types.contains(&kind) || (kind == "integer" && types.contains(&"number"))
 }
 
-/// Returns whether a listed value has the type of these keywords.
+/// Returns whether `plain` allows the type of an enum value.
 fn allows_type_of(plain: &Plain<'_>, value: &Value) -> bool {
     let kind = match value {
         Value::Null => "null",

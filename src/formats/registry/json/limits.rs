@@ -1,10 +1,10 @@
-//! The comparison of lengths, sizes, ranges and patterns.
+//! Compares the length, size, range and pattern constraints of two schemas.
 
 use serde_json::Value;
 
 use super::parts::Plain;
 
-/// A limit that is tighter in the reader than in the writer: the code, the keyword, and both values.
+/// A constraint that is stricter in the reader than in the writer, with its error code, keyword and both values.
 pub(super) struct Tightened {
     pub(super) code: &'static str,
     pub(super) keyword: &'static str,
@@ -12,14 +12,14 @@ pub(super) struct Tightened {
     pub(super) writer: Option<String>,
 }
 
-/// Whether a limit is the largest or the smallest value.
+/// Whether a limit is an upper or a lower bound.
 #[derive(Clone, Copy, PartialEq)]
 enum Side {
     Most,
     Least,
 }
 
-/// Type, keyword, side, and the codes for a new and for a tighter limit.
+/// Each limit's JSON type, keyword and side, and its error codes for being added and for being tightened.
 const LIMITS: &[(&str, &str, Side, &str, &str)] = &[
     ("string", "maxLength", Side::Most, "MAX_LENGTH_ADDED", "MAX_LENGTH_DECREASED"),
     ("string", "minLength", Side::Least, "MIN_LENGTH_ADDED", "MIN_LENGTH_INCREASED"),
@@ -35,7 +35,7 @@ const LIMITS: &[(&str, &str, Side, &str, &str)] = &[
     ("number", "exclusiveMinimum", Side::Least, "EXCLUSIVE_MINIMUM_ADDED", "EXCLUSIVE_MINIMUM_INCREASED"),
 ];
 
-/// Returns the limits of the reader that values of the writer may not keep.
+/// Returns the reader's constraints that the writer's values may violate.
 pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) -> Vec<Tightened> {
     let value = |plain: &Plain<'_>, keyword: &str| plain.get(keyword).map(|node| node.value.clone());
     let mut found = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
         let Some(limit) = value(reader, keyword) else { continue };
         let old = value(writer, keyword);
         let code = match (&limit, &old) {
-            // Draft 4 has a boolean beside the limit.
+            // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
             (Value::Bool(false), _) | (Value::Bool(true), Some(Value::Bool(true))) => continue,
             (Value::Bool(true), _) | (_, None) => added,
             (limit, Some(old)) => {

@@ -1,14 +1,14 @@
-//! JSON Schemas: drafts 4 to 2020-12, as text and with their references, and whether one reads what another wrote.
+//! JSON Schema, drafts 4 to 2020-12: parsing, reference resolution, validation and compatibility checks.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | [`check`] | whether a text is a schema |
-//! | `anchors` | the parts that a `$ref` may name by their `$anchor` |
-//! | `parts` | a schema as conditions that all hold |
-//! | [`compatibility`] | whether all values of one schema are valid under another |
-//! | [`validate`] | whether one value is valid |
+//! | [`check`] | validation of the schema itself |
+//! | `anchors` | resolving a `$ref` to an `$anchor` |
+//! | `parts` | flattening a schema into a conjunction of constraints |
+//! | [`compatibility`] | checking that all values of one schema are valid under another |
+//! | [`validate`] | validation of a single value |
 //! | `pattern` | regular expressions |
-//! | `limits` | the comparison of lengths, sizes, ranges and patterns |
+//! | `limits` | comparing length, size, range and pattern constraints |
 
 mod anchors;
 pub mod check;
@@ -23,39 +23,39 @@ use serde_json::Value;
 use self::anchors::Anchors;
 use crate::document::{Document, DocumentEdits};
 
-/// A schema with those that it refers to.
+/// A JSON Schema and the schemas that it references.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JsonSchema {
-    /// The schema itself, and then the referenced ones, each with the name by which `$ref` means it.
+    /// The schema itself, followed by the referenced schemas with their `$ref` names.
     documents: Vec<(String, Document)>,
     /// The anchors of each document.
     anchors: Vec<Anchors>,
 }
 
-/// A part of a schema, with the document that its own references are in.
+/// A subschema, and the document against which its references are resolved.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a> {
     /// The index of the document.
     pub document: usize,
-    /// The part.
+    /// The subschema's JSON.
     pub value: &'a Value,
 }
 
 impl JsonSchema {
-    /// Parses a new schema. `references` are the names and texts of the schemas that it refers to.
+    /// Parses and validates a new schema. `references` are the names and texts of the schemas that it references.
     ///
     /// # Errors
-    /// A sentence with the place in the schema.
+    /// Returns a message that identifies the invalid part of the schema.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
         let schema = JsonSchema::read(text, references)?;
         schema.check()?;
         Ok(schema)
     }
 
-    /// Parses a schema that a registry has: its keywords may be invalid.
+    /// Parses an already registered schema, without validating its keywords.
     ///
     /// # Errors
-    /// It is no JSON.
+    /// Fails if the schema or one of its references is not valid JSON.
     pub fn read(text: &str, references: &[(&str, &str)]) -> Result<JsonSchema, String> {
         let parse = |text: &str| Document::parse(text.as_bytes());
         let mut documents = vec![(String::new(), parse(text)?)];
@@ -67,7 +67,7 @@ impl JsonSchema {
         Ok(JsonSchema { documents, anchors })
     }
 
-    /// Returns the schema itself.
+    /// Returns the root node.
     pub fn root(&self) -> Node<'_> {
         Node { document: 0, value: self.documents[0].1.root() }
     }
@@ -77,19 +77,19 @@ impl JsonSchema {
         self.documents[0].1.text(self.root().value, normalize, &DocumentEdits::new())
     }
 
-    /// Returns the schema as compact text with these edits.
+    /// Returns the schema as compact text with `edits` applied.
     pub fn edited(&self, edits: &DocumentEdits) -> String {
         self.documents[0].1.text(self.root().value, false, edits)
     }
 
-    /// Returns whether two schemas are the same JSON. A registry may have stored a schema with its numbers as doubles,
-    /// so further digits count only if both have some.
+    /// Returns whether two schemas are the same JSON. A registry may have rounded a stored schema's numbers to doubles,
+    /// so extra digits are only compared if both schemas have some.
     pub(crate) fn is_same(&self, other: &JsonSchema) -> bool {
         let (own, other) = (&self.documents[0].1, &other.documents[0].1);
         own.root() == other.root() && (own.has_only_doubles() || other.has_only_doubles() || own == other)
     }
 
-    /// Returns the part that a `$ref` in this document means.
+    /// Resolves a `$ref` that appears in the document with index `document`.
     pub fn resolve(&self, reference: &str, document: usize) -> Option<Node<'_>> {
         let (base, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let document = if base.is_empty() { document } else { self.document(base)? };
@@ -102,7 +102,7 @@ impl JsonSchema {
         Some(Node { document, value })
     }
 
-    /// Returns the document with this name or `$id`. A relative name means the end of an `$id`.
+    /// Returns the index of the document with this name or `$id`. A relative name matches the end of an `$id`.
     fn document(&self, name: &str) -> Option<usize> {
         let named = self.documents.iter().skip(1).position(|(known, _)| known == name).map(|index| index + 1);
         named.or_else(|| {
@@ -116,7 +116,7 @@ impl JsonSchema {
     }
 }
 
-/// Decodes the percent signs of a URL's fragment.
+/// Percent-decodes a URL fragment.
 fn decoded(text: &str) -> String {
     crate::percent::decode(text).unwrap_or_else(|| text.to_owned())
 }

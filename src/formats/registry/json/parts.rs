@@ -1,4 +1,4 @@
-//! A JSON Schema as conditions that all must hold.
+//! Flattens a JSON Schema into a list of constraints that must all hold.
 
 use std::collections::HashSet;
 
@@ -6,10 +6,10 @@ use serde_json::{Map, Value};
 
 use super::{JsonSchema, Node};
 
-/// How many references may lead to each other.
+/// Maximum depth to which `$ref` and `allOf` are followed.
 const MAX_STEPS: usize = 20;
 
-/// Keywords that say nothing about which values are valid.
+/// Keywords that are not plain constraints: annotations, and the applicators that are handled separately.
 const NOTES: &[&str] = &[
     "$schema",
     "$id",
@@ -60,20 +60,20 @@ const ARRAY_KEYWORDS: &[&str] = &[
 const STRING_KEYWORDS: &[&str] = &["minLength", "maxLength", "pattern"];
 const NUMBER_KEYWORDS: &[&str] = &["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"];
 
-/// A condition.
+/// One constraint of a schema.
 #[derive(Debug, Clone)]
 pub(super) enum Part<'a> {
-    /// Plain keywords.
+    /// Keywords other than references and combinators.
     Plain(Plain<'a>),
-    /// At least one of these schemas holds, or exactly one.
+    /// At least one of `schemas` must match, or exactly one with `is_exact`.
     Choice { schemas: Vec<Node<'a>>, is_exact: bool },
-    /// This schema does not hold.
+    /// The schema must not match.
     Not(Node<'a>),
     /// No value is valid.
     Never,
 }
 
-/// Keywords of one schema, or of several that all hold.
+/// The plain keywords of one schema, or of several schemas that all apply.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Plain<'a> {
     objects: Vec<(usize, &'a Map<String, Value>)>,
@@ -86,12 +86,13 @@ impl<'a> Plain<'a> {
         found.next().map(|(document, value)| Node { document, value })
     }
 
-    /// Returns whether it has one of these keywords.
+    /// Returns whether any of `keywords` is present.
     fn has(&self, keywords: &[&str]) -> bool {
         self.objects.iter().any(|(_, object)| keywords.iter().any(|keyword| object.contains_key(*keyword)))
     }
 
-    /// Returns the types of valid values; `None` for all. Without `type` they follow from the other keywords.
+    /// Returns the allowed types, or `None` if all are allowed. Without a `type` keyword, the types are inferred from
+    /// the other keywords.
     pub(super) fn types(&self) -> Option<Vec<&'a str>> {
         match self.get("type").map(|node| node.value) {
             Some(Value::String(name)) => return Some(vec![name]),
@@ -109,7 +110,7 @@ impl<'a> Plain<'a> {
         (!types.is_empty()).then_some(types)
     }
 
-    /// Returns the only valid values, if they are listed.
+    /// Returns the values allowed by `const` or `enum`, if either is present.
     pub(super) fn values(&self) -> Option<Vec<&'a Value>> {
         if let Some(node) = self.get("const") {
             return Some(vec![node.value]);
@@ -118,7 +119,7 @@ impl<'a> Plain<'a> {
     }
 }
 
-/// Returns the conditions of a schema; none if every value is valid.
+/// Returns a schema's constraints. Empty if every value is valid.
 pub(super) fn parts<'a>(schema: &'a JsonSchema, node: Node<'a>) -> Vec<Part<'a>> {
     let mut parts = Vec::new();
     collect(schema, node, 0, &mut HashSet::new(), &mut parts);
@@ -137,7 +138,7 @@ fn collect<'a>(
         Value::Bool(false) => return parts.push(Part::Never),
         _ => return,
     };
-    // A condition holds once, however many references lead to it.
+    // Collect each subschema once, however many references lead to it.
     if steps > 0 && !seen.insert(std::ptr::from_ref(object) as usize) {
         return;
     }
@@ -166,7 +167,7 @@ fn collect<'a>(
     }
 }
 
-/// Returns the plain keywords of all conditions together.
+/// Combines the plain keywords of all constraints.
 pub(super) fn merged<'a>(parts: &[Part<'a>]) -> Plain<'a> {
     let plain = parts.iter().filter_map(|part| match part {
         Part::Plain(plain) => Some(plain.objects.iter().copied()),

@@ -1,26 +1,26 @@
-//! The regular expressions of a schema. Matching takes linear time, so lookarounds work only at the beginning, as in
-//! `^(?!test)[a-z]+$`, and backreferences do not.
+//! Regular expressions in JSON Schemas. Matching takes linear time, so backreferences are unsupported, and lookaheads
+//! only work at the start of a pattern, as in `^(?!test)[a-z]+$`.
 //!
-//! A short pattern can become a large program, as `(a{999}){99}` does. So compiling and matching are counted by the size of
-//! the program, in steps of about a microsecond.
+//! A short pattern such as `(a{999}){99}` can compile to a large program. Compiling and matching are therefore charged
+//! by program size, in steps of about a microsecond.
 
 use std::collections::HashMap;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The sizes of programs in bytes that are tried in turn, because the size of a compiled one is not available.
+/// Program size limits in bytes, tried in order, because `regex` does not report a compiled program's size.
 const SIZES: [usize; 4] = [4 << 10, 64 << 10, 1 << 20, 10 << 20];
 
-/// The patterns that were compiled so far.
+/// A cache of compiled patterns.
 #[derive(Debug, Default)]
 pub(super) struct Patterns<'a> {
-    /// By the pattern and whether it is for ASCII text; `None` for a syntax that is not known here.
+    /// Keyed by the pattern and whether the input is ASCII. `None` means unsupported syntax.
     known: HashMap<(&'a str, bool), Option<Vec<Part>>>,
-    /// How many more steps compiling may take.
+    /// The remaining step budget for compiling.
     left: usize,
 }
 
-/// An expression that a text must match, or must not match.
+/// A regular expression that a string must match, or must not match.
 #[derive(Debug)]
 struct Part {
     regex: Regex,
@@ -29,13 +29,13 @@ struct Part {
 }
 
 impl<'a> Patterns<'a> {
-    /// Creates it with the number of steps that compiling may take in total.
+    /// Creates an empty cache with a total budget of `steps` for compiling.
     pub(super) fn new(steps: usize) -> Patterns<'a> {
         Patterns { known: HashMap::new(), left: steps }
     }
 
-    /// Returns whether a text matches; `None` for a syntax that is not known here. The steps of matching are taken from
-    /// `steps_left`. If there are too few for compiling or matching, `steps_left` becomes 0, and the result has no meaning.
+    /// Returns whether `text` matches, or `None` if the pattern's syntax is unsupported. Matching is charged to
+    /// `steps_left`. If either budget runs out, `steps_left` becomes 0 and the result is meaningless.
     pub(super) fn matches(&mut self, pattern: &'a str, text: &str, steps_left: &mut usize) -> Option<bool> {
         *steps_left = steps_left.saturating_sub(1 + pattern.len() / 256);
         if *steps_left == 0 {
@@ -67,7 +67,7 @@ impl<'a> Patterns<'a> {
             parts.push(at_start(&inner[..end], rest.starts_with("(?="))?);
             rest = &inner[end + 1..];
         }
-        // Another alternative would not be subject to the lookaheads.
+        // The lookaheads would not apply to a second top-level alternative.
         if parts.is_empty() || outermost(rest, b'|').is_some() {
             return None;
         }
@@ -75,9 +75,10 @@ impl<'a> Patterns<'a> {
         Some(parts)
     }
 
-    /// Compiles an expression. Without Unicode's classes it is much smaller, and matches the same ASCII texts.
+    /// Compiles an expression. For ASCII input, disabling Unicode classes gives a much smaller program with the same
+    /// matches.
     fn part(&mut self, pattern: &str, is_ascii: bool, must: bool) -> Option<Part> {
-        // With the flag `i`, each character of a class is looked up in Unicode's tables.
+        // With the `i` flag, each character in a class is looked up in the Unicode case tables.
         let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
         for is_unicode in [false, true].into_iter().skip(usize::from(!is_ascii)) {
             let parsing = pattern.len().saturating_mul(if is_unicode && has_flags { 200 } else { 2 });
@@ -97,7 +98,7 @@ impl<'a> Patterns<'a> {
     }
 }
 
-/// Returns the position of the first such sign outside of groups, classes and escapes.
+/// Returns the position of the first `delimiter` outside groups, character classes and escapes.
 fn outermost(pattern: &str, delimiter: u8) -> Option<usize> {
     let (mut depth, mut in_class, mut is_escaped) = (0usize, false, false);
     pattern.bytes().position(|byte| {

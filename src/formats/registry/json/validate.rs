@@ -1,8 +1,8 @@
-//! Whether one JSON value is valid under a schema, for values that are about to be written.
+//! Validates a JSON value against a schema before the value is written.
 //!
-//! Numbers are compared with all their digits. The result of each reference is kept for each part of the value, so the work
-//! is at most the size of the schema times that of the value. `format`, `$dynamicRef`, `$recursiveRef` and the
-//! patterns that `pattern.rs` cannot compile are not checked.
+//! Numbers are compared exactly. The result of each `$ref` is memoized per value node, so the work is bounded by the
+//! schema size times the value size. `format`, `$dynamicRef`, `$recursiveRef` and patterns that `pattern.rs` cannot
+//! compile are not checked.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -13,13 +13,13 @@ use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::document::{Document, DocumentEdits, address};
 
-/// How deep the check follows parts into each other, and how many of them it looks at for one value.
+/// Limits on the recursion depth and on the number of steps for validating one value.
 const MAX_DEPTH: usize = 150;
 const MAX_STEPS: usize = 5_000_000;
-/// How many steps compiling the patterns may take for all values.
+/// The step budget for compiling patterns, shared by all values.
 const PATTERN_STEPS: usize = 500_000;
 
-/// The keywords that came after draft 7.
+/// The keywords introduced after draft 7.
 const NEWER: [&str; 6] = [
     "dependentRequired",
     "dependentSchemas",
@@ -28,14 +28,14 @@ const NEWER: [&str; 6] = [
     "unevaluatedItems",
     "unevaluatedProperties",
 ];
-/// The keywords that look at the items or fields which the others have not evaluated.
+/// The keywords that apply to the items or properties that no other keyword has evaluated.
 const UNEVALUATED: [&str; 2] = ["unevaluatedItems", "unevaluatedProperties"];
-/// Further keywords for which a comparison of two schemas does not prove that each value is valid.
+/// Other keywords for which a schema compatibility check does not prove that every value is valid.
 const CONDITIONS: [&str; 8] =
     ["if", "not", "oneOf", "contains", "dependencies", "propertyNames", "multipleOf", "patternProperties"];
 
 impl JsonSchema {
-    /// Returns whether values must be checked one by one, even if their own schema is compatible with this one.
+    /// Returns whether each value must be validated, even if it was written with a compatible schema.
     pub fn has_conditions(&self) -> bool {
         self.mentions(&CONDITIONS) || self.mentions(&NEWER)
     }
@@ -53,19 +53,19 @@ impl JsonSchema {
     }
 }
 
-/// Checks values; see the module.
+/// Validates values against a JSON Schema.
 #[derive(Debug)]
 pub struct Validator<'a> {
     schema: &'a JsonSchema,
     patterns: Patterns<'a>,
-    /// The keywords that the schema's draft lacks.
+    /// The keywords that the schema's draft does not define.
     ignored: &'static [&'static str],
-    /// Whether evaluated items and fields must be collected.
+    /// Whether to track evaluated items and properties, which the `unevaluated*` keywords need.
     collects: bool,
 }
 
 impl<'a> Validator<'a> {
-    /// Creates it for a schema.
+    /// Creates a validator for `schema`.
     pub fn new(schema: &'a JsonSchema) -> Validator<'a> {
         let ignored: &[&str] = match schema.root().value["$schema"].as_str().unwrap_or_default() {
             draft if draft.contains("draft-04") => {
@@ -78,10 +78,10 @@ impl<'a> Validator<'a> {
         Validator { schema, patterns: Patterns::new(PATTERN_STEPS), ignored, collects: schema.mentions(&UNEVALUATED) }
     }
 
-    /// Checks a value in JSON against a part of the schema.
+    /// Validates JSON text against the subschema `node`.
     ///
     /// # Errors
-    /// The condition that the value breaks, with its place.
+    /// Returns the violated constraint and the path to the offending value.
     pub fn check(&mut self, node: Node<'a>, json: &[u8]) -> Result<(), String> {
         let document = Document::parse(json)?;
         let mut run = Run { validator: self, document: &document, known: HashMap::new(), left: MAX_STEPS };
@@ -98,10 +98,11 @@ impl<'a> Validator<'a> {
     }
 }
 
-/// A condition that a value breaks. Most belong to branches that do not count, so the sentence is made at the end.
+/// A constraint violation. Most occur in alternatives that are later discarded, so the message is only formatted at the
+/// end.
 #[derive(Clone)]
 struct Violation<'a, 'v> {
-    /// The names of the fields around the value, the innermost first.
+    /// The property names on the path to the value, innermost first.
     path: Vec<&'v str>,
     value: &'v Value,
     /// The keyword and its value; `None` for the schema `false`.
@@ -112,11 +113,11 @@ struct Violation<'a, 'v> {
 type Evaluated = BTreeSet<usize>;
 type Valid<'a, 'v, T = Evaluated> = Result<T, Violation<'a, 'v>>;
 
-/// The check of one value.
+/// The state for validating one value.
 struct Run<'r, 'a, 'v> {
     validator: &'r mut Validator<'a>,
     document: &'v Document,
-    /// The results of references, by the addresses of their target and of the value.
+    /// Memoized `$ref` results, keyed by the addresses of the target schema and the value.
     known: HashMap<(usize, usize), Valid<'a, 'v>>,
     left: usize,
 }
@@ -150,12 +151,13 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         self.validator.patterns.matches(pattern, text, &mut self.left)
     }
 
-    /// Returns a keyword of a schema, if its draft has that keyword.
+    /// Returns a keyword's value, unless the schema's draft does not define that keyword.
     fn get(&self, node: Node<'a>, keyword: &str) -> Option<&'a Value> {
         node.value.get(keyword).filter(|_| !self.validator.ignored.contains(&keyword))
     }
 
-    /// Returns whether a value fits a keyword that has schemas in it. Other keywords count as true.
+    /// Returns whether a value satisfies an applicator keyword, which contains subschemas. Returns true for other
+    /// keywords.
     fn applies(
         &mut self,
         node: Node<'a>,
@@ -234,7 +236,8 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
         is_valid
     }
 
-    /// Returns whether a value fits a keyword without schemas in it. Other keywords count as true.
+    /// Returns whether a value satisfies an assertion keyword, which has no subschemas. Returns true for other
+    /// keywords.
     fn holds(&mut self, node: Node<'a>, (keyword, wanted): (&str, Node<'a>), value: &Value) -> bool {
         let (schema, document, wanted) =
             (&self.validator.schema.documents[node.document].1, self.document, wanted.value);
@@ -249,7 +252,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                 .any(|type_name| has_type(document, value, type_name)),
             "enum" => list.iter().any(|one| schema.is_equal(one, document, value)),
             "const" => schema.is_equal(wanted, document, value),
-            // Draft 4 has a boolean beside the limit.
+            // In draft 4, `exclusiveMinimum` and `exclusiveMaximum` are booleans.
             "minimum" if node.value["exclusiveMinimum"] != true => order().is_none_or(Ordering::is_ge),
             "maximum" if node.value["exclusiveMaximum"] != true => order().is_none_or(Ordering::is_le),
             "minimum" | "exclusiveMinimum" => order().is_none_or(Ordering::is_gt),
@@ -329,7 +332,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
     }
 }
 
-/// Returns whether a value has the fields in a list of names, if it is an object.
+/// Returns whether an object has all the properties listed in `names`. Returns true for non-objects.
 fn has_all(value: &Value, names: &Value) -> bool {
     let mut names = names.as_array().into_iter().flatten().filter_map(Value::as_str);
     value.as_object().is_none_or(|fields| names.all(|name| fields.contains_key(name)))

@@ -1,13 +1,13 @@
-//! Whether one Protobuf schema reads what another wrote. Fields are compared by their numbers.
+//! Checks whether a reader Protobuf schema can read data from a writer schema. Fields are matched by number.
 //!
 //! | readable | not readable |
 //! |---|---|
-//! | messages and enums that are new, enums that are gone | another package, a message that is gone |
-//! | fields that are new, gone or renamed | the same for `required` fields, except a new name |
-//! | a scalar type of the same set | any other type |
-//! | a `oneof` that is new, gone or renamed; a field that leaves one | a field that is gone from a `oneof` that stays |
-//! | one field in a new `oneof` | fields from several places in one `oneof` |
-//! | single or repeated texts, bytes and messages | numbers whose written label changes |
+//! | added messages and enums; removed enums | a changed package; a removed message |
+//! | added, removed or renamed fields | added or removed `required` fields |
+//! | a scalar type change within the same set | any other type change |
+//! | an added, removed or renamed `oneof`; a field moved out of one | a field removed from a `oneof` that still exists |
+//! | one field moved into a new `oneof` | several independent fields moved into one `oneof` |
+//! | singular to repeated, or back, for strings, bytes and messages | a changed explicit label on a numeric field |
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,7 +15,7 @@ use super::file::{Field, FieldType, Label, Message, Scalar};
 use super::names::{ProtoSchema, ResolvedType, full};
 use crate::difference::{Difference, SchemaPair};
 
-/// Returns why `reader` cannot read records of `writer`; empty if it can.
+/// Returns the reasons `reader` cannot read records written with `writer`. Empty if the schemas are compatible.
 pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair<'_>) -> Vec<Difference> {
     let mut check = Check { reader, writer, roles, compared: HashSet::new(), waiting: Vec::new(), found: Vec::new() };
     let (ours, theirs) = (&reader.file().package, &writer.file().package);
@@ -35,7 +35,7 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
     check.found
 }
 
-/// What kind of type a field has, and how its values are encoded.
+/// A field's type, reduced to what matters for wire compatibility.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Shape {
     Scalar(Set),
@@ -44,7 +44,7 @@ enum Shape {
     Message(String),
 }
 
-/// The sets of scalar types within which a field may change.
+/// The sets of scalar types that are wire-compatible with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Set {
     Number,
@@ -86,14 +86,15 @@ struct Check<'a> {
     reader: &'a ProtoSchema,
     writer: &'a ProtoSchema,
     roles: SchemaPair<'a>,
-    /// Messages of imported files that were compared already.
+    /// The pairs of imported messages that have already been queued or compared.
     compared: HashSet<(String, String)>,
-    /// Those that are not compared yet, with their paths: they may refer to each other in a chain of any length.
+    /// The pairs still to compare, with their paths. A queue avoids recursion, because reference chains can have any
+    /// length.
     waiting: Vec<(Scopes, String)>,
     found: Vec<Difference>,
 }
 
-/// The scopes of the reader and the writer in which names are looked up.
+/// The reader's and the writer's scope for name resolution.
 type Scopes = (String, String);
 
 impl Check<'_> {
@@ -154,14 +155,14 @@ impl Check<'_> {
                 let problem = format!("field {name} is required in {writer}, and {reader} lacks it");
                 self.add("REQUIRED_FIELD_REMOVED", &path, problem, "keep it", "make it optional");
             }
-            // The others of its oneof are still in one.
+            // Other members of the removed field's `oneof` are still in a `oneof`.
             if old.oneof.is_some_and(|oneof| staying.contains(&oneof)) {
                 let problem = format!("field {name} of a oneof in {writer} is missing in {reader}");
                 self.add("ONEOF_FIELD_REMOVED", &path, problem, "keep it", "leave it out of the oneof");
             }
         }
         for (index, oneof) in ours.oneofs.iter().enumerate() {
-            // Each field alone, or a whole oneof, is one place.
+            // Count the independent sources in the writer: each standalone field is one, and each `oneof` is one.
             let old = ours.fields.iter().filter(|field| field.oneof == Some(index));
             let old = old.filter_map(|field| written.get(&field.number));
             let places: HashSet<(i32, Option<usize>)> =
@@ -215,7 +216,7 @@ impl Check<'_> {
         }
     }
 
-    /// Compares two messages that are types of a field.
+    /// Compares the message types that a field has in the reader and the writer.
     fn named(&mut self, (ours, theirs): (&str, &str), field: &str, path: &str) {
         let local = |schema: &ProtoSchema, name: &str| {
             let package = schema.package_of(name);
@@ -227,7 +228,7 @@ impl Check<'_> {
             let problem = format!("field {field} is a {ours} in {in_reader} and a {theirs} in {in_writer}");
             return self.add("FIELD_NAMED_TYPE_CHANGED", path, problem, NEW_NUMBER, NEW_NUMBER);
         }
-        // Messages of the file itself are compared once, as part of it.
+        // Messages defined in the file itself are already compared as part of the file.
         let is_own = |schema: &ProtoSchema, name: &str| std::ptr::eq(schema.file_of(name), schema.file());
         if is_own(reader, ours) && is_own(writer, theirs) || !self.compared.insert((ours.to_owned(), theirs.to_owned()))
         {

@@ -1,5 +1,5 @@
-//! `.proto` files as `FileDescriptorProto`: Python's serializer registers schemas in this form, and its deserializer
-//! requests them so, both in base64.
+//! Serializes a `.proto` file as a `FileDescriptorProto`. Confluent's Python serializer registers schemas in this form
+//! and its deserializer requests them in this form, both base64-encoded.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,15 +9,15 @@ use super::names::{ProtoSchema, ResolvedType, full};
 use super::options::{self, Of};
 use super::wire::{put_bytes, put_number};
 
-/// The numbers of types that are no scalars.
+/// The descriptor type codes for non-scalar fields.
 pub(super) const GROUP: u64 = 10;
 pub(super) const MESSAGE: u64 = 11;
 pub(super) const ENUM: u64 = 14;
-/// The number of the first edition after proto3.
+/// Each edition's name and its number in a descriptor.
 pub(super) const EDITIONS: [(&str, u64); 3] = [("2023", 1000), ("2024", 1001), ("2026", 1002)];
 
 impl ProtoSchema {
-    /// Returns the file as a descriptor in base64.
+    /// Returns the file as a base64-encoded descriptor.
     pub fn serialized(&self) -> String {
         STANDARD.encode(self.descriptor())
     }
@@ -84,7 +84,7 @@ impl Writer<'_> {
     fn message(&self, message: &Message, scope: &str) -> Vec<u8> {
         let mut out = Vec::new();
         put_bytes(&mut out, 1, message.name.as_bytes());
-        // In proto3 a field with a written `optional` is a oneof of its own, after the others.
+        // In proto3, each explicitly `optional` field gets a synthetic `oneof`, placed after the real ones.
         let mut synthetic_oneofs = Vec::new();
         for field in &message.fields {
             let is_synthetic = self.is_proto3 && field.label == Some(Label::Optional);
@@ -189,7 +189,7 @@ impl Writer<'_> {
         out
     }
 
-    /// Returns the full name of a type with a dot before it.
+    /// Returns a type's fully qualified name, with a leading dot.
     fn absolute(&self, name: &str, scope: &str) -> String {
         let known = self.schema.resolve(name, scope);
         format!(".{}", known.unwrap_or(name).trim_start_matches('.'))
@@ -217,14 +217,14 @@ impl Writer<'_> {
     }
 }
 
-/// Returns the name of the message that a map's entries have.
+/// Returns the name of the entry message for a map field.
 pub(super) fn entry_name(field: &str) -> String {
     json_name(&format!("_{field}")) + "Entry"
 }
 
 fn range(start: i32, end: i32) -> Vec<u8> {
     let mut out = Vec::new();
-    // Negative numbers of enums have ten bytes.
+    // Sign-extend, because negative enum numbers are encoded as ten-byte varints.
     put_number(&mut out, 1, i64::from(start) as u64);
     put_number(&mut out, 2, i64::from(end) as u64);
     out
@@ -246,7 +246,7 @@ fn enum_type(enum_def: &Enum) -> Vec<u8> {
     out
 }
 
-/// Returns the name that a field has in JSON.
+/// Returns a field's default JSON name.
 pub fn json_name(field: &str) -> String {
     let (mut name, mut is_first) = (String::new(), false);
     for c in field.chars() {
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
     use crate::protobuf::ProtoFile;
 
-    /// Returns a file after it was a descriptor.
+    /// Round-trips a file through a descriptor, and returns its text.
     fn round_trip(text: &str) -> String {
         let schema = ProtoSchema::parse(text, &[]).unwrap();
         ProtoSchema::parse(&schema.serialized(), &[]).unwrap().text(false)
@@ -326,7 +326,7 @@ service Orders {
         let whole = ProtoSchema::parse("syntax = \"proto3\"; message A { int32 a = 1; }", &[]).unwrap().descriptor();
         for cut in 1..whole.len() {
             let text = STANDARD.encode(&whole[..cut]);
-            // Some parts are valid files of their own.
+            // Some prefixes are valid descriptors themselves.
             let _ = ProtoFile::from_base64(&text).unwrap();
         }
         assert!(ProtoFile::from_base64(&STANDARD.encode([0x22, 9])).unwrap().is_err());

@@ -1,32 +1,32 @@
-//! The content of a `.proto` file.
+//! The syntax tree of a `.proto` file.
 
 use std::fmt;
 
-/// A file.
+/// A parsed `.proto` file.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ProtoFile {
     /// The language version.
     pub syntax: Syntax,
-    /// The package; empty if there is none.
+    /// The package name, or empty if there is none.
     pub package: String,
     /// The imported files.
     pub imports: Vec<Import>,
-    /// Its options.
+    /// The file-level options.
     pub options: Vec<ProtoOption>,
-    /// Its messages.
+    /// The top-level messages.
     pub messages: Vec<Message>,
-    /// Its enums.
+    /// The top-level enums.
     pub enums: Vec<Enum>,
-    /// Its services.
+    /// The services.
     pub services: Vec<Service>,
-    /// The fields that it adds to other messages.
+    /// The top-level `extend` blocks.
     pub extensions: Vec<Extension>,
 }
 
 /// The language version of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Syntax {
-    /// `proto2`, also if the file names none.
+    /// `proto2`, which is the default if the file declares no syntax.
     #[default]
     Proto2,
     /// `proto3`
@@ -38,18 +38,18 @@ pub enum Syntax {
 /// An imported file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Import {
-    /// Its path.
+    /// The imported path.
     pub path: String,
-    /// `public`, `weak`, or nothing.
+    /// The `public` or `weak` modifier, if any.
     pub kind: Option<ImportKind>,
 }
 
 /// How a file is imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImportKind {
-    /// Files that import this one see the types too.
+    /// The imported types are also visible to files that import this file.
     Public,
-    /// It may be missing.
+    /// The imported file may be missing.
     Weak,
 }
 
@@ -65,72 +65,72 @@ pub struct ProtoOption {
 /// The value of an option.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Constant {
-    /// An identifier, such as `true` or the constant of an enum.
+    /// An identifier, such as `true` or an enum constant.
     Word(String),
-    /// A number, as it was written.
+    /// A number in its source form.
     Number(String),
-    /// A text.
+    /// A string literal.
     Text(Vec<u8>),
-    /// A message in braces, as its tokens.
+    /// A message literal in braces, stored as space-separated tokens.
     Message(String),
 }
 
 /// A message type.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Message {
-    /// Its name.
+    /// The message's name.
     pub name: String,
-    /// The comment before it.
+    /// The leading comment.
     pub doc: String,
-    /// Its fields, in their order, also those in `oneof`s.
+    /// All fields in source order, including those in a `oneof`.
     pub fields: Vec<Field>,
-    /// Its `oneof`s.
+    /// The `oneof` declarations.
     pub oneofs: Vec<Oneof>,
-    /// The messages in it.
+    /// The nested messages.
     pub messages: Vec<Message>,
-    /// The enums in it.
+    /// The nested enums.
     pub enums: Vec<Enum>,
-    /// The fields that it adds to other messages.
+    /// The nested `extend` blocks.
     pub extensions: Vec<Extension>,
-    /// The numbers that others may use for extensions, both ends included.
+    /// The inclusive ranges of field numbers available to extensions.
     pub extension_ranges: Vec<(i32, i32)>,
-    /// The options of these ranges, with the indexes of the ranges that share them, in their order.
+    /// The options of the extension ranges in source order, each with the indexes of the ranges that share them.
     pub range_options: Vec<(std::ops::Range<usize>, Vec<ProtoOption>)>,
-    /// The numbers that it must not use, both ends included.
+    /// The inclusive ranges of reserved field numbers.
     pub reserved: Vec<(i32, i32)>,
-    /// The names that it must not use.
+    /// The reserved field names.
     pub reserved_names: Vec<String>,
-    /// Its options.
+    /// The message's options.
     pub options: Vec<ProtoOption>,
 }
 
 /// A group of fields of which at most one is set.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Oneof {
-    /// Its name.
+    /// The `oneof`'s name.
     pub name: String,
-    /// The comment before it.
+    /// The leading comment.
     pub doc: String,
-    /// Its options.
+    /// The `oneof`'s options.
     pub options: Vec<ProtoOption>,
 }
 
 /// A field of a message.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Field {
-    /// Its name.
+    /// The field's name.
     pub name: String,
-    /// Its number.
+    /// The field number.
     pub number: i32,
-    /// The written label.
+    /// The label, if the source has one.
     pub label: Option<Label>,
-    /// Its type.
+    /// The field's type.
     pub kind: FieldType,
-    /// The index of its `oneof`.
+    /// The index of the `oneof` that contains the field.
     pub oneof: Option<usize>,
-    /// The comment before it.
+    /// The leading and trailing comments.
     pub doc: String,
-    /// Its options.
+    /// The field's options.
     pub options: Vec<ProtoOption>,
 }
 
@@ -148,31 +148,31 @@ pub enum Label {
 /// The type of a field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FieldType {
-    /// A type of the language.
+    /// A built-in scalar type.
     Scalar(Scalar),
-    /// A message or an enum, as it was written.
+    /// A message or enum, with its name as written in the source.
     Named(String),
-    /// A map; its keys are numbers, texts or booleans.
+    /// A map, whose keys are integers, strings or booleans.
     Map(Scalar, Box<FieldType>),
-    /// A group of proto2: a message that is encoded between two tags.
+    /// A proto2 group: a message that is encoded between start and end tags.
     Group(String),
 }
 
 macro_rules! scalars {
     ($($scalar:ident $word:literal $code:literal;)+) => {
-        /// A type of the language.
+        /// A built-in scalar type.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Scalar {
             $(#[doc = concat!("`", $word, "`")] $scalar,)+
         }
 
         impl Scalar {
-            /// Returns the word for it.
+            /// Returns the type's keyword.
             pub fn word(self) -> &'static str {
                 match self { $(Scalar::$scalar => $word,)+ }
             }
 
-            /// Returns its number in descriptors.
+            /// Returns the type's code in descriptors.
             pub fn code(self) -> u64 {
                 match self { $(Scalar::$scalar => $code,)+ }
             }
@@ -182,7 +182,7 @@ macro_rules! scalars {
                 match word { $($word => Some(Scalar::$scalar),)+ _ => None }
             }
 
-            /// Returns the type with this number in descriptors.
+            /// Returns the type with this descriptor code.
             pub fn from_code(code: u64) -> Option<Scalar> {
                 match code { $($code => Some(Scalar::$scalar),)+ _ => None }
             }
@@ -211,37 +211,37 @@ scalars! {
 /// An enum type.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Enum {
-    /// Its name.
+    /// The enum's name.
     pub name: String,
-    /// The comment before it.
+    /// The leading comment.
     pub doc: String,
-    /// Its constants.
+    /// The enum's constants.
     pub values: Vec<EnumValue>,
-    /// The numbers that it must not use, both ends included.
+    /// The inclusive ranges of reserved numbers.
     pub reserved: Vec<(i32, i32)>,
-    /// The names that it must not use.
+    /// The reserved constant names.
     pub reserved_names: Vec<String>,
-    /// Its options.
+    /// The enum's options.
     pub options: Vec<ProtoOption>,
 }
 
 /// A constant of an enum.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EnumValue {
-    /// Its name.
+    /// The constant's name.
     pub name: String,
-    /// Its number.
+    /// The constant's number.
     pub number: i32,
-    /// The comment before it.
+    /// The leading and trailing comments.
     pub doc: String,
-    /// Its options.
+    /// The constant's options.
     pub options: Vec<ProtoOption>,
 }
 
-/// Fields that a file adds to a message of another one.
+/// An `extend` block, which adds fields to another message.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Extension {
-    /// The message, as it was written.
+    /// The extended message's name, as written in the source.
     pub of: String,
     /// The fields.
     pub fields: Vec<Field>,
@@ -250,38 +250,39 @@ pub struct Extension {
 /// A service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Service {
-    /// Its name.
+    /// The service's name.
     pub name: String,
-    /// The comment before it.
+    /// The leading comment.
     pub doc: String,
-    /// Its methods.
+    /// The service's methods.
     pub methods: Vec<Method>,
-    /// Its options.
+    /// The service's options.
     pub options: Vec<ProtoOption>,
 }
 
 /// A method of a service.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Method {
-    /// Its name.
+    /// The method's name.
     pub name: String,
-    /// The comment before it.
+    /// The leading comment.
     pub doc: String,
-    /// The type of requests, and whether there may be several.
+    /// The request type, and whether it is streamed.
     pub request: (String, bool),
-    /// The type of responses, and whether there may be several.
+    /// The response type, and whether it is streamed.
     pub response: (String, bool),
-    /// Its options.
+    /// The method's options.
     pub options: Vec<ProtoOption>,
 }
 
 impl Message {
-    /// Returns whether it is the type of a map's entries.
+    /// Returns whether this message is the entry type of a map field.
     pub fn is_map_entry(&self) -> bool {
         self.options.iter().any(|option| option.name == "map_entry" && option.value.to_string() == "true")
     }
 
-    /// Checks that comparing each field with each oneof, reservation and inner message is little work.
+    /// Rejects a message so large that comparing every field with every `oneof`, reservation and nested message would
+    /// be slow.
     pub(super) fn check_size(&self) -> Result<(), &'static str> {
         let ranges = self.reserved.len() + self.reserved_names.len() + self.extension_ranges.len();
         match (self.fields.len() + self.extensions.len()) * (self.oneofs.len() + self.messages.len() + ranges) {
@@ -292,19 +293,19 @@ impl Message {
 }
 
 impl Field {
-    /// Creates a field outside of any `oneof`, without a comment or options.
+    /// Creates a field that is not in a `oneof` and has no comment or options.
     pub fn new(name: &str, number: i32, label: Option<Label>, kind: FieldType) -> Field {
         Field { name: name.to_owned(), number, label, kind, oneof: None, doc: String::new(), options: Vec::new() }
     }
 
-    /// Returns whether it has any number of values; a map does not count.
+    /// Returns whether the field has the `repeated` label. Map fields do not.
     pub fn is_repeated(&self) -> bool {
         self.label == Some(Label::Repeated)
     }
 }
 
 impl Label {
-    /// Returns the word for it.
+    /// Returns the label's keyword.
     pub fn word(self) -> &'static str {
         match self {
             Label::Optional => "optional",

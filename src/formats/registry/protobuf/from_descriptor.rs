@@ -1,4 +1,4 @@
-//! Reads a `FileDescriptorProto` as the `.proto` file that it describes.
+//! Parses a `FileDescriptorProto` into the `.proto` file that it describes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,11 +12,12 @@ use super::names::find_maps;
 use super::options::{self, Of};
 use super::wire::{self, Value};
 
-/// How deep messages may contain each other.
+/// Maximum nesting depth of messages.
 const MAX_DEPTH: usize = 32;
 
 impl ProtoFile {
-    /// Parses a descriptor in base64. Returns `None` if the text is no base64: then it is the text of a file.
+    /// Parses a base64-encoded descriptor. Returns `None` if `text` is not base64, which means that it is `.proto`
+    /// source.
     pub fn from_base64(text: &str) -> Option<Result<ProtoFile, String>> {
         let bytes = STANDARD.decode(text.trim()).ok().filter(|bytes| !bytes.is_empty())?;
         Some(decode_file(&bytes).map_err(|problem| format!("the descriptor is invalid: {problem}")))
@@ -30,7 +31,7 @@ fn text(bytes: &[u8]) -> Decoded<String> {
 }
 
 fn number(value: u64) -> i32 {
-    // Protobuf takes the lower half of a number that is too large.
+    // Protobuf truncates an oversized varint to its low 32 bits.
     value as i32
 }
 
@@ -71,14 +72,14 @@ fn decode_file(bytes: &[u8]) -> Decoded<ProtoFile> {
     Ok(file)
 }
 
-/// A field as its descriptor has it.
+/// A field as stored in a descriptor.
 struct RawField {
     field: Field,
     extendee: String,
     is_own_oneof: bool,
 }
 
-/// Returns a message. `has_labels` says whether each field is written with a label.
+/// Decodes a message descriptor. `has_labels` is whether the file's syntax requires a label on every field.
 fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Message> {
     if depth > MAX_DEPTH {
         return Err("messages are nested too deeply");
@@ -112,7 +113,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
         if is_own_oneof {
             field.oneof = None;
         } else if field.oneof.is_some() || (!has_labels && field.label == Some(Label::Optional)) {
-            // Every field has a label in a descriptor, also those that are written without one.
+            // A descriptor gives every field a label, even if the source has none.
             field.label = None;
         }
         if field.oneof.is_some_and(|index| index >= message.oneofs.len()) {
@@ -121,8 +122,8 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
         message.fields.push(field);
     }
     message.check_size()?;
-    // Records name a message by its index, which counts the entries of maps. `map<,>` has no entry in the text, so it is
-    // only written if no index changes.
+    // Records identify a message by its index, which counts map entry messages. The `map<K, V>` syntax hides the entry
+    // message, so use it only if no index would change.
     let first = message.messages.iter().position(Message::is_map_entry).unwrap_or(message.messages.len());
     if first < message.messages.len() && message.messages[first..].iter().all(Message::is_map_entry) {
         let mut mapped = message.clone();
@@ -133,7 +134,7 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             message = mapped;
         }
     }
-    // The oneofs of single optional fields are not written.
+    // Drop the synthetic `oneof`s of proto3 `optional` fields.
     let used = |index: usize| message.fields.iter().any(|field| field.oneof == Some(index));
     let last = (0..message.oneofs.len()).rev().find(|index| used(*index)).map_or(0, |index| index + 1);
     message.oneofs.truncate(last);
@@ -187,7 +188,7 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
     let is_text = matches!(raw.field.kind, FieldType::Scalar(Scalar::String | Scalar::Bytes));
     for (name, value) in own {
         if name == "json_name" && value == json_name(&raw.field.name).as_bytes() {
-            // The compiler fills it in.
+            // `protoc` always fills in the default JSON name.
             continue;
         }
         let value = match name == "json_name" || is_text {

@@ -1,15 +1,15 @@
-//! Protobuf schemas: `.proto` files, as text and as descriptors, and whether one reads what another wrote.
+//! Protobuf schemas: `.proto` files as text and as descriptors, and compatibility checks.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `file` | the content of a `.proto` file |
-//! | [`tokens`], [`parse`] | from text to a file |
-//! | [`text`] | from a file to its text |
-//! | [`descriptor`], `from_descriptor`, [`options`] | a file as `FileDescriptorProto`, in which some clients send and request it |
-//! | [`names`] | a file with its imports, and what its type names mean |
+//! | `file` | the syntax tree of a `.proto` file |
+//! | [`tokens`], [`parse`] | parsing source text |
+//! | [`text`] | printing source text |
+//! | [`descriptor`], `from_descriptor`, [`options`] | conversion to and from `FileDescriptorProto`, which some clients use |
+//! | [`names`] | a file with its imports, and type name resolution |
 //! | `sizes` | limits on the names in a file |
-//! | [`well_known`] | the files that every compiler includes |
-//! | [`compatibility`] | the rules for changes |
+//! | [`well_known`] | the well-known files that can be imported without a reference |
+//! | [`compatibility`] | the schema evolution rules |
 //! | [`wire`] | the binary format |
 
 pub mod compatibility;

@@ -1,4 +1,4 @@
-//! A schema with the files that it imports, and what the type names in it mean.
+//! A schema together with its imports, and the resolution of its type names.
 
 use std::collections::HashMap;
 
@@ -8,32 +8,32 @@ use super::options::{custom, feature};
 use super::sizes::MAX_NAMES;
 use super::well_known;
 
-/// How many files a schema may import, with their own imports.
+/// Maximum number of files that a schema may import, directly or transitively.
 const MAX_FILES: usize = 1000;
 
 /// A `.proto` file with everything that it imports.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProtoSchema {
-    /// The file itself, and then the imported ones, each with its path.
+    /// The root file followed by the imported files, each with its path.
     files: Vec<(String, ProtoFile)>,
     /// The types, by their full names.
     types: HashMap<String, Location>,
-    /// The file itself as it was written: in `files`, a repeated field of map entries is a map.
+    /// The root file as written. In `files`, repeated map entry fields have been converted to maps.
     written: ProtoFile,
-    /// The fields that extensions add, by the full name of their message. The names of their types are absolute.
+    /// The extension fields of each message, keyed by the message's full name. Their type names are fully qualified.
     added: HashMap<String, Vec<Field>>,
 }
 
-/// Where a type is.
+/// The location of a type definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Location {
     file: usize,
-    /// The indexes of the messages around it, and its own.
+    /// The indexes of the enclosing messages, followed by the type's own index.
     path: Vec<usize>,
     is_enum: bool,
 }
 
-/// A type that a name means.
+/// The definition that a type name resolves to.
 #[derive(Debug, Clone, Copy)]
 pub enum ResolvedType<'a> {
     /// A message.
@@ -43,10 +43,11 @@ pub enum ResolvedType<'a> {
 }
 
 impl ProtoSchema {
-    /// Parses a file: its text, or its descriptor in base64. `references` are the imported files with their paths.
+    /// Parses a file from source text or a base64 descriptor. `references` are the paths and texts of the imported
+    /// files.
     ///
     /// # Errors
-    /// A sentence with the line, or about an import or a type that is missing.
+    /// Fails on a syntax error, reported with its line number, or on a missing import or type.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, String> {
         let mut files = vec![(String::new(), parse(text)?)];
         let mut at = 0;
@@ -108,7 +109,7 @@ impl ProtoSchema {
                 let Some(absolute) = self.resolve(name, scope) else { continue };
                 *name = format!(".{absolute}");
             }
-            // As in Protobuf's JSON, which keeps it apart from the message's own fields.
+            // As in Protobuf's JSON mapping, brackets distinguish extensions from the message's own fields.
             field.name = format!("[{}]", full(scope, &field.name));
             field.label = field.label.or(Some(Label::Optional));
             added.entry(of.to_owned()).or_default().push(field);
@@ -118,33 +119,35 @@ impl ProtoSchema {
         }
     }
 
-    /// Returns the fields of a message, and then those that extensions add to it.
+    /// Returns a message's own fields, followed by its extension fields.
     pub fn fields<'a>(&'a self, name: &str, message: &'a Message) -> impl Iterator<Item = &'a Field> + use<'a> {
         message.fields.iter().chain(self.added.get(name).into_iter().flatten())
     }
 
-    /// Returns the value of a feature of editions for a field of the message `scope`, if the schema sets it.
+    /// Returns the value of an editions feature for a field of the message `scope`, if the field or its file sets it.
     pub fn feature<'a>(&'a self, scope: &str, field: &'a Field, name: &str) -> Option<&'a str> {
         let file = self.file_of(scope);
         let is_edition = matches!(file.syntax, Syntax::Edition(_));
         is_edition.then(|| feature(&field.options, name).or_else(|| feature(&file.options, name))).flatten()
     }
 
-    /// Returns whether a scalar field of the message `scope` that was not sent differs from one with its default.
+    /// Returns whether a scalar field of the message `scope` tracks presence, so that an absent value differs from the
+    /// default.
     pub fn has_presence(&self, scope: &str, field: &Field) -> bool {
         let is_implicit = self.file_of(scope).syntax == Syntax::Proto3
             || self.feature(scope, field, "field_presence") == Some("IMPLICIT");
         !is_implicit || field.oneof.is_some() || field.label == Some(Label::Optional)
     }
 
-    /// Returns the file itself as it was written.
+    /// Returns the root file as written.
     pub fn written(&self) -> &ProtoFile {
         &self.written
     }
 
-    /// Returns the options of the file itself that its descriptor lacks, each with the part that has it.
+    /// Returns the root file's options that its descriptor omits, grouped by the name of the element that declares
+    /// them.
     pub fn custom_options(&self) -> Vec<(String, Vec<(String, String)>)> {
-        // The descriptor has no option of an extension range, so each counts as a custom one.
+        // The descriptor omits all extension range options, so treat them all as custom.
         let every = |options: &[ProtoOption]| -> Vec<ProtoOption> {
             options
                 .iter()
@@ -187,7 +190,8 @@ impl ProtoSchema {
         found
     }
 
-    /// Returns the descriptor of the file with the entries of maps after the other inner messages, as `map<,>` has them.
+    /// Returns the file's descriptor with map entries placed after the other nested messages, as the `map<K, V>` syntax
+    /// produces.
     pub fn descriptor_of_text(&self) -> Vec<u8> {
         fn entries_last(message: &mut Message) {
             message.messages.sort_by_key(Message::is_map_entry);
@@ -201,12 +205,12 @@ impl ProtoSchema {
         schema.descriptor()
     }
 
-    /// Returns the file itself.
+    /// Returns the root file.
     pub fn file(&self) -> &ProtoFile {
         &self.files[0].1
     }
 
-    /// Returns the file as it is stored, in normal form if `normalize` is set.
+    /// Returns the text to store in the registry, normalized if `normalize` is set.
     pub fn text(&self, normalize: bool) -> String {
         if normalize { self.written.clone().normalized().text() } else { self.written.text() }
     }
@@ -238,7 +242,7 @@ impl ProtoSchema {
         &self.files[self.types.get(name).map_or(0, |place| place.file)].1
     }
 
-    /// Returns the full name of the type that `name` means inside of `scope`, a package or a message.
+    /// Resolves `name` within `scope`, a package or message, and returns the type's full name.
     pub fn resolve(&self, name: &str, scope: &str) -> Option<&str> {
         if let Some(full) = name.strip_prefix('.') {
             return self.types.get_key_value(full).map(|(name, _)| name.as_str());
@@ -256,7 +260,8 @@ impl ProtoSchema {
         }
     }
 
-    /// Returns the message or enum that is the type of a field in `scope`, with its full name; `None` for a scalar or a map.
+    /// Resolves a field's message or enum type within `scope`, and returns it with its full name. Returns `None` for
+    /// scalars and maps.
     pub fn type_of(&self, kind: &FieldType, scope: &str) -> Option<(&str, ResolvedType<'_>)> {
         let (FieldType::Named(name) | FieldType::Group(name)) = kind else { return None };
         let name = self.resolve(name, scope)?;
@@ -276,7 +281,7 @@ impl ProtoSchema {
         Some((name, message))
     }
 
-    /// Checks that the types of all fields of the file itself exist.
+    /// Checks that every field type in the root file resolves.
     fn check(&self) -> Result<(), String> {
         let file = self.file();
         let mut waiting: Vec<(String, &Message)> =
@@ -302,12 +307,12 @@ impl ProtoSchema {
     }
 }
 
-/// Returns a name in its package or message.
+/// Qualifies `name` with its package or message.
 pub fn full(scope: &str, name: &str) -> String {
     if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") }
 }
 
-/// Gives the type `map` to the repeated fields of a message whose entries are messages in it, as descriptors have maps.
+/// Converts repeated fields of nested map entry messages, which is how descriptors represent maps, to `map` fields.
 pub(super) fn find_maps(message: &mut Message) {
     let entries: HashMap<&String, &Message> =
         message.messages.iter().filter(|inner| inner.is_map_entry()).map(|entry| (&entry.name, entry)).collect();

@@ -1,7 +1,7 @@
-//! The options that descriptors have as numbered fields.
+//! The built-in options that descriptors store as numbered fields.
 //!
-//! Options that a schema defines itself, in parentheses, are in its text only. The exception is Confluent's `Meta`, which
-//! is read from descriptors.
+//! Custom options, whose names are in parentheses, only exist in a schema's text. The exception is Confluent's `Meta`,
+//! which is also read from descriptors.
 
 use super::file::{Constant, ProtoOption};
 use super::text::quoted;
@@ -13,11 +13,11 @@ use super::wire::{self, Reader, Value};
 enum Kind {
     Bool,
     Text,
-    /// The names of the values, from this number on.
+    /// An enum: the number of the first constant, and the constants' names.
     Names(u64, &'static [&'static str]),
 }
 
-/// What an option belongs to.
+/// The kind of element that an option applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Of {
     File,
@@ -31,7 +31,7 @@ pub(super) enum Of {
 
 use Kind::{Bool, Names, Text};
 
-/// Owner, name, number, kind.
+/// The built-in options: target, name, field number and encoding.
 const TABLE: &[(Of, &str, u32, Kind)] = &[
     (Of::File, "java_package", 1, Text),
     (Of::File, "java_outer_classname", 8, Text),
@@ -71,7 +71,7 @@ const TABLE: &[(Of, &str, u32, Kind)] = &[
     (Of::Service, "idempotency_level", 34, Names(0, &["IDEMPOTENCY_UNKNOWN", "NO_SIDE_EFFECTS", "IDEMPOTENT"])),
 ];
 
-/// The features of editions, in the order of their numbers, each with its values from 1 on.
+/// The editions features in field number order, each with its value names, numbered from 1.
 const FEATURES: [(&str, &[&str]); 6] = [
     ("field_presence", &["EXPLICIT", "IMPLICIT", "LEGACY_REQUIRED"]),
     ("enum_type", &["OPEN", "CLOSED"]),
@@ -80,11 +80,11 @@ const FEATURES: [(&str, &[&str]); 6] = [
     ("message_encoding", &["LENGTH_PREFIXED", "DELIMITED"]),
     ("json_format", &["ALLOW", "LEGACY_BEST_EFFORT"]),
 ];
-/// The number of Confluent's option with the tags and parameters of a part.
+/// The field number of Confluent's `Meta` option, which stores an element's tags and parameters.
 const META: u32 = 1088;
 
 impl Of {
-    /// Returns the number of the option `features`, and the name of Confluent's option.
+    /// Returns the field number of the `features` option, and the name of Confluent's `Meta` option, for this target.
     fn extras(self) -> Option<(u32, &'static str)> {
         match self {
             Of::File => Some((50, "(confluent.file_meta)")),
@@ -97,7 +97,7 @@ impl Of {
     }
 }
 
-/// Returns the value of a feature of editions, such as `field_presence`, if these options set it.
+/// Returns the value of an editions feature, such as `field_presence`, if `options` set it.
 pub fn feature<'a>(options: &'a [ProtoOption], name: &str) -> Option<&'a str> {
     options.iter().rev().find_map(|option| match (option.name.strip_prefix("features")?, &option.value) {
         (own, Constant::Word(word)) if own.strip_prefix('.') == Some(name) => Some(word.as_str()),
@@ -106,8 +106,8 @@ pub fn feature<'a>(options: &'a [ProtoOption], name: &str) -> Option<&'a str> {
     })
 }
 
-/// Returns the options that descriptors lack, as pairs of a path and a value in the order of their paths. So
-/// `(a).b = 1` and `(a) = { b: 1 }` are equal.
+/// Flattens the custom options into path-value pairs sorted by path, so that `(a).b = 1` and `(a) = { b: 1 }` compare
+/// equal.
 pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for option in options.iter().filter(|option| option.name.contains('(')) {
@@ -116,7 +116,7 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
             found.push((path.concat(), option.value.to_string()));
             continue;
         };
-        // The name of the field whose value is next, the names of the open messages, and whether a list is open.
+        // Parser state: the current field name, whether each enclosing message is in a list, and the previous token.
         let (mut name, mut in_list, mut last) = (String::new(), Vec::new(), TokenKind::Sign(','));
         let (mut is_list, mut sign) = (false, "");
         for token in tokens(inside).unwrap_or_default() {
@@ -144,7 +144,7 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
                     None
                 }
             };
-            // The innermost names are enough to keep values apart.
+            // The innermost eight path segments are enough to distinguish values.
             found.extend(value.map(|value| (path[path.len().saturating_sub(8)..].concat() + &name, value)));
             last = token.kind;
         }
@@ -153,7 +153,7 @@ pub(super) fn custom(options: &[ProtoOption]) -> Vec<(String, String)> {
     found
 }
 
-/// Returns Confluent's `Meta` as the content of an option.
+/// Decodes Confluent's `Meta` into the text of a message literal.
 fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
     let (mut parts, mut params, mut reader) = (Vec::new(), Vec::new(), Reader::new(bytes));
     while let Some(field) = reader.field()? {
@@ -172,12 +172,12 @@ fn decode_meta(bytes: &[u8]) -> Result<String, &'static str> {
             _ => {}
         }
     }
-    // The entries of a map come in any order.
+    // Sort map entries, which can arrive in any order.
     params.sort();
     Ok([parts, params].concat().join(" "))
 }
 
-/// Writes those options that descriptors know.
+/// Encodes the built-in options for a descriptor.
 pub(super) fn encode(options: &[ProtoOption], target: Of) -> Vec<u8> {
     let mut out = Vec::new();
     for option in options {
@@ -207,7 +207,7 @@ pub(super) fn encode(options: &[ProtoOption], target: Of) -> Vec<u8> {
     out
 }
 
-/// Reads the options that descriptors know; others are skipped.
+/// Decodes the known options in a descriptor, skipping all others.
 pub(super) fn decode(bytes: &[u8], target: Of) -> Result<Vec<ProtoOption>, &'static str> {
     let mut options = Vec::new();
     let mut reader = Reader::new(bytes);

@@ -8,16 +8,16 @@ use super::file::{
 };
 use super::tokens::{Token, TokenKind, tokens};
 
-/// How deep messages may contain each other.
+/// Maximum nesting depth of messages.
 const MAX_DEPTH: usize = 32;
-/// The largest number of a field.
+/// The largest valid field number.
 const MAX_NUMBER: i32 = (1 << 29) - 1;
 
 impl ProtoFile {
-    /// Parses a text.
+    /// Parses `.proto` source text.
     ///
     /// # Errors
-    /// A sentence with the line.
+    /// Returns a message that includes the line number.
     pub fn parse(text: &str) -> Result<ProtoFile, String> {
         let tokens = tokens(text)?;
         let mut parser = Parser { tokens, at: 0, is_proto3: false };
@@ -46,7 +46,7 @@ impl Parser {
         self.tokens.get(self.at).map(|token| token.doc.clone()).unwrap_or_default()
     }
 
-    /// Returns `doc` with the comment that follows the last token on its line.
+    /// Appends the previous token's trailing comment to `doc`.
     fn with_trailing(&self, mut doc: String) -> String {
         let last = self.at.checked_sub(1).and_then(|last| self.tokens.get(last));
         let trailing = last.map(|token| token.trailing.as_str()).unwrap_or_default();
@@ -153,7 +153,7 @@ impl Parser {
                         (true, _) => Some(ImportKind::Public),
                         (_, true) => Some(ImportKind::Weak),
                         _ => {
-                            // An import for the options of an edition.
+                            // Editions allow `import option`, which is treated as a plain import.
                             self.eat_word("option");
                             None
                         }
@@ -169,7 +169,7 @@ impl Parser {
                     let extension = self.extension(&mut file.messages, 0)?;
                     file.extensions.push(extension);
                 }
-                // A visibility of an edition.
+                // Ignore the visibility modifiers that editions allow.
                 "export" | "local" if matches!(file.syntax, Syntax::Edition(_)) => {}
                 other => return Err(format!("{other} is not a valid top-level statement")),
             }
@@ -264,7 +264,7 @@ impl Parser {
             if self.eat_sign(';') {
                 continue;
             }
-            // A field may have the name of a keyword as its type, so the next tokens decide.
+            // A field's type may be named like a keyword, so look ahead to tell them apart.
             let keyword = match self.peek() {
                 Some(TokenKind::Word(word)) => word.clone(),
                 _ => String::new(),
@@ -360,14 +360,14 @@ impl Parser {
             "repeated" => Some(Label::Repeated),
             _ => None,
         };
-        // A field without a label may have a type of that name.
+        // An unlabeled field's type may be named like a label.
         let label = label.filter(|_| self.peek() != Some(&TokenKind::Sign('=')));
         if label.is_some() {
             word = self.word()?;
         }
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
-            // Stored schemas may have `group Name name = 1;` in an extension, with the message beside it.
+            // Stored schemas may contain `group Name name = 1;` in an extension, with the message defined separately.
             let has_body = self.eat_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
             let number = self.integer()?;
             let options = self.inline_options()?;
@@ -548,7 +548,7 @@ fn check(message: &Message) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns a token as it is written.
+/// Formats a token as source text.
 fn shown(token: &TokenKind) -> String {
     match token {
         TokenKind::Word(word) => word.clone(),

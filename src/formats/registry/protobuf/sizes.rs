@@ -1,13 +1,14 @@
-//! Limits on the names in a file. Each definition has a copy of the name of its package and of the messages around it.
+//! Limits on the size of names in a file. Every definition's full name repeats its package and enclosing message names.
 
 use super::file::{Enum, Extension, Field, FieldType, Message, ProtoFile};
 use super::names::full;
 use crate::sizes::check_length;
 
-/// How many bytes of full names are created for a schema with its imports, also to look up types.
+/// Limit on the total bytes of full names built for a schema and its imports, including those built during type
+/// lookups.
 pub(super) const MAX_NAMES: usize = 64 << 20;
 
-/// The length of the full name of a package or a message, and the number of its parts.
+/// The length of a package's or message's full name, and its number of dot-separated parts.
 #[derive(Clone, Copy)]
 struct Scope {
     length: usize,
@@ -19,7 +20,7 @@ impl Scope {
         Scope { length: self.length + name.len() + 1, parts: self.parts + name.split('.').count() }
     }
 
-    /// Returns the bytes that a field takes: the name of its type is looked up in each scope around it.
+    /// Returns the name bytes needed for a field, whose type name is looked up in every enclosing scope.
     fn field_cost(self, field: &Field) -> usize {
         match if let FieldType::Map(_, value) = &field.kind { value } else { &field.kind } {
             FieldType::Named(name) | FieldType::Group(name) => self.lookup_cost(name),
@@ -53,7 +54,7 @@ fn total(sizes: impl Iterator<Item = usize>) -> usize {
 }
 
 impl ProtoFile {
-    /// Returns about how many bytes of full names are created for the file, without creating any.
+    /// Estimates the total bytes of full names that the file needs, without building them.
     pub(super) fn size_of_names(&self) -> usize {
         let scope = Scope { length: 0, parts: 0 }.inner(&self.package);
         let service_costs = self.services.iter().flat_map(|service| {

@@ -1,4 +1,4 @@
-//! Writes a `.proto` file: the same file always has the same text.
+//! Prints a `.proto` file deterministically.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write};
@@ -28,7 +28,7 @@ impl ProtoFile {
 }
 
 fn normalize(message: &mut Message) {
-    // The fields of a oneof stay together, where its first field is.
+    // Keep a `oneof`'s fields together, at the position of its lowest field number.
     let first = |oneof: usize| {
         message.fields.iter().filter(|field| field.oneof == Some(oneof)).map(|field| field.number).min().unwrap_or(0)
     };
@@ -44,16 +44,16 @@ struct Writer {
     depth: usize,
 }
 
-/// The messages and extensions of a file or a message, while they are written.
+/// Tracks which of a file's or message's nested messages and extensions have been printed.
 struct Inner<'a> {
     messages: &'a [Message],
     extensions: &'a [Extension],
-    /// The messages that are groups, by their indexes, each with its extension if it is in one.
+    /// Maps the index of each group's message to the index of the extension that contains the group, if any.
     groups: HashMap<usize, Option<usize>>,
-    /// The message of each group, by the address of its field. A message is the body of one field at most.
+    /// Maps each group field's address to its message index. A message is the body of at most one field.
     bodies: HashMap<*const Field, usize>,
     is_written: Vec<bool>,
-    /// The index of the next message.
+    /// The index of the next message to print.
     next: usize,
 }
 
@@ -81,7 +81,7 @@ impl<'a> Inner<'a> {
 }
 
 impl Writer {
-    /// Begins a line.
+    /// Starts an indented line.
     fn line(&mut self) -> &mut String {
         self.text.extend(std::iter::repeat_n("  ", self.depth));
         &mut self.text
@@ -197,8 +197,8 @@ impl Writer {
         self.other_extensions(&inner)
     }
 
-    /// Writes the messages before an index that are not written yet. Records name a message by its index, and a group is
-    /// a message too, so the order must stay.
+    /// Prints the remaining messages before index `end`. Records identify a message by its index, and groups count as
+    /// messages, so the order must be preserved.
     fn messages_before(&mut self, end: usize, inner: &mut Inner<'_>) -> fmt::Result {
         while inner.next < end {
             let message = &inner.messages[inner.next];
@@ -315,13 +315,13 @@ fn range((first, last): (i32, i32), (max, word): (i32, &str)) -> String {
     }
 }
 
-/// Returns options in brackets, with a blank in front; nothing if there are none.
+/// Formats options in brackets with a leading space, or returns an empty string if there are none.
 fn inline(options: &[ProtoOption]) -> String {
     let each: Vec<String> = options.iter().map(|option| format!("{} = {}", option.name, option.value)).collect();
     if each.is_empty() { String::new() } else { format!(" [{}]", each.join(", ")) }
 }
 
-/// Returns a text in quotes.
+/// Formats bytes as a quoted and escaped string literal.
 pub(super) fn quoted(text: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in text.utf8_chunks() {

@@ -1,35 +1,35 @@
 //! Splits the text of a `.proto` file into tokens.
 
-/// A token with its line and the comment before it.
+/// A token with its line number and surrounding comments.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Token {
-    /// What it is.
+    /// The token's kind and value.
     pub kind: TokenKind,
-    /// Its line, from 1 on.
+    /// The 1-based line number.
     pub line: usize,
-    /// The comment that ends on the line before it, or on its own line.
+    /// The leading comment, which ends on the previous line or on the token's own line.
     pub doc: String,
-    /// The comment after it on its line.
+    /// The trailing comment on the same line.
     pub trailing: String,
 }
 
-/// What a token is.
+/// The kinds of tokens.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TokenKind {
-    /// A name or keyword; dots are part of it.
+    /// An identifier or keyword, which may contain dots.
     Word(String),
-    /// A number, as it was written.
+    /// A number in its source form.
     Number(String),
-    /// A text, without its quotes and escapes.
+    /// A string literal, unquoted and unescaped.
     Text(Vec<u8>),
     /// Any other character.
     Sign(char),
 }
 
-/// Splits a text into tokens.
+/// Splits source text into tokens.
 ///
 /// # Errors
-/// A sentence with the line.
+/// Returns a message that includes the line number.
 pub fn tokens(text: &str) -> Result<Vec<Token>, String> {
     let mut lexer = Lexer { rest: text.trim_start_matches('\u{feff}'), line: 1 };
     let mut tokens: Vec<Token> = Vec::new();
@@ -155,7 +155,7 @@ impl Lexer<'_> {
     }
 }
 
-/// Adds the character of an escape to `text`; returns the number of its bytes after the backslash.
+/// Decodes an escape sequence into `text`, and returns its length in bytes, excluding the backslash.
 fn escape(rest: &[u8], text: &mut Vec<u8>) -> Option<usize> {
     let digits = |from: usize, max_digits: usize, radix: u32| {
         let digits = rest[from..].iter().take(max_digits).take_while(|byte| char::from(**byte).is_digit(radix));

@@ -1,8 +1,8 @@
-//! The files that a schema may import without a reference, because every compiler has them.
+//! The well-known files that a schema may import without a reference.
 //!
-//! They have the messages with the names, types and numbers of their fields; comments and options are left out.
+//! They contain only the messages' field names, types and numbers. Comments and options are omitted.
 
-/// Returns the text of a file, by its path.
+/// Returns the source text of the well-known file at `path`.
 pub fn text(path: &str) -> Option<String> {
     let (_, package, body) = FILES.iter().find(|(known, ..)| *known == path)?;
     let imports: String =
@@ -73,7 +73,7 @@ const FILES: &[(&str, &str, &str)] = &[
          message Mixin { string name = 1; string root = 2; }",
     ),
     (
-        // Only the messages that schemas extend with options of their own.
+        // Only the messages that schemas extend to define custom options.
         "google/protobuf/descriptor.proto",
         PROTOBUF,
         "message FileOptions { extensions 1000 to max; } message MessageOptions { extensions 1000 to max; }

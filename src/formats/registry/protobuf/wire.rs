@@ -1,15 +1,15 @@
 //! Protobuf's binary format: tags, numbers and lengths.
 
-/// How a value is encoded.
+/// A field value in its wire encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// A variable-length number.
+    /// A varint.
     Varint(u64),
     /// Eight bytes, little-endian.
     Fixed64(u64),
-    /// Bytes with their length: texts, messages, packed numbers.
+    /// Length-delimited bytes: a string, a message or packed numbers.
     Bytes(&'a [u8]),
-    /// The beginning of a group.
+    /// The start of a group.
     StartGroup,
     /// The end of a group.
     EndGroup,
@@ -17,24 +17,24 @@ pub enum Value<'a> {
     Fixed32(u32),
 }
 
-/// Reads fields.
+/// A cursor over Protobuf-encoded bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from these bytes.
+    /// Creates a reader over `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// Returns the bytes that are left.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Returns a variable-length number; `None` if it is cut or too long.
+    /// Reads a varint. Returns `None` if it is truncated or too long.
     #[inline(always)]
     pub fn varint(&mut self) -> Option<u64> {
         if let [first @ 0..=0x7f, rest @ ..] = self.rest {
@@ -52,10 +52,10 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// Returns the next field with its number; `Ok(None)` at the end.
+    /// Reads the next field's number and value. Returns `Ok(None)` at the end of the input.
     ///
     /// # Errors
-    /// A sentence about invalid bytes.
+    /// Fails if the bytes are malformed.
     #[inline(always)]
     pub fn field(&mut self) -> Result<Option<(u32, Value<'a>)>, &'static str> {
         if self.rest.is_empty() {
@@ -76,14 +76,14 @@ impl<'a> Reader<'a> {
         Ok(Some((number, value)))
     }
 
-    /// Returns bytes with their length before them.
+    /// Reads length-prefixed bytes.
     #[inline]
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.varint()?).ok()?;
         self.slice(length)
     }
 
-    /// Returns this number of bytes.
+    /// Reads `length` bytes.
     #[inline]
     pub fn slice(&mut self, length: usize) -> Option<&'a [u8]> {
         let (bytes, rest) = self.rest.split_at_checked(length)?;
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    /// Returns the next bytes.
+    /// Reads `N` bytes.
     #[inline]
     pub fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (bytes, rest) = self.rest.split_first_chunk()?;
@@ -99,10 +99,10 @@ impl<'a> Reader<'a> {
         Some(*bytes)
     }
 
-    /// Skips the fields of a group that has begun, and returns its bytes without the end.
+    /// Skips the rest of a group after its start tag, and returns the group's bytes without the end tag.
     ///
     /// # Errors
-    /// A sentence about invalid bytes.
+    /// Fails if the bytes are malformed.
     pub fn group(&mut self) -> Result<&'a [u8], &'static str> {
         let start = self.rest;
         let mut depth = 1;
@@ -120,13 +120,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Returns the fields of a message with their numbers. An error is the last item.
+/// Iterates over a message's field numbers and values, stopping after the first error.
 pub fn fields(bytes: &[u8]) -> impl Iterator<Item = Result<(u32, Value<'_>), &'static str>> {
     let mut reader = Reader::new(bytes);
     std::iter::from_fn(move || reader.field().inspect_err(|_| reader.rest = &[]).transpose())
 }
 
-/// Returns the number that was encoded by [`zigzag`].
+/// Decodes a [`zigzag`]-encoded number.
 #[inline]
 pub fn unzigzag(number: u64) -> i64 {
     (number >> 1) as i64 ^ -((number & 1) as i64)
@@ -138,7 +138,7 @@ pub fn zigzag(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)) as u64
 }
 
-/// Writes a variable-length number.
+/// Writes a varint.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number > 0x7f {
@@ -148,13 +148,13 @@ pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Writes a field with a variable-length number.
+/// Writes a varint field.
 pub fn put_number(out: &mut Vec<u8>, field: u32, number: u64) {
     put_varint(out, u64::from(field) << 3);
     put_varint(out, number);
 }
 
-/// Writes a field with bytes.
+/// Writes a length-delimited field.
 pub fn put_bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
     put_varint(out, u64::from(field) << 3 | 2);
     put_varint(out, bytes.len() as u64);
