@@ -17,7 +17,7 @@ use strandline_registry::framing::{self, FramedPayload, SchemaKey};
 
 use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::cells::Cells;
-use crate::debezium::Own;
+use crate::debezium::MetadataColumns;
 use crate::debezium::connect::Changes;
 use crate::json_schema::bytes::ByteColumns;
 use crate::plan::{AsJson, Read};
@@ -100,7 +100,7 @@ impl SchemaBuilder {
         SchemaBuilder {
             width: cells.iter().map(Cells::width).sum(),
             grown: 0,
-            changes: Changes::new(Own::of(wanted.fields()).names(wanted.fields())),
+            changes: Changes::new(MetadataColumns::find(wanted.fields()).names(wanted.fields())),
             byte_columns: ByteColumns::of(wanted.fields()),
             overflows: HashSet::new(),
             schemas: schemas.clone(),

@@ -95,11 +95,11 @@ fn truncated_error() -> IcebergError {
 
 impl<'a> Decoder<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        self.0.slice(length).ok_or_else(short)
+        self.0.slice(length).ok_or_else(truncated_error)
     }
 
     pub(super) fn long(&mut self) -> Result<i64> {
-        self.0.varint().map(unzigzag).ok_or_else(short)
+        self.0.varint().map(unzigzag).ok_or_else(truncated_error)
     }
 
     pub(super) fn int(&mut self) -> Result<i32> {

@@ -96,7 +96,7 @@ impl DataWriter {
         let time = time.filter(|_| self.by != Partitioning::None);
         let Some(time) = time else { return self.write_to(None, &batch) };
         let times = batch.column(time).as_primitive::<TimestampMicrosecondType>();
-        let partition = |row: usize| times.is_valid(row).then(|| self.by.of(times.value(row))).flatten();
+        let partition = |row: usize| times.is_valid(row).then(|| self.by.partition_for(times.value(row))).flatten();
         let mut parts: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
         let mut start = 0;
         while start < rows {

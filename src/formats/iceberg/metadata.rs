@@ -65,7 +65,7 @@ impl Partitioning {
     }
 
     /// Returns the partition value for a timestamp in microseconds.
-    pub fn of(self, micros: i64) -> Option<i32> {
+    pub fn partition_for(self, micros: i64) -> Option<i32> {
         let length = match self {
             Partitioning::None => return None,
             Partitioning::Hour => 3_600_000_000,
@@ -429,9 +429,9 @@ mod tests {
 
     #[test]
     fn partitioning_handles_negative_and_extreme_timestamps() {
-        assert_eq!(Partitioning::Day.of(-1), Some(-1));
-        assert_eq!(Partitioning::Hour.of(7_200_000_000), Some(2));
-        assert_eq!(Partitioning::Day.of(i64::MAX), Some(106_751_991));
-        assert_eq!(Partitioning::None.of(0), None);
+        assert_eq!(Partitioning::Day.partition_for(-1), Some(-1));
+        assert_eq!(Partitioning::Hour.partition_for(7_200_000_000), Some(2));
+        assert_eq!(Partitioning::Day.partition_for(i64::MAX), Some(106_751_991));
+        assert_eq!(Partitioning::None.partition_for(0), None);
     }
 }

@@ -139,7 +139,8 @@ mod tests {
         ) {
             let (nanos, mut out) = (nanos - nanos % 10u32.pow(unit), Vec::new());
             let own = moment((seconds, nanos), true, Style::Arrow, &mut out).map(|()| String::from_utf8(out).unwrap());
-            let theirs = DateTime::from_timestamp(seconds, nanos).map(|time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true));
+            let theirs = DateTime::from_timestamp(seconds, nanos)
+                .map(|time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true));
             prop_assert_eq!(own, theirs.map(|text| format!("\"{text}\"")));
             let mut out = Vec::new();
             duration(i128::from(seconds) * 1_000_000_000 + i128::from(nanos), Style::Arrow, &mut out);

@@ -116,7 +116,8 @@ pub(crate) fn made(fields: &[&Field], name: &Name, alone: bool) -> Result<Value,
     if let ([field], true) = (fields, alone) {
         return avro_type(field.data_type(), field.name(), &name.name, taken);
     }
-    let mut schema = json!({"type": "record", "name": name.name, "fields": generate_fields(fields.iter().copied(), &name.name, taken)?});
+    let avro_fields = generate_fields(fields.iter().copied(), &name.name, taken)?;
+    let mut schema = json!({"type": "record", "name": name.name, "fields": avro_fields});
     if !name.namespace.is_empty() {
         schema["namespace"] = name.namespace.as_str().into();
     }

@@ -62,22 +62,22 @@ pub(crate) fn with_own(row: &Fields) -> Fields {
 
 /// How to decode a change event into columns.
 pub(crate) enum Plan {
-    Avro { record: TypeId, steps: Vec<Step>, before: Option<Row>, after: Option<Row>, own: Own },
-    Protobuf { numbers: Numbers, row: protobuf::plan::Plan, own: Own },
+    Avro { record: TypeId, steps: Vec<Step>, before: Option<Row>, after: Option<Row>, own: MetadataColumns },
+    Protobuf { numbers: Numbers, row: protobuf::plan::Plan, own: MetadataColumns },
 }
 
 /// The indexes of the operation and source time columns.
 #[derive(Clone, Copy)]
-pub(crate) struct Own {
+pub(crate) struct MetadataColumns {
     operation: Option<usize>,
     time: Option<usize>,
 }
 
-impl Own {
-    pub(crate) fn of(columns: &Fields) -> Own {
+impl MetadataColumns {
+    pub(crate) fn find(columns: &Fields) -> MetadataColumns {
         let find =
             |role: &str| columns.iter().position(|column| column.metadata().get(OWN).is_some_and(|own| own == role));
-        Own { operation: find(OPERATION), time: find(TIME) }
+        MetadataColumns { operation: find(OPERATION), time: find(TIME) }
     }
 
     /// Returns the names of the operation and source time columns.
@@ -154,7 +154,7 @@ impl Plan {
     ) -> Decoded<Plan> {
         let root = branches(schema, schema.root()).next().ok_or(NO_CHANGE)?;
         let Kind::Record(record) = schema.kind(root) else { return Err(NO_CHANGE) };
-        let (own, targets) = (Own::of(columns), Targets::new(columns));
+        let (own, targets) = (MetadataColumns::find(columns), Targets::new(columns));
         let mut row = |id: TypeId| -> Decoded<Option<Row>> {
             match branches(schema, id).collect::<Vec<_>>()[..] {
                 [] => Ok(None),
@@ -212,7 +212,7 @@ impl Plan {
         let (row_name, row) = inner("after").ok_or(NO_CHANGE)?;
         let [before, after, source] = ["before", "after", "source"].map(|field| number(message, field).unwrap_or(0));
         let time = inner("source").and_then(|(_, source)| number(source, "ts_ms")).unwrap_or(0);
-        let own = Own::of(columns);
+        let own = MetadataColumns::find(columns);
         let row = protobuf::plan::Plan::new(schema, (row_name, row), &Targets::new(columns), cells, lacks)?;
         Ok(Plan::Protobuf { numbers: Numbers { before, after, operation, source, time }, row, own })
     }

@@ -27,7 +27,7 @@ impl RegistryClient {
         let (mut problem, mut delay, mut requested) = ("it has no address".to_owned(), retries.first, Duration::ZERO);
         let mut spent = Duration::ZERO;
         let mut attempt_start = self.clock.monotonic();
-        for attempt in 0..=retries.most {
+        for attempt in 0..=retries.max_retries {
             if attempt > 0 {
                 spent += self.clock.monotonic().saturating_sub(attempt_start);
                 if spent >= retries.budget {

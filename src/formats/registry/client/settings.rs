@@ -73,7 +73,7 @@ pub struct RetryPolicy {
     /// No further retry starts once failed attempts have taken this long in total.
     pub budget: Duration,
     /// The maximum number of retries.
-    pub most: u32,
+    pub max_retries: u32,
     /// The initial backoff, which doubles after each retry.
     pub first: Duration,
     /// The maximum backoff, even if the registry requests a longer delay.
@@ -235,7 +235,7 @@ if url.contains('@') {
         // By default, an unresponsive server is reported within a minute.
         let is_configured = keys.contains_key("timeout") || keys.contains_key("max.retries");
         let budget = if is_configured { Duration::MAX } else { Duration::from_secs(25) };
-        let retries = RetryPolicy { budget, most: number(&keys, "max.retries", 3.0)? as u32, first, longest };
+        let retries = RetryPolicy { budget, max_retries: number(&keys, "max.retries", 3.0)? as u32, first, longest };
         let tokens = match issuer {
             None => None,
             Some(url) => {

@@ -113,7 +113,7 @@ impl<'a> Check<'a> {
         if let Part::Choice { schemas: ours, is_exact: true } = part
             && written
                 .iter()
-                .any(|constraint| matches!(constraint, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
+                .any(|other| matches!(other, Part::Choice { schemas, is_exact: false } if schemas.len() >= ours.len()))
         {
             let (reader, writer) = (self.roles.reader(), self.roles.writer());
             let problem = format!("{writer} has anyOf, so a value may match several choices, and {reader} has oneOf");

@@ -15,24 +15,24 @@ pub(super) struct Tightened {
 /// Whether a limit is an upper or a lower bound.
 #[derive(Clone, Copy, PartialEq)]
 enum Side {
-    Most,
-    Least,
+    Upper,
+    Lower,
 }
 
 /// Each limit's JSON type, keyword and side, and its error codes for being added and for being tightened.
 const LIMITS: &[(&str, &str, Side, &str, &str)] = &[
-    ("string", "maxLength", Side::Most, "MAX_LENGTH_ADDED", "MAX_LENGTH_DECREASED"),
-    ("string", "minLength", Side::Least, "MIN_LENGTH_ADDED", "MIN_LENGTH_INCREASED"),
-    ("array", "maxItems", Side::Most, "MAX_ITEMS_ADDED", "MAX_ITEMS_DECREASED"),
-    ("array", "minItems", Side::Least, "MIN_ITEMS_ADDED", "MIN_ITEMS_INCREASED"),
-    ("array", "maxContains", Side::Most, "MAX_CONTAINS_ADDED", "MAX_CONTAINS_DECREASED"),
-    ("array", "minContains", Side::Least, "MIN_CONTAINS_ADDED", "MIN_CONTAINS_INCREASED"),
-    ("object", "maxProperties", Side::Most, "MAX_PROPERTIES_ADDED", "MAX_PROPERTIES_DECREASED"),
-    ("object", "minProperties", Side::Least, "MIN_PROPERTIES_ADDED", "MIN_PROPERTIES_INCREASED"),
-    ("number", "maximum", Side::Most, "MAXIMUM_ADDED", "MAXIMUM_DECREASED"),
-    ("number", "minimum", Side::Least, "MINIMUM_ADDED", "MINIMUM_INCREASED"),
-    ("number", "exclusiveMaximum", Side::Most, "EXCLUSIVE_MAXIMUM_ADDED", "EXCLUSIVE_MAXIMUM_DECREASED"),
-    ("number", "exclusiveMinimum", Side::Least, "EXCLUSIVE_MINIMUM_ADDED", "EXCLUSIVE_MINIMUM_INCREASED"),
+    ("string", "maxLength", Side::Upper, "MAX_LENGTH_ADDED", "MAX_LENGTH_DECREASED"),
+    ("string", "minLength", Side::Lower, "MIN_LENGTH_ADDED", "MIN_LENGTH_INCREASED"),
+    ("array", "maxItems", Side::Upper, "MAX_ITEMS_ADDED", "MAX_ITEMS_DECREASED"),
+    ("array", "minItems", Side::Lower, "MIN_ITEMS_ADDED", "MIN_ITEMS_INCREASED"),
+    ("array", "maxContains", Side::Upper, "MAX_CONTAINS_ADDED", "MAX_CONTAINS_DECREASED"),
+    ("array", "minContains", Side::Lower, "MIN_CONTAINS_ADDED", "MIN_CONTAINS_INCREASED"),
+    ("object", "maxProperties", Side::Upper, "MAX_PROPERTIES_ADDED", "MAX_PROPERTIES_DECREASED"),
+    ("object", "minProperties", Side::Lower, "MIN_PROPERTIES_ADDED", "MIN_PROPERTIES_INCREASED"),
+    ("number", "maximum", Side::Upper, "MAXIMUM_ADDED", "MAXIMUM_DECREASED"),
+    ("number", "minimum", Side::Lower, "MINIMUM_ADDED", "MINIMUM_INCREASED"),
+    ("number", "exclusiveMaximum", Side::Upper, "EXCLUSIVE_MAXIMUM_ADDED", "EXCLUSIVE_MAXIMUM_DECREASED"),
+    ("number", "exclusiveMinimum", Side::Lower, "EXCLUSIVE_MINIMUM_ADDED", "EXCLUSIVE_MINIMUM_INCREASED"),
 ];
 
 /// Returns the reader's constraints that the writer's values may violate.
@@ -49,7 +49,7 @@ pub(super) fn tightened(reader: &Plain<'_>, writer: &Plain<'_>, types: &[&str]) 
             (Value::Bool(true), _) | (_, None) => added,
             (limit, Some(old)) => {
                 let (limit, old) = (limit.as_f64().unwrap_or_default(), old.as_f64().unwrap_or_default());
-                let fits = if *side == Side::Most { limit >= old } else { limit <= old };
+                let fits = if *side == Side::Upper { limit >= old } else { limit <= old };
                 if fits {
                     continue;
                 }

@@ -42,7 +42,8 @@ impl ProtoSchema {
         for service in &file.services {
             put_bytes(&mut out, 6, &writer.service(service));
         }
-        for (extendee, field) in file.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field)))
+        for (extendee, field) in
+            file.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.extendee, field)))
         {
             put_bytes(&mut out, 7, &writer.field(field, &file.package, Some(extendee), None));
         }
@@ -109,7 +110,7 @@ impl Writer<'_> {
             put_bytes(&mut out, 5, &range(*first, last.saturating_add(1)));
         }
         for (extendee, field) in
-            message.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.of, field)))
+            message.extensions.iter().flat_map(|ext| ext.fields.iter().map(|field| (&ext.extendee, field)))
         {
             put_bytes(&mut out, 6, &self.field(field, scope, Some(extendee), None));
         }

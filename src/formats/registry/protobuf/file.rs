@@ -242,7 +242,7 @@ pub struct EnumValue {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Extension {
     /// The extended message's name, as written in the source.
-    pub of: String,
+    pub extendee: String,
     /// The fields.
     pub fields: Vec<Field>,
 }

@@ -201,10 +201,10 @@ fn decode_field(bytes: &[u8]) -> Decoded<RawField> {
 }
 
 fn add_extension(extensions: &mut Vec<Extension>, bytes: &[u8]) -> Decoded<()> {
-    let RawField { field, extendee: of, .. } = decode_field(bytes)?;
-    match extensions.last_mut().filter(|last| last.of == of) {
+    let RawField { field, extendee, .. } = decode_field(bytes)?;
+    match extensions.last_mut().filter(|last| last.extendee == extendee) {
         Some(last) => last.fields.push(field),
-        None => extensions.push(Extension { of, fields: vec![field] }),
+        None => extensions.push(Extension { extendee, fields: vec![field] }),
     }
     Ok(())
 }

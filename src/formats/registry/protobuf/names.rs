@@ -103,7 +103,7 @@ impl ProtoSchema {
         inner: &[Message],
     ) {
         for (extension, field) in own.iter().flat_map(|block| block.fields.iter().map(move |field| (block, field))) {
-            let Some(of) = self.resolve(&extension.of, scope) else { continue };
+            let Some(extendee) = self.resolve(&extension.extendee, scope) else { continue };
             let mut field = field.clone();
             if let FieldType::Named(name) | FieldType::Group(name) = &mut field.kind {
                 let Some(absolute) = self.resolve(name, scope) else { continue };
@@ -112,7 +112,7 @@ impl ProtoSchema {
             // As in Protobuf's JSON mapping, brackets distinguish extensions from the message's own fields.
             field.name = format!("[{}]", full(scope, &field.name));
             field.label = field.label.or(Some(Label::Optional));
-            added.entry(of.to_owned()).or_default().push(field);
+            added.entry(extendee.to_owned()).or_default().push(field);
         }
         for message in inner {
             self.add_extensions(added, &full(scope, &message.name), &message.extensions, &message.messages);

@@ -408,7 +408,7 @@ impl Parser {
     }
 
     fn extension(&mut self, messages: &mut Vec<Message>, depth: usize) -> Result<Extension, String> {
-        let of = self.word()?;
+        let extendee = self.word()?;
         let mut fields = Vec::new();
         self.sign('{')?;
         while !self.eat_sign('}') {
@@ -417,7 +417,7 @@ impl Parser {
                 fields.push(self.field(doc, None, messages, depth)?);
             }
         }
-        Ok(Extension { of, fields })
+        Ok(Extension { extendee, fields })
     }
 
     fn range(&mut self) -> Result<(i32, i32), String> {

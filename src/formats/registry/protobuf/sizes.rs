@@ -42,7 +42,7 @@ impl Scope {
         });
         let enum_costs = enums.iter().map(|enum_def| self.length.saturating_mul(1 + enum_def.values.len()));
         let extension_costs = extensions.iter().flat_map(|extension| {
-            let each = self.lookup_cost(&extension.of);
+            let each = self.lookup_cost(&extension.extendee);
             extension.fields.iter().map(move |field| self.field_cost(field).saturating_add(each))
         });
         total(message_costs.chain(enum_costs).chain(extension_costs))

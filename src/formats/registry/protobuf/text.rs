@@ -275,7 +275,7 @@ impl Writer {
     }
 
     fn extension(&mut self, extension: &Extension, inner: &Inner<'_>) -> fmt::Result {
-        self.open("", &format!("extend {}", extension.of))?;
+        self.open("", &format!("extend {}", extension.extendee))?;
         for field in &extension.fields {
             self.field(field, inner)?;
         }
