@@ -394,7 +394,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_names_the_reason_of_the_last_failure() {
+    fn timeout_reports_cause_of_last_failure() {
         let refused = ClientError::disconnected(&"a:1".into(), "refused");
         let error = ClientError::timeout("the call", Duration::from_secs(1)).because(Some(refused.clone()));
         assert_eq!(error.to_string(), "the call took longer than 1000 ms: no connection to a:1: refused");
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_retries_storage_errors_but_not_corruption() {
+    fn fetch_retries_storage_errors_but_not_corruption() {
         let partition = TopicPartition::new("t", 0);
         for (code, is_retried) in [(ErrorCode::CORRUPT_MESSAGE, false), (ErrorCode::KAFKA_STORAGE_ERROR, true)] {
             let error = ClientError::fetch_failed(code, &partition, Some("resume at 7"));
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_broker_message_is_printed_once() {
+    fn generic_broker_message_is_not_printed_twice() {
         let code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         let shown =
             |message: &str| ClientError::Kafka { code, context: "t".into(), message: Some(message.into()) }.to_string();

@@ -198,22 +198,22 @@ impl Connection {
     ) -> BoxFuture<'a, Result<Arc<Connection>>> {
         Box::pin(async move {
             let address: Arc<str> = format!("{host}:{port}").into();
-            let within = options.connect_timeout;
+            let timeout = options.connect_timeout;
             let mut stream = tokio::select! {
                 stream = connecting => {
                     stream.map_err(|cause| ClientError::connect_failed(&address, &cause))?
                 }
-                () = connector.clock.sleep(within) => {
-                    return Err(ClientError::timeout(format!("connecting to {address}"), within));
+                () = connector.clock.sleep(timeout) => {
+                    return Err(ClientError::timeout(format!("connecting to {address}"), timeout));
                 }
             };
             if let Some(tls) = &connector.security.tls {
                 on_progress(ConnectStage::Handshaking);
-                let within = options.request_timeout;
+                let timeout = options.request_timeout;
                 stream = tokio::select! {
                     stream = tls.connect(stream, host) => stream.map_err(|cause| handshake_failed(&address, host, &cause))?,
-                    () = connector.clock.sleep(within) => {
-                        return Err(ClientError::timeout(format!("the TLS handshake with {address}"), within));
+                    () = connector.clock.sleep(timeout) => {
+                        return Err(ClientError::timeout(format!("the TLS handshake with {address}"), timeout));
                     }
                 };
             }
@@ -281,8 +281,8 @@ impl Connection {
         let newest = ApiKey::ApiVersions.spec().served.max;
         let (mut version, mut response) = (newest, self.api_versions(&request, newest).await?);
         if response.error_code == ErrorCode::UNSUPPORTED_VERSION {
-            let spoken = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
-            version = spoken.map_or(0, |api| api.max_version.min(newest)).max(0);
+            let supported = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions as i16);
+            version = supported.map_or(0, |api| api.max_version.min(newest)).max(0);
             response = self.api_versions(&request, version).await?;
         }
         if response.error_code != ErrorCode::NONE {
@@ -299,8 +299,8 @@ impl Connection {
         let frame = self.exchange(request, version, self.options.request_timeout).await?;
         // The error code follows the correlation id. If it is set, the response is in version 0.
         let code = frame.get(4..6).map(|code| i16::from_be_bytes([code[0], code[1]]));
-        let refused = code == Some(ErrorCode::UNSUPPORTED_VERSION.code());
-        self.decode::<ApiVersionsRequest>(frame, if refused { 0 } else { version })
+        let is_unsupported = code == Some(ErrorCode::UNSUPPORTED_VERSION.code());
+        self.decode::<ApiVersionsRequest>(frame, if is_unsupported { 0 } else { version })
     }
 
     /// Returns `host:port`.
@@ -372,12 +372,12 @@ impl Connection {
         })
     }
 
-    /// Like [`Connection::version`], but at most `most`.
+    /// Like [`Connection::version`], but at most `max_version`.
     ///
     /// # Errors
     /// The errors of [`Connection::version`].
-    pub fn version_up_to(&self, api: ApiKey, most: i16) -> Result<i16> {
-        Ok(self.version(api)?.min(most))
+    pub fn version_up_to(&self, api: ApiKey, max_version: i16) -> Result<i16> {
+        Ok(self.version(api)?.min(max_version))
     }
 
     /// Sends a request in the highest version that both sides support, and waits for the response.
@@ -437,9 +437,9 @@ impl Connection {
 
     async fn reply(&self, api: ApiKey, mut receiver: oneshot::Receiver<Bytes>, timeout: Duration) -> Result<Bytes> {
         let clock = &self.connector.clock;
-        let began = clock.monotonic();
+        let started_at = clock.monotonic();
         TransferProgress::register(&self.shared);
-        let mut left = timeout;
+        let mut remaining = timeout;
         loop {
             tokio::select! {
                 biased;
@@ -448,12 +448,12 @@ impl Connection {
                     self.shared.is_useful.fetch_or(api != ApiKey::ApiVersions && !reply.is_empty(), Ordering::Relaxed);
                     return Ok(reply);
                 }
-                () = clock.sleep(left) => {}
+                () = clock.sleep(remaining) => {}
             }
             // The time for which a quota keeps the connection still does not count.
-            let silent_since = began.max(self.muted_until()).max(self.awaited_since());
-            left = (silent_since + timeout).saturating_sub(clock.monotonic());
-            if left.is_zero() {
+            let silent_since = started_at.max(self.muted_until()).max(self.awaited_since());
+            remaining = (silent_since + timeout).saturating_sub(clock.monotonic());
+            if remaining.is_zero() {
                 break;
             }
         }
@@ -495,7 +495,7 @@ impl Connection {
         let response = decode_response::<R>(frame, version);
         let (_, mut response) =
             response.map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
-        if version >= mutes_from(R::KEY) {
+        if version >= first_client_throttled_version(R::KEY) {
             self.mute(&mut response, version);
         }
         Ok(response)
@@ -572,7 +572,7 @@ impl ConnectionState {
 
 /// Returns the first version of an API in which the client keeps still for the throttle time (KIP-219). Before that, the
 /// broker delays its response.
-fn mutes_from(api: ApiKey) -> i16 {
+fn first_client_throttled_version(api: ApiKey) -> i16 {
     match api {
         ApiKey::Produce | ApiKey::Metadata => 6,
         ApiKey::Fetch => 8,
@@ -680,10 +680,10 @@ async fn idle(shared: &ConnectionState, connector: &ConnectionFactory, max_idle:
     let Some(max_idle) = max_idle else { return std::future::pending().await };
     loop {
         let used = Duration::from_millis(shared.last_used.load(Ordering::Relaxed));
-        let left = (used + max_idle).saturating_sub(connector.clock.monotonic());
-        if left.is_zero() && shared.in_flight.load(Ordering::Relaxed) == 0 {
+        let remaining = (used + max_idle).saturating_sub(connector.clock.monotonic());
+        if remaining.is_zero() && shared.in_flight.load(Ordering::Relaxed) == 0 {
             return;
         }
-        connector.clock.sleep(left.max(Duration::from_millis(100))).await;
+        connector.clock.sleep(remaining.max(Duration::from_millis(100))).await;
     }
 }

@@ -16,7 +16,7 @@ use super::{Connection, OutgoingRequest};
 use crate::{ClientError, ConnectionFactory, Result};
 
 /// A broker refuses another login on a connection before this time.
-const SOONEST: Duration = Duration::from_secs(1);
+const MIN_REAUTH_DELAY: Duration = Duration::from_secs(1);
 
 /// A login that is due later.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Connection {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login, on_progress).await?;
         if !lifetime.is_zero() {
-            let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(SOONEST);
+            let after = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(MIN_REAUTH_DELAY);
             // The receiver exists as long as the connection is open.
             let _ = self.renewals.send(Reauthentication { connection: Arc::downgrade(self), after });
         }
@@ -95,10 +95,10 @@ impl Connection {
     async fn exchange_login(&self, login: &SaslClientLogin, on_progress: &(dyn Fn() + Sync)) -> Result<Duration> {
         let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);
-        let refused = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
+        let login_error = |code, message: &str| ClientError::with_message(code, context.as_str(), Some(message));
         let no_login = "this listener does not use authentication: set security.protocol to PLAINTEXT or SSL";
         let (Ok(version), Ok(_)) = (self.version(ApiKey::SaslAuthenticate), self.version(ApiKey::SaslHandshake)) else {
-            return Err(refused(ErrorCode::ILLEGAL_SASL_STATE, no_login));
+            return Err(login_error(ErrorCode::ILLEGAL_SASL_STATE, no_login));
         };
         let mechanism = Str::from_static(login.mechanism.name());
         let handshake = self.ask_login(&SaslHandshakeRequest { mechanism }, 1).await?;
@@ -107,9 +107,9 @@ impl Connection {
             ErrorCode::UNSUPPORTED_SASL_MECHANISM => {
                 let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| &**name).collect();
                 let sentence = format!("the broker offers {}: set sasl.mechanism to one of them", offered.join(", "));
-                return Err(refused(handshake.error_code, &sentence));
+                return Err(login_error(handshake.error_code, &sentence));
             }
-            ErrorCode::ILLEGAL_SASL_STATE => return Err(refused(handshake.error_code, no_login)),
+            ErrorCode::ILLEGAL_SASL_STATE => return Err(login_error(handshake.error_code, no_login)),
             code => return Err(ClientError::kafka(code, context)),
         }
         let host = self.address().rsplit_once(':').map_or(&**self.address(), |(host, _)| host);
@@ -118,7 +118,7 @@ impl Connection {
             .await
             .map_err(|error| match error.retriable {
                 true => ClientError::disconnected(self.address(), error.sentence),
-                false => refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
+                false => login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.sentence),
             })?;
         loop {
             on_progress();
@@ -133,7 +133,7 @@ impl Connection {
                 });
             }
             let next = exchange.next(&response.auth_bytes);
-            match next.map_err(|error| refused(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {
+            match next.map_err(|error| login_error(ErrorCode::SASL_AUTHENTICATION_FAILED, &error.to_string()))? {
                 Some(next) => message = next,
                 None => return Ok(Duration::from_millis(u64::try_from(response.session_lifetime_ms).unwrap_or(0))),
             }

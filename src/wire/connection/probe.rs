@@ -16,8 +16,9 @@ impl Connection {
     /// Returns whether the broker ended the connection before it answered any request but ApiVersions, and the client has
     /// no login: the broker may require one.
     pub fn may_lack_login(&self) -> bool {
-        let is_useless = self.shared.is_cut.load(Ordering::Relaxed) && !self.shared.is_useful.load(Ordering::Relaxed);
-        self.connector.security.login.is_none() && is_useless
+        let was_closed_early =
+            self.shared.is_cut.load(Ordering::Relaxed) && !self.shared.is_useful.load(Ordering::Relaxed);
+        self.connector.security.login.is_none() && was_closed_early
     }
 
     /// Checks that the broker requires no authentication. The connection cannot be used after this.

@@ -16,9 +16,9 @@ const MAX_RESPONSE: usize = 1 << 30;
 /// The largest buffer that is allocated from a response's size alone; beyond it the buffer grows as data arrives.
 const TRUSTED_RESPONSE: usize = 16 << 20;
 /// Responses of this size or more get a buffer of their own, which is reused once no slice of it is left.
-const POOLED_FROM: usize = 64 << 10;
+const MIN_POOLED_RESPONSE: usize = 64 << 10;
 /// The total size of such buffers that are kept for reuse, in bytes.
-const POOL: usize = 4 << 20;
+const POOL_BYTES: usize = 4 << 20;
 /// The number of bytes to read at once between two responses.
 const READ_AHEAD: usize = 64 << 10;
 
@@ -39,7 +39,7 @@ pub(super) async fn read(
     connector: &ConnectionFactory,
 ) -> io::Error {
     let mut buffer = BytesMut::with_capacity(READ_AHEAD);
-    let pool = BufferPool::new(POOL);
+    let pool = BufferPool::new(POOL_BYTES);
     let mut is_first = true;
     loop {
         let on_progress = || shared.record_partial_transfer(connector);
@@ -88,7 +88,7 @@ async fn read_frame(
     let size = usize::try_from(size).ok().filter(|size| *size <= MAX_RESPONSE).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, format!("the size of the response is invalid: {size} bytes"))
     })?;
-    if (POOLED_FROM..=TRUSTED_RESPONSE).contains(&size) {
+    if (MIN_POOLED_RESPONSE..=TRUSTED_RESPONSE).contains(&size) {
         let mut whole = pool.take(4 + size)?;
         // A table keeps the responses that it was read from, so each of them needs new memory.
         whole.prefer_huge_pages();

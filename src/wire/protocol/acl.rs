@@ -65,8 +65,8 @@ macro_rules! codes {
 
             /// Reads Kafka's name, in capitals or not, with `_`, `-` or nothing between the words.
             fn from_str(text: &str) -> Result<$name, ParseAclEnumError> {
-                let plain = |text: &str| text.replace(['_', '-'], "").to_ascii_lowercase();
-                let found = $name::ALL.iter().copied().find(|value| plain(value.name()) == plain(text));
+                let normalize = |text: &str| text.replace(['_', '-'], "").to_ascii_lowercase();
+                let found = $name::ALL.iter().copied().find(|value| normalize(value.name()) == normalize(text));
                 found.ok_or_else(|| ParseAclEnumError {
                     text: text.to_owned(),
                     what: $what,
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_kafkas_tools_write_them() {
+    fn parse_accepts_spellings_used_by_kafka_tools() {
         for text in ["DESCRIBE_CONFIGS", "DescribeConfigs", "describe-configs"] {
             assert_eq!(text.parse(), Ok(Operation::DescribeConfigs));
         }
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_lead_back_to_their_values() {
+    fn operation_codes_round_trip() {
         for operation in Operation::ALL {
             assert_eq!(Operation::from_code(*operation as i8), Some(*operation));
         }

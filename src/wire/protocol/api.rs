@@ -77,7 +77,7 @@ pub enum RequiredAclResource {
 }
 
 /// The key of the first API that only this implementation has.
-const OWN: i16 = 10_000;
+const FIRST_PRIVATE_KEY: i16 = 10_000;
 
 /// The permission for requests between nodes.
 const CLUSTER_ACTION: &[RequiredPermission] =
@@ -277,7 +277,7 @@ impl ApiKey {
 
     /// Returns whether only brokers and controllers use it. It is not advertised to clients.
     pub const fn is_internal(self) -> bool {
-        self.spec().internal || self.spec().key >= OWN
+        self.spec().internal || self.spec().key >= FIRST_PRIVATE_KEY
     }
 
     /// Returns the header version of a request in `version`, even if that version is not served.
@@ -386,7 +386,7 @@ mod tests {
     ];
 
     #[test]
-    fn the_table_advertises_what_kafka_4_4_does() {
+    fn advertised_versions_match_kafka_4_4() {
         for api in ApiKey::ALL.iter().filter(|api| !api.is_internal()) {
             let spec = api.spec();
             let line = (spec.key, spec.name, spec.advertised.min, spec.advertised.max);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_has_the_permissions_that_a_request_needs() {
+    fn every_api_declares_its_required_permissions() {
         // A client sends the first three before its user is known. Every client may push its metrics.
         let open = [
             ApiKey::ApiVersions,
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_rise_and_lead_back_to_their_api() {
+    fn api_keys_are_sorted_and_round_trip() {
         assert!(ApiKey::ALL.is_sorted_by(|a, b| a.spec().key < b.spec().key));
         for api in ApiKey::ALL {
             assert_eq!(ApiKey::from_i16(*api as i16), Some(*api));
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_follow_the_flexible_versions() {
+    fn header_versions_follow_flexible_versions() {
         assert_eq!((ApiKey::Fetch.request_header_version(11), ApiKey::Fetch.response_header_version(11)), (1, 0));
         assert_eq!((ApiKey::Fetch.request_header_version(12), ApiKey::Fetch.response_header_version(12)), (2, 1));
         assert_eq!(ApiKey::ApiVersions.request_header_version(99), 2);

@@ -42,11 +42,11 @@ message! {
 
 /// Returns the partitions of these topics, one by one.
 pub fn partitions(topics: &[TopicIndexes]) -> Vec<TopicPartition> {
-    let of = |topic: &TopicIndexes| {
+    let topic_partitions = |topic: &TopicIndexes| {
         let name = topic.topic.to_string();
         topic.partitions.iter().map(move |index| TopicPartition::new(name.clone(), *index)).collect::<Vec<_>>()
     };
-    topics.iter().flat_map(of).collect()
+    topics.iter().flat_map(topic_partitions).collect()
 }
 
 /// Decodes an assignment; empty bytes are an empty assignment.

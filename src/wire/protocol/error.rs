@@ -39,7 +39,7 @@ macro_rules! errors {
         }
 
         /// The table, which begins at -1 and has no gaps.
-        const LINES: &[ErrorCodeDefinition] = &[
+        const DEFINITIONS: &[ErrorCodeDefinition] = &[
             $(ErrorCodeDefinition {
                 code: $code,
                 name: stringify!($name),
@@ -207,11 +207,11 @@ impl ErrorCode {
     }
 
     fn known(self) -> Option<&'static ErrorCodeDefinition> {
-        LINES.get(usize::try_from(i32::from(self.0) + 1).ok()?)
+        DEFINITIONS.get(usize::try_from(i32::from(self.0) + 1).ok()?)
     }
 
     fn line(self) -> &'static ErrorCodeDefinition {
-        self.known().unwrap_or(&LINES[0])
+        self.known().unwrap_or(&DEFINITIONS[0])
     }
 
     /// Returns Kafka's name; for an unknown code, that of UNKNOWN_SERVER_ERROR.
@@ -246,7 +246,7 @@ impl ErrorCode {
 
     /// Returns all codes of the table.
     pub fn all() -> impl Iterator<Item = ErrorCode> {
-        LINES.iter().map(|line| ErrorCode(line.code))
+        DEFINITIONS.iter().map(|line| ErrorCode(line.code))
     }
 }
 
@@ -297,18 +297,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_no_gap_and_no_name_twice() {
-        for (index, line) in LINES.iter().enumerate() {
+    fn error_table_has_no_gaps_or_duplicate_names() {
+        for (index, line) in DEFINITIONS.iter().enumerate() {
             assert_eq!(i32::from(line.code), index as i32 - 1, "{}", line.name);
         }
-        let mut names: Vec<_> = LINES.iter().map(|line| line.name).collect();
+        let mut names: Vec<_> = DEFINITIONS.iter().map(|line| line.name).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), LINES.len());
+        assert_eq!(names.len(), DEFINITIONS.len());
     }
 
     #[test]
-    fn codes_have_the_names_that_kafka_gives_them() {
+    fn error_codes_match_kafka() {
         let known = [
             (ErrorCode::UNKNOWN_SERVER_ERROR, -1, false),
             (ErrorCode::NONE, 0, false),

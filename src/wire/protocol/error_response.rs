@@ -2,7 +2,7 @@
 //!
 //! [`refuse`] walks over the response's struct. If it has an error code, the code is set there. Otherwise the response
 //! gets one item, with the code, for each topic, partition, group or resource that the request names. Such a name is
-//! copied into the field that repeats it (`meaning`); all other fields keep the defaults of their table.
+//! copied into the field that repeats it (`identifier_kind`); all other fields keep the defaults of their table.
 //!
 //! The other functions refuse one topic of a request that names several: [`split`] takes the topic out of the request,
 //! [`merge`] puts the two responses together, and [`refuse_topics`] sets the error in a response.
@@ -85,7 +85,8 @@ impl RequestedResourceId {
         match value {
             FieldValueMut::Text(name) => item.name = Some(name.clone()),
             FieldValueMut::Struct(fields) => {
-                fields.each_field(version, &mut |field| match (meaning(field.name), read(field.value, version)) {
+                fields.each_field(version, &mut |field| match (identifier_kind(field.name), read(field.value, version))
+                {
                     (Some("group_id" | "transactional_id"), Some(EchoedRequestField::Text(name))) => {
                         item.name = Some(name)
                     }
@@ -200,19 +201,19 @@ pub fn refuse_topics(
     let mut is_refused = false;
     response.each_field(version, &mut |field| {
         let FieldValueMut::List(list) = field.value else { return };
-        for at in 0..list.count() {
-            let mut item = list.item(at);
-            let is_it = match topic {
+        for index in 0..list.count() {
+            let mut item = list.item(index);
+            let is_match = match topic {
                 Some(topic) => is_topic(&mut item, version, topic),
                 None => has_topic_name(&mut item, version),
             };
             let FieldValueMut::Struct(item) = item else { continue };
-            if !is_it {
+            if !is_match {
                 is_refused |= refuse_topics(item, version, topic, code);
                 continue;
             }
             let named = read_struct(item, version);
-            is_refused |= list.replace(at, &mut |new| match new {
+            is_refused |= list.replace(index, &mut |new| match new {
                 FieldValueMut::Struct(new) => refusal.fill_item(new, &named),
                 _ => false,
             });
@@ -288,7 +289,7 @@ fn read_struct(fields: &mut dyn VisitMessageFields, version: i16) -> EchoedReque
 
 /// Returns what a field identifies, because requests and responses use different names for it; `None` if it does not
 /// identify anything.
-fn meaning(name: &str) -> Option<&str> {
+fn identifier_kind(name: &str) -> Option<&str> {
     match name {
         "name" | "topic" | "topic_name" => Some("topic"),
         "partition" | "partition_index" | "partition_id" | "index" => Some("partition"),
@@ -308,14 +309,14 @@ fn is_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) 
     match item {
         FieldValueMut::Text(name) => name.as_str() == topic.name,
         FieldValueMut::Struct(item) => {
-            let mut is_it = false;
-            item.each_field(version, &mut |field| match (meaning(field.name), field.value) {
-                (Some("topic"), FieldValueMut::Text(name)) => is_it |= name.as_str() == topic.name,
-                (Some("topic"), FieldValueMut::NullableText(name)) => is_it |= name.as_deref() == Some(&topic.name),
-                (Some("topic_id"), FieldValueMut::Id(id)) => is_it |= topic.id == Some(*id),
+            let mut is_match = false;
+            item.each_field(version, &mut |field| match (identifier_kind(field.name), field.value) {
+                (Some("topic"), FieldValueMut::Text(name)) => is_match |= name.as_str() == topic.name,
+                (Some("topic"), FieldValueMut::NullableText(name)) => is_match |= name.as_deref() == Some(&topic.name),
+                (Some("topic_id"), FieldValueMut::Id(id)) => is_match |= topic.id == Some(*id),
                 _ => {}
             });
-            is_it
+            is_match
         }
         _ => false,
     }
@@ -324,7 +325,9 @@ fn is_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) 
 fn has_topic_name(item: &mut FieldValueMut<'_>, version: i16) -> bool {
     let mut has_name = false;
     if let FieldValueMut::Struct(item) = item {
-        item.each_field(version, &mut |field| has_name |= matches!(meaning(field.name), Some("topic" | "topic_id")));
+        item.each_field(version, &mut |field| {
+            has_name |= matches!(identifier_kind(field.name), Some("topic" | "topic_id"))
+        });
     }
     has_name
 }
@@ -334,7 +337,7 @@ fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId)
     match item {
         FieldValueMut::Text(text) => (**text, is_set) = (topic.name.as_str().into(), true),
         FieldValueMut::Struct(item) => {
-            item.each_field(version, &mut |field| match (meaning(field.name), field.value) {
+            item.each_field(version, &mut |field| match (identifier_kind(field.name), field.value) {
                 (Some("topic"), FieldValueMut::Text(text)) => (*text, is_set) = (topic.name.as_str().into(), true),
                 (Some("topic"), FieldValueMut::NullableText(text)) => {
                     (*text, is_set) = (Some(topic.name.as_str().into()), true)
@@ -410,7 +413,7 @@ impl ErrorResponseParams {
                     });
                 }
             }
-            let Some(meaning) = meaning(field.name) else { return };
+            let Some(meaning) = identifier_kind(field.name) else { return };
             let is_free = matches!(named, EchoedRequestField::Struct(_)) || is_named != Some(true);
             let is_copied = is_free && copy(named, meaning, &mut field.value);
             is_named = Some(is_copied || is_named == Some(true));
@@ -442,7 +445,7 @@ impl ErrorResponseParams {
 fn copy(named: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
     match (named, to) {
         (EchoedRequestField::Struct(fields), to) => {
-            let same = fields.iter().find(|(name, _)| meaning(name) == Some(wanted));
+            let same = fields.iter().find(|(name, _)| identifier_kind(name) == Some(wanted));
             same.is_some_and(|(_, value)| !matches!(value, EchoedRequestField::Struct(_)) && copy(value, wanted, to))
         }
         (EchoedRequestField::Text(text), FieldValueMut::Text(to)) => {
@@ -484,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn each_item_of_a_request_gets_the_error_under_its_own_name() {
+    fn error_response_echoes_each_requested_item() {
         let mut request = DescribeGroupsRequest { groups: vec!["a".into(), "b".into()], ..Default::default() };
         let groups = refuse(&mut request, 6, CODE).unwrap().groups;
         let groups: Vec<_> = groups.iter().map(|group| (group.group_id.as_str(), group.error_code)).collect();
@@ -500,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_is_refused_for_each_partition_and_otherwise_as_a_whole() {
+    fn fetch_error_is_per_partition_with_top_level_fallback() {
         let partitions = vec![FetchPartition { partition: 7, ..Default::default() }];
         let topics = vec![FetchTopic { topic: "t".into(), partitions, ..Default::default() }];
         let response = refuse(&mut FetchRequest { topics, ..Default::default() }, 12, CODE).unwrap();
@@ -512,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_is_taken_out_of_a_request_by_name_or_by_id() {
+    fn split_selects_topic_by_name_or_id() {
         let topic = topic();
         let count = |request: &dyn AnyMessage| {
             let request = (request as &dyn Any).downcast_ref::<DeleteTopicsRequest>().unwrap();
@@ -540,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn two_responses_are_merged() {
+    fn merge_appends_items_of_second_response() {
         let response = |name: &str, error_code| {
             let topics = vec![CreatableTopicResult { name: name.into(), error_code, ..Default::default() }];
             CreateTopicsResponse { topics, ..Default::default() }
@@ -552,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_results_of_a_topic_are_replaced() {
+    fn refuse_topics_replaces_only_matching_topics() {
         let response = |names: &[&str]| {
             let partitions = vec![MetadataResponsePartition::default()];
             let topics = names.iter().map(|name| MetadataResponseTopic {
@@ -583,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_for_single_topics_are_found_in_the_tables() {
+    fn has_topic_errors_detects_per_topic_error_fields() {
         assert!(has_topic_errors(ApiKey::CreateTopics) && has_topic_errors(ApiKey::DeleteTopics));
         // Their newest versions have the id and not the name.
         assert!(has_topic_errors(ApiKey::Produce) && has_topic_errors(ApiKey::OffsetCommit));

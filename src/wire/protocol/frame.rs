@@ -18,7 +18,7 @@ use super::messages::new_response;
 use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, Frame, Str};
 
 /// The initial capacity of an encoder. Most frames are smaller.
-const ROOM: usize = 256;
+const INITIAL_CAPACITY: usize = 256;
 
 /// Decodes the header of a request's frame (without the size field). Returns it with the decoder, which is at the start
 /// of the message.
@@ -44,7 +44,7 @@ pub fn encode_any_response(
     version: i16,
     correlation_id: i32,
 ) -> Result<Frame, EncodeError> {
-    let mut encoder = Encoder::begin_frame(ROOM);
+    let mut encoder = Encoder::begin_frame(INITIAL_CAPACITY);
     ResponseHeader { correlation_id }.encode(&mut encoder, api, version);
     response.encode_any(&mut encoder, version)?;
     encoder.finish_frame()
@@ -63,7 +63,7 @@ pub fn encode_request<R: Request>(
 
 /// Returns the frame with a request and this header.
 pub fn encode_any_request(header: &RequestHeader, request: &dyn AnyMessage) -> Result<Frame, EncodeError> {
-    let mut encoder = Encoder::begin_frame(ROOM);
+    let mut encoder = Encoder::begin_frame(INITIAL_CAPACITY);
     header.encode(&mut encoder)?;
     request.encode_any(&mut encoder, header.api_version)?;
     encoder.finish_frame()

@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_is_crc32c_at_any_length_and_address() {
+    fn checksum_matches_crc32c_at_any_length_and_alignment() {
         let bytes: Vec<u8> = (0..70_000u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         for (start, length) in (0..2_000).chain([16_384, 65_537]).map(|length| (length % 67, length)) {
             let part = &bytes[start..start + length];
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_length_or_magic_is_refused() {
+    fn invalid_length_or_magic_is_rejected() {
         let mut bytes = batch(&["a"]).to_vec();
         bytes[MAGIC_AT] = 1;
         assert!(matches!(Batch::parse(&bytes), Err(BatchError::Magic { magic: 1, .. })));
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_behind_the_magic_byte_fails_the_crc() {
+    fn bit_flip_after_the_magic_byte_fails_the_crc() {
         let good = batch(&["a"]);
         Batch::parse(&good).unwrap().verify_crc().unwrap();
         for at in CRC_AT..good.len() {
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn stamping_changes_offset_and_epoch_without_the_crc() {
+    fn stamping_offset_and_epoch_keeps_the_crc_valid() {
         let built = batch(&["a", "b", "c"]);
         let prefix = Batch::parse(&built).unwrap().stamped_prefix(1_000, 5);
         let stamped = [&prefix[..], &built[STAMP_LEN..]].concat();
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_wrap_after_the_greatest() {
+    fn sequence_numbers_wrap_at_i32_max() {
         assert_eq!(increment_sequence(i32::MAX, 1), 0);
         assert_eq!(increment_sequence(i32::MAX - 1, 4), 2);
         assert_eq!(decrement_sequence(2, 4), i32::MAX - 1);

@@ -336,9 +336,9 @@ mod tests {
 
     use super::*;
 
-    type Given = (Timestamp, Option<Vec<u8>>, Option<Vec<u8>>);
+    type TestRecord = (Timestamp, Option<Vec<u8>>, Option<Vec<u8>>);
 
-    fn builder(records: &[Given]) -> BatchBuilder {
+    fn builder(records: &[TestRecord]) -> BatchBuilder {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         for (timestamp, key, value) in records {
             let headers = key.iter().map(|key| Header { key, value: value.as_deref() });
@@ -349,8 +349,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn joined_batches_have_the_bytes_of_one_batch_or_stay_as_they_were(
-            records in prop::collection::vec(any::<Given>(), 2..90), cut: usize, slack in 0..3_usize,
+        fn append_all_equals_single_batch_or_leaves_builder_unchanged(
+            records in prop::collection::vec(any::<TestRecord>(), 2..90), cut: usize, slack in 0..3_usize,
         ) {
             let (first, second) = records.split_at(1 + cut % (records.len() - 1));
             let limit = builder(&records).uncompressed_size() + slack - 1;

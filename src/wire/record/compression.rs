@@ -207,10 +207,10 @@ thread_local! {
 }
 
 fn compress_zstd(level: i32, input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
-    ZSTD_COMPRESSOR.with_borrow_mut(|kept| {
-        let compressor = match kept {
-            Some((kept_level, compressor)) if *kept_level == level => compressor,
-            _ => &mut kept.insert((level, zstd::bulk::Compressor::new(level).map_err(malformed)?)).1,
+    ZSTD_COMPRESSOR.with_borrow_mut(|cached| {
+        let compressor = match cached {
+            Some((cached_level, compressor)) if *cached_level == level => compressor,
+            _ => &mut cached.insert((level, zstd::bulk::Compressor::new(level).map_err(malformed)?)).1,
         };
         let capacity = zstd::zstd_safe::compress_bound(input.len());
         compressor.compress_to_buffer(input, &mut spare(out, capacity)).map(drop).map_err(malformed)
@@ -229,30 +229,30 @@ fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
 /// Decompresses at once into a buffer that grows until it is large enough. Unlike a stream, this needs no window, whose
 /// size (up to 128 MiB) the input could choose.
 fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
-    const LEAST: usize = 64 * 1024;
-    ZSTD_DECOMPRESSOR.with_borrow_mut(|kept| {
-        let decompressor = match kept {
+    const MIN_CAPACITY: usize = 64 * 1024;
+    ZSTD_DECOMPRESSOR.with_borrow_mut(|cached| {
+        let decompressor = match cached {
             Some(decompressor) => decompressor,
-            None => kept.insert(DCtx::try_create().ok_or_else(|| malformed("could not allocate a zstd context"))?),
+            None => cached.insert(DCtx::try_create().ok_or_else(|| malformed("could not allocate a zstd context"))?),
         };
-        let claimed = claimed_by_zstd(input)?;
+        let claimed = declared_zstd_size(input)?;
         if claimed.is_some_and(|claimed| claimed > limit as u64) {
             return Err(CompressionError::TooLarge { limit });
         }
         // The output is at most the claimed size, and at most what the blocks can contain. The claim may be false, so
         // the first buffer is not larger than an estimate from the input's size. If that is too small, a second attempt
         // follows.
-        let blocks = (input.len() / LEAST_ZSTD_BLOCK + 1).saturating_mul(MAX_OF_ZSTD_BLOCK);
-        let most = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
-        let mut capacity = input.len().saturating_mul(8).max(LEAST).min(most);
+        let blocks = (input.len() / MIN_ZSTD_BLOCK_LEN + 1).saturating_mul(MAX_ZSTD_BLOCK_OUTPUT);
+        let max_capacity = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
+        let mut capacity = input.len().saturating_mul(8).max(MIN_CAPACITY).min(max_capacity);
         loop {
             match decompressor.decompress(&mut spare(out, capacity), input) {
                 Ok(written) if written > limit => return Err(CompressionError::TooLarge { limit }),
                 Ok(_) => return Ok(()),
-                Err(ZSTD_BUFFER_TOO_SMALL) if capacity < most => {
-                    capacity = capacity.saturating_mul(8).max(LEAST).min(most);
+                Err(ZSTD_BUFFER_TOO_SMALL) if capacity < max_capacity => {
+                    capacity = capacity.saturating_mul(8).max(MIN_CAPACITY).min(max_capacity);
                 }
-                Err(ZSTD_BUFFER_TOO_SMALL) if most == limit => {
+                Err(ZSTD_BUFFER_TOO_SMALL) if max_capacity == limit => {
                     return Err(CompressionError::TooLarge { limit });
                 }
                 Err(code) => return Err(malformed(zstd::zstd_safe::get_error_name(code))),
@@ -264,12 +264,12 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
 /// The result of decompressing into a buffer that is too small. zstd returns error codes negated.
 const ZSTD_BUFFER_TOO_SMALL: usize = (ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize).wrapping_neg();
 /// The minimum size of a block in a zstd frame: its header, and the byte that it repeats.
-const LEAST_ZSTD_BLOCK: usize = 4;
+const MIN_ZSTD_BLOCK_LEN: usize = 4;
 /// The maximum decompressed size of a block in a zstd frame (RFC 8878, Block_Maximum_Size).
-const MAX_OF_ZSTD_BLOCK: usize = 128 * 1024;
+const MAX_ZSTD_BLOCK_OUTPUT: usize = 128 * 1024;
 
 /// Returns the total size that the consecutive frames in `input` claim, or `None` if one has no size.
-fn claimed_by_zstd(mut input: &[u8]) -> Result<Option<u64>, CompressionError> {
+fn declared_zstd_size(mut input: &[u8]) -> Result<Option<u64>, CompressionError> {
     let mut total = Some(0u64);
     while !input.is_empty() {
         let claimed =
@@ -302,14 +302,14 @@ mod tests {
     }
 
     #[test]
-    fn a_zstd_frame_with_a_false_size_cannot_exceed_it() {
+    fn zstd_frame_with_false_size_fails_with_bounded_memory() {
         // The blocks exceed the maximum block size, and the frame claims 200 MiB in a four-byte field.
-        let mut boast = zstd_bomb(Some(0), 30, (1 << 21) - 1);
-        boast.splice(4..6, [0xa0].into_iter().chain((200u32 << 20).to_le_bytes()));
-        let lies = [zstd_bomb(Some(150), 30, 128 << 10), zstd_bomb(None, 30, (1 << 21) - 1), boast];
-        for lie in lies {
+        let mut oversized = zstd_bomb(Some(0), 30, (1 << 21) - 1);
+        oversized.splice(4..6, [0xa0].into_iter().chain((200u32 << 20).to_le_bytes()));
+        let false_frames = [zstd_bomb(Some(150), 30, 128 << 10), zstd_bomb(None, 30, (1 << 21) - 1), oversized];
+        for frame in false_frames {
             let mut out = Vec::new();
-            let error = decompress(Codec::Zstd, &lie, 256 << 20, &mut out).unwrap_err();
+            let error = decompress(Codec::Zstd, &frame, 256 << 20, &mut out).unwrap_err();
             assert!(!matches!(error, CompressionError::TooLarge { .. }), "{error}");
             assert!(out.capacity() <= 8 << 20, "{}", out.capacity());
         }
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_zstd_holds_in_a_buffer_with_more_capacity() {
+    fn zstd_limit_applies_even_if_buffer_has_spare_capacity() {
         let read = |limit| decompress(Codec::Zstd, &zstd_bomb(None, 1, 100), limit, &mut Vec::with_capacity(1000));
         assert_eq!((read(100), read(99)), (Ok(()), Err(CompressionError::TooLarge { limit: 99 })));
     }
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn output_above_the_limit_is_refused_without_allocating_it() {
+    fn output_above_the_limit_is_rejected_without_allocating_it() {
         let input = vec![0; 10_000_000];
         for codec in Codec::ALL {
             let mut packed = Vec::new();
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_levels_have_the_range_of_kafka() {
+    fn compression_level_ranges_match_kafka() {
         for (codec, level) in
             [(Codec::Gzip, 9), (Codec::Gzip, 1), (Codec::Lz4, 17), (Codec::Zstd, 19), (Codec::Zstd, -5)]
         {
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn codecs_have_the_names_and_ids_of_kafka() {
+    fn codec_names_and_ids_match_kafka() {
         for codec in Codec::ALL {
             assert_eq!(codec.name().parse::<Codec>().unwrap(), codec);
             assert_eq!(Codec::from_id(codec.id()), Some(codec));

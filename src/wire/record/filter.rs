@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kept_records_keep_their_offsets_and_bytes() {
+    fn filtering_preserves_record_offsets_and_contents() {
         for codec in Codec::ALL {
             let options =
                 BatchOptions { compression: Compression::new(codec), base_offset: 40, ..BatchOptions::default() };

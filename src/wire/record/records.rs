@@ -23,9 +23,9 @@ use super::error::BatchError;
 use super::varint::{read_varint, read_varlong};
 
 /// A batch of up to this many bytes is decompressed without waiting for others.
-const AT_ANY_TIME: usize = 16 << 20;
+const MAX_UNLOCKED_BYTES: usize = 16 << 20;
 /// Locked while a larger batch is decompressed.
-static LARGE: Mutex<()> = Mutex::new(());
+static LARGE_BATCH_LOCK: Mutex<()> = Mutex::new(());
 
 /// A batch and its records, decompressed if necessary.
 #[derive(Debug, Clone)]
@@ -148,23 +148,25 @@ impl<'a> Batch<'a> {
             return Err(self.contradiction("last offset delta", self.last_offset_delta().into(), i64::from(count) - 1));
         }
         if !self.is_compressed() {
-            return self.survey(self.body_bytes());
+            return self.validate_records(self.body_bytes());
         }
         scratch.clear();
-        match self.decompress_into(limit.min(AT_ANY_TIME), scratch) {
-            Err(BatchError::Compression { cause: CompressionError::TooLarge { .. }, .. }) if limit > AT_ANY_TIME => {
+        match self.decompress_into(limit.min(MAX_UNLOCKED_BYTES), scratch) {
+            Err(BatchError::Compression { cause: CompressionError::TooLarge { .. }, .. })
+                if limit > MAX_UNLOCKED_BYTES =>
+            {
                 // Only one at a time for all producers, so that several decompression bombs cannot add up.
-                let _turn = LARGE.lock();
+                let _guard = LARGE_BATCH_LOCK.lock();
                 *scratch = Vec::new();
-                let survey = self.decompress_into(limit, scratch).and_then(|()| self.survey(scratch));
+                let survey = self.decompress_into(limit, scratch).and_then(|()| self.validate_records(scratch));
                 *scratch = Vec::new();
                 survey
             }
-            decompressed => decompressed.and_then(|()| self.survey(scratch)),
+            decompressed => decompressed.and_then(|()| self.validate_records(scratch)),
         }
     }
 
-    fn survey(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
+    fn validate_records(&self, body: &[u8]) -> Result<BatchValidationSummary, BatchError> {
         let count = self.record_count();
         let base = self.base_timestamp();
         let (mut at, mut first_null_key) = (0, None);

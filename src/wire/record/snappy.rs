@@ -16,7 +16,7 @@ const MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 const FRAME_HEADER: usize = 16;
 const BLOCK: usize = 32 * 1024;
 /// A snappy element of 3 bytes decompresses to at most 64 bytes.
-const GREATEST_RATIO: usize = 22;
+const MAX_RATIO: usize = 22;
 
 thread_local! {
     static ENCODER: RefCell<snap::raw::Encoder> = RefCell::new(snap::raw::Encoder::new());
@@ -74,7 +74,7 @@ fn decompress_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(),
     if claimed > limit {
         return Err(CompressionError::TooLarge { limit });
     }
-    if claimed > block.len().saturating_mul(GREATEST_RATIO) {
+    if claimed > block.len().saturating_mul(MAX_RATIO) {
         return Err(malformed("the length in its header is more than its bytes can have"));
     }
     let start = out.len();

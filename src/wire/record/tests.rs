@@ -56,7 +56,7 @@ fn header<'a>(key: &'a str, value: Option<&'a [u8]>) -> Header<'a> {
 }
 
 #[test]
-fn batches_that_kafka_built_are_read() {
+fn golden_batches_from_kafka_are_decoded() {
     for (codec, golden) in GOLDEN {
         let bytes = hex(golden);
         let batch = Batch::parse(&bytes).unwrap();
@@ -65,9 +65,9 @@ fn batches_that_kafka_built_are_read() {
         assert_eq!((batch.producer_id(), batch.producer_epoch(), batch.base_sequence()), (42, 3, 7));
         assert_eq!((batch.last_sequence(), batch.record_count(), batch.codec().unwrap()), (9, 3, codec));
         assert!(batch.is_transactional() && !batch.is_control());
-        let survey = batch.validate(LIMIT, &mut Vec::new()).unwrap();
-        assert_eq!((survey.record_count, survey.first_null_key, survey.index_of_max_timestamp), (3, Some(1), 1));
-        assert_eq!((survey.min_timestamp, survey.max_timestamp), (1_699_999_999_990, batch.max_timestamp()));
+        let summary = batch.validate(LIMIT, &mut Vec::new()).unwrap();
+        assert_eq!((summary.record_count, summary.first_null_key, summary.index_of_max_timestamp), (3, Some(1), 1));
+        assert_eq!((summary.min_timestamp, summary.max_timestamp), (1_699_999_999_990, batch.max_timestamp()));
 
         let body = batch.body(LIMIT).unwrap();
         let records: Vec<_> = body.iter().map(Result::unwrap).collect();
@@ -108,9 +108,9 @@ fn a_commit_marker_is_built_byte_for_byte_as_kafka_builds_it() {
 }
 
 #[test]
-fn an_inconsistent_batch_is_refused() {
+fn inconsistent_batch_is_rejected() {
     let good = hex(GOLDEN[0].1);
-    let refused = |edit: &dyn Fn(&mut Vec<u8>)| {
+    let error_after = |edit: &dyn Fn(&mut Vec<u8>)| {
         let mut bad = good.clone();
         edit(&mut bad);
         seal(&mut bad);
@@ -128,16 +128,16 @@ fn an_inconsistent_batch_is_refused() {
         }
     };
     for wrong in [0, -1, 2, 4, i32::MAX, i32::MIN] {
-        refused(&count(wrong));
+        error_after(&count(wrong));
     }
-    refused(&|bad| put(bad, LAST_DELTA_AT, &5i32.to_be_bytes()));
+    error_after(&|bad| put(bad, LAST_DELTA_AT, &5i32.to_be_bytes()));
     // The first record's offset delta, its length, and its key's length.
     for at in [61, 65, 66] {
-        refused(&|bad| bad[at] ^= 0x02);
+        error_after(&|bad| bad[at] ^= 0x02);
     }
-    let unknown = refused(&|bad| bad[ATTRIBUTES_AT + 1] |= 7);
+    let unknown = error_after(&|bad| bad[ATTRIBUTES_AT + 1] |= 7);
     assert_eq!(unknown, BatchError::UnknownCodec { base_offset: 10, codec: 7 });
-    let wrong_codec = refused(&|bad| bad[ATTRIBUTES_AT + 1] |= 3);
+    let wrong_codec = error_after(&|bad| bad[ATTRIBUTES_AT + 1] |= 3);
     assert!(matches!(wrong_codec, BatchError::Compression { codec: Codec::Lz4, .. }));
 }
 
@@ -185,10 +185,10 @@ proptest! {
         let batch = Batch::parse(&bytes).unwrap();
         prop_assert_eq!(batch.size_in_bytes(), bytes.len());
         batch.verify_crc().unwrap();
-        let survey = batch.validate(LIMIT, &mut Vec::new()).unwrap();
-        prop_assert_eq!(survey.max_timestamp, records.iter().map(|record| record.0).max().unwrap());
-        prop_assert_eq!(survey.max_timestamp, batch.max_timestamp());
-        prop_assert_eq!(survey.first_null_key, records.iter().position(|r| r.1.is_none()).map(|at| at as i32));
+        let summary = batch.validate(LIMIT, &mut Vec::new()).unwrap();
+        prop_assert_eq!(summary.max_timestamp, records.iter().map(|record| record.0).max().unwrap());
+        prop_assert_eq!(summary.max_timestamp, batch.max_timestamp());
+        prop_assert_eq!(summary.first_null_key, records.iter().position(|r| r.1.is_none()).map(|at| at as i32));
         let body = batch.body(LIMIT).unwrap();
         let read: Vec<OwnedRecord> = body
             .iter()

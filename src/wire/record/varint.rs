@@ -36,11 +36,11 @@ fn zigzag(raw: u64) -> i64 {
     (raw >> 1) as i64 ^ -((raw & 1) as i64)
 }
 
-/// Reads a number without zigzag, of at most `most` bytes, at `*at` and moves `*at` after it.
+/// Reads a number without zigzag, of at most `max_len` bytes, at `*at` and moves `*at` after it.
 #[inline(always)]
-fn read_unsigned(bytes: &[u8], at: &mut usize, most: usize) -> Option<u64> {
+fn read_unsigned(bytes: &[u8], at: &mut usize, max_len: usize) -> Option<u64> {
     let mut value = 0u64;
-    for index in 0..most {
+    for index in 0..max_len {
         let byte = *bytes.get(*at + index)?;
         // Only one bit of the tenth byte can be used.
         if index == MAX_VARLONG - 1 && byte > 1 {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn unterminated_and_oversized_varints_are_refused() {
+    fn unterminated_and_oversized_varints_are_rejected() {
         assert_eq!(read_varint(&[0xff; 5], &mut 0), None);
         assert_eq!(read_varint(&[0xff, 0xff, 0xff, 0xff, 0x1f], &mut 0), None);
         assert_eq!(read_varint(&[0x80], &mut 0), None);

@@ -40,7 +40,7 @@ pub fn log_in(
     if user.contains('\0') || password.contains('\0') {
         return Err("the header has a zero byte".to_owned());
     }
-    let mut refused = "the listener has no mechanism for passwords".to_owned();
+    let mut last_error = "the listener has no mechanism for passwords".to_owned();
     for mechanism in &logins.mechanisms {
         let hash = match mechanism {
             SaslMechanism::Plain => None,
@@ -58,10 +58,10 @@ pub fn log_in(
         };
         match logged_in {
             Ok(user) => return Ok(user),
-            Err(cause) => refused = cause,
+            Err(cause) => last_error = cause,
         }
     }
-    Err(refused)
+    Err(last_error)
 }
 
 /// Plays both sides of a login.
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn users_of_every_mechanism_log_in_with_their_password() {
+    fn basic_auth_works_with_plain_and_scram() {
         let module = jaas::parse("module required user_app=\"secret\";").unwrap();
         for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let logins = Arc::new(SaslSettings {

@@ -31,7 +31,7 @@ impl CertificateAuthorities<'_> {
     /// nor a common name. As in OpenSSL, that name counts if it looks like a host and there are no alternative names.
     pub(crate) fn allow_client(&self, der: &CertificateDer<'_>) -> bool {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
-        let may = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
+        let has_usage = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
             certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
         };
         let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
@@ -41,9 +41,9 @@ impl CertificateAuthorities<'_> {
         let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
         let hosts = names.filter(|name| !has_names && name.contains('.'));
         let hosts: Vec<ServerName<'_>> = hosts.filter_map(|name| ServerName::try_from(name).ok()).collect();
-        may(&certificate, KeyUsage::digital_signature)
+        has_usage(&certificate, KeyUsage::digital_signature)
             && self.has_chain(&certificate, |ca, is_trusted| {
-                (is_trusted || may(ca, KeyUsage::key_cert_sign))
+                (is_trusted || has_usage(ca, KeyUsage::key_cert_sign))
                     && is_for_clients(ca)
                     && hosts.iter().all(|host| may_sign(ca, host))
             })
@@ -87,7 +87,9 @@ impl CertificateAuthorities<'_> {
         let (key, signature) = (&ca.public_key().subject_public_key.data, &certificate.signature_value.data);
         let mut algorithms = self.provider.signature_verification_algorithms.all.iter();
         ca.subject().as_raw() == certificate.issuer().as_raw()
-            && algorithms.any(|it| it.verify_signature(key, certificate.tbs_certificate.as_ref(), signature).is_ok())
+            && algorithms.any(|algorithm| {
+                algorithm.verify_signature(key, certificate.tbs_certificate.as_ref(), signature).is_ok()
+            })
     }
 }
 
@@ -113,8 +115,9 @@ fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
     match (subtree, host) {
         (GeneralName::DNSName(domain), ServerName::DnsName(host)) => {
             let (domain, host) = (domain.to_ascii_lowercase(), host.as_ref().to_ascii_lowercase());
-            let is_whole = |before: &str| before.is_empty() || before.ends_with('.') || domain.starts_with('.');
-            Some(domain.is_empty() || host.strip_suffix(&domain).is_some_and(is_whole))
+            let is_label_boundary =
+                |before: &str| before.is_empty() || before.ends_with('.') || domain.starts_with('.');
+            Some(domain.is_empty() || host.strip_suffix(&domain).is_some_and(is_label_boundary))
         }
         (GeneralName::IPAddress(range), ServerName::IpAddress(host)) => {
             let host = match IpAddr::from(*host) {

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hmac_is_that_of_kafka() {
+    fn token_hmac_matches_kafka() {
         // Computed by `DelegationTokenManager.createHmac` of Apache Kafka 4.4.
         let key = DelegationTokenSecretKey::new(&Secret::new("secret-key")).unwrap();
         let expected = "DQIRHvfVrdGPHRpUm5Kn+EqQxe5bf5mzgOLbtdOJBt+yrlEDM72Z4HtW4ZmQNezl2TL3NQ281jNID+iRbbPl6w==";

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_of_java_gets_its_public_key() {
+    fn with_public_key_repairs_ec_key_written_by_java() {
         let (random, algorithm) = (SystemRandom::new(), &ECDSA_P256_SHA256_ASN1_SIGNING);
         let whole = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, whole.as_ref(), &random).unwrap();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_numbers_are_read() {
+    fn object_ids_and_integers_are_parsed() {
         assert_eq!(dotted(&[0x2A, 0x86, 0x48, 0x86, 0xF7, 0x0D, 1, 1, 1]), "1.2.840.113549.1.1.1");
         assert_eq!(dotted(&[0x60, 0x86, 0x48, 1]), "2.16.840.1");
         assert_eq!(
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_take_as_many_bytes_as_they_need() {
+    fn short_and_long_form_lengths_round_trip() {
         for length in [0, 127, 128, 255, 256, 70_000] {
             let content = vec![7; length];
             assert_eq!(value(&wrap(SEQUENCE, &[&content]), SEQUENCE), Some((&content[..], &[][..])), "{length}");

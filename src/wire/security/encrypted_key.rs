@@ -76,7 +76,7 @@ fn decrypt<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) 
     Some(content.to_vec())
 }
 
-fn wrong() -> String {
+fn wrong_password() -> String {
     "ssl.key.password is wrong for its key".to_owned()
 }
 
@@ -151,7 +151,7 @@ fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
 }
 
 /// Returns the salt and the number of rounds at the start of parameters.
-fn salted(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
+fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
     let read = || {
         let (salt, rest) = value(parameters, OCTET_STRING)?;
         Some((salt, number(value(rest, INTEGER)?.0)?))
@@ -184,12 +184,12 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
     match parameters.decrypt(password, data) {
         Ok(content) if is_key(&content) => Ok(content),
         Err(pkcs5::Error::AlgorithmParametersInvalid { .. }) => Err(damaged()),
-        _ => Err(wrong()),
+        _ => Err(wrong_password()),
     }
 }
 
 fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let (salt, rounds) = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let mut key = [password.as_bytes(), salt].concat();
     for _ in 0..rounds.get() {
         key = hash(&key);
@@ -198,7 +198,7 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds) = salted(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let (salt, rounds) = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let cipher = PrivateKeyCipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong)
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_of_openssl_is_decrypted() {
+    fn every_openssl_key_format_is_decrypted() {
         let blocks = pem::blocks(KEYS).unwrap();
         let plain = &blocks[0].bytes;
         // The key of the curve is the last value in PKCS#8.
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupported_cipher_is_named_with_what_to_do() {
+    fn unsupported_cipher_error_names_cipher_and_fix() {
         let problem = traditional("CAMELLIA-256-CBC,00", &[], "hush").unwrap_err();
         assert!(problem.contains("CAMELLIA-256-CBC") && problem.contains("openssl pkcs8"), "{problem}");
     }
@@ -277,7 +277,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(proptest::test_runner::Config::with_cases(32))]
         #[test]
-        fn a_damaged_key_is_refused(index in 1..15usize, cut in 1..100usize, at in 0..200usize, flip in 1..=255u8) {
+        fn damaged_key_never_decrypts_to_the_original(index in 1..15usize, cut in 1..100usize, at in 0..200usize, flip in 1..=255u8) {
             let mut block = pem::blocks(KEYS).unwrap().swap_remove(index);
             let whole = block.bytes.clone();
             block.bytes.truncate(whole.len() - cut);

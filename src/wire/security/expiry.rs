@@ -45,13 +45,13 @@ pub(crate) fn first_to_expire(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<CertificateSummary> {
-    let mut way = vec![CertificateSummary::of(chain.first()?)?];
+    let mut path = vec![CertificateSummary::of(chain.first()?)?];
     let others: Vec<CertificateSummary> =
         chain.iter().skip(1).chain(trusted).filter_map(|der| CertificateSummary::of(der)).collect();
-    while let Some(last) = way.last().filter(|last| way.iter().all(|known| known.subject != last.issuer)) {
+    while let Some(last) = path.last().filter(|last| path.iter().all(|known| known.subject != last.issuer)) {
         let issuers = others.iter().filter(|other| other.subject == last.issuer);
         let Some(issuer) = issuers.max_by_key(|issuer| issuer.until) else { break };
-        way.push(issuer.clone());
+        path.push(issuer.clone());
     }
-    way.into_iter().min_by_key(|certificate| certificate.until)
+    path.into_iter().min_by_key(|certificate| certificate.until)
 }

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use super::SecurityConfigError;
 
 /// The largest file that is read: a file of certificates is far smaller.
-const LARGEST: u64 = 16 << 20;
+const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Returns the content of the file that a config key names.
 ///
@@ -17,8 +17,8 @@ pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SecurityConfigError> {
     let fail = |cause: &dyn std::fmt::Display| SecurityConfigError(format!("{key} is {path}: {cause}"));
     let file = File::open(path).map_err(|cause| fail(&cause))?;
     let mut bytes = Vec::new();
-    file.take(LARGEST + 1).read_to_end(&mut bytes).map_err(|cause| fail(&cause))?;
-    if bytes.len() as u64 > LARGEST {
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|cause| fail(&cause))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(fail(&"the file is larger than 16 MiB"));
     }
     Ok(bytes)

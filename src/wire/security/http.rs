@@ -21,7 +21,7 @@ use super::tls::TlsClient;
 use super::{Secret, tls_errors};
 
 /// The largest response of a token endpoint.
-const LARGEST: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The parts of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +108,7 @@ pub fn send<'a>(
     Box::pin(async move {
         let body = form.map(|form| ("application/x-www-form-urlencoded", form.as_bytes()));
         let method = if form.is_some() { "POST" } else { "GET" };
-        exchange(transport, tls, url, headers, HttpRequestSpec { method, body, largest: LARGEST }).await
+        exchange(transport, tls, url, headers, HttpRequestSpec { method, body, largest: MAX_RESPONSE_BYTES }).await
     })
 }
 
@@ -177,7 +177,7 @@ fn build_request(
         request = request.header(name, value);
     }
     let body = Full::new(Bytes::copy_from_slice(content.body.map_or(&[][..], |(_, body)| body)));
-    request.body(body).map_err(|error| explained(&error))
+    request.body(body).map_err(|error| describe_error(&error))
 }
 
 async fn connect(
@@ -230,7 +230,7 @@ impl HttpConnection {
     fn handshake(stream: impl TransportStream) -> HttpFuture<HttpConnection> {
         Box::pin(async move {
             let (sender, connection) =
-                lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+                lenient().handshake(TokioIo::new(stream)).await.map_err(|error| describe_error(&error))?;
             Ok(HttpConnection { sender, driver: connection.map(drop).boxed().fuse() })
         })
     }
@@ -244,10 +244,10 @@ impl HttpConnection {
         let HttpConnection { sender, driver } = self;
         let receiving = async move {
             let (head, mut frames) =
-                sender.send_request(request).await.map_err(|error| explained(&error))?.into_parts();
+                sender.send_request(request).await.map_err(|error| describe_error(&error))?.into_parts();
             let mut body = Vec::new();
             while let Some(frame) = frames.frame().await {
-                body.extend_from_slice(&frame.map_err(|error| explained(&error))?.into_data().unwrap_or_default());
+                body.extend_from_slice(&frame.map_err(|error| describe_error(&error))?.into_data().unwrap_or_default());
                 if body.len() > largest {
                     return Err(format!("its response has more than {largest} bytes"));
                 }
@@ -258,20 +258,21 @@ impl HttpConnection {
     }
 }
 
-/// Returns a connection to `at` through the proxy at the other end of `stream`.
-fn tunnel(stream: impl TransportStream, at: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
-    let request = Request::connect(at).header("host", at);
-    let request = authorization.iter().fold(request, |request, it| request.header(PROXY_AUTHORIZATION, it.reveal()));
-    let request = request.body(Full::new(Bytes::new())).map_err(|error| explained(&error));
+/// Returns a connection to `authority` through the proxy at the other end of `stream`.
+fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
+    let request = Request::connect(authority).header("host", authority);
+    let request =
+        authorization.iter().fold(request, |request, secret| request.header(PROXY_AUTHORIZATION, secret.reveal()));
+    let request = request.body(Full::new(Bytes::new())).map_err(|error| describe_error(&error));
     Box::pin(async move {
         let (mut sender, connection) =
-            lenient().handshake(TokioIo::new(stream)).await.map_err(|error| explained(&error))?;
+            lenient().handshake(TokioIo::new(stream)).await.map_err(|error| describe_error(&error))?;
         let opening = async move {
-            let response = sender.send_request(request?).await.map_err(|error| explained(&error))?;
+            let response = sender.send_request(request?).await.map_err(|error| describe_error(&error))?;
             if !response.status().is_success() {
                 return Err(format!("it rejected the tunnel with HTTP status {}", response.status().as_u16()));
             }
-            let upgraded = hyper::upgrade::on(response).await.map_err(|error| explained(&error))?;
+            let upgraded = hyper::upgrade::on(response).await.map_err(|error| describe_error(&error))?;
             Ok(Box::new(TokioIo::new(upgraded)) as BoxStream)
         };
         beside(connection.with_upgrades(), opening).await
@@ -289,7 +290,7 @@ async fn beside<T>(connection: impl Future, work: impl Future<Output = T>) -> T 
 }
 
 /// Returns an error with its cause.
-fn explained(error: &dyn std::error::Error) -> String {
+fn describe_error(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
@@ -304,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_have_a_host_a_port_and_a_path() {
+    fn url_parse_extracts_parts_and_rejects_invalid_urls() {
         let parts = |text: &str| HttpUrl::parse(text).map(|url| (url.is_secure, url.host, url.port, url.path));
         assert_eq!(parts("https://a.b/c?d#e"), Some((true, "a.b".to_owned(), 443, "/c?d".to_owned())));
         assert_eq!(parts("http://[::1]:8080"), Some((false, "::1".to_owned(), 8080, "/".to_owned())));

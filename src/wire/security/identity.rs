@@ -39,7 +39,7 @@ pub(crate) fn certified(
 ) -> Result<CertifiedKey, String> {
     let mut problem = "it has no private key".to_owned();
     for key in keys {
-        match owner(key, certificates, provider) {
+        match find_certificate(key, certificates, provider) {
             Ok((own, signing)) => return Ok(CertifiedKey::new(chain(own, certificates), signing)),
             Err(other) => problem = other,
         }
@@ -48,7 +48,7 @@ pub(crate) fn certified(
 }
 
 /// Returns the position of a key's certificate, and the key. Of several certificates the one that is valid longest counts.
-fn owner(
+fn find_certificate(
     key: &PrivateKeyDer<'static>,
     certificates: &[CertificateDer<'static>],
     provider: &CryptoProvider,
@@ -71,7 +71,7 @@ fn owner(
             .find_map(|(index, certificate)| Some((*index, load(complete(public_key(certificate))?.into()).ok()?)));
         return own.ok_or_else(other);
     }
-    let signing = load(key.clone_key()).map_err(|_| unusable(key))?;
+    let signing = load(key.clone_key()).map_err(|_| explain_unusable_key(key))?;
     let spki = signing.public_key().map(|public| public.to_vec()).unwrap_or_default();
     let public = || value(value(value(&spki, SEQUENCE)?.0, SEQUENCE)?.1, BIT_STRING)?.0.get(1..);
     let own = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public());
@@ -87,9 +87,9 @@ fn public_key<'a>(certificate: &'a X509Certificate<'_>) -> &'a [u8] {
 }
 
 /// Returns a certificate, followed by the certificates of its issuers.
-fn chain(own: usize, certificates: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
+fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
     let parsed: Vec<Option<X509Certificate<'_>>> = certificates.iter().map(parse).collect();
-    let mut chain = vec![own];
+    let mut chain = vec![leaf];
     let mut next = 0;
     while let Some(certificate) = chain.get(next).map(|index| &parsed[*index]) {
         let issuer = certificate.as_ref().map(|certificate| certificate.issuer().as_raw());
@@ -105,7 +105,7 @@ fn chain(own: usize, certificates: &[CertificateDer<'static>]) -> Vec<Certificat
 }
 
 /// Returns why a key cannot be used, and which can.
-fn unusable(key: &PrivateKeyDer<'_>) -> String {
+fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     let damaged = || "its private key is damaged, or of an unknown kind".to_owned();
     let kind = match key {
         PrivateKeyDer::Pkcs1(key) => return rsa(key.secret_pkcs1_der()).unwrap_or_else(damaged),

@@ -21,11 +21,11 @@ use super::tls::{TlsClient, TlsSettings};
 use super::{SecurityConfigError, files};
 
 /// The least time between two early readings.
-const EARLY: Duration = Duration::from_secs(60);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a file is looked at.
-const LOOK: Duration = Duration::from_secs(5);
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where the keys are.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl OAuthIssuer {
             _ => Vec::new(),
         };
         let refresh = u64::try_from(keys.get(key::SASL_OAUTHBEARER_JWKS_ENDPOINT_REFRESH_MS)).unwrap_or(0);
-        let refresh = Duration::from_millis(refresh).max(EARLY);
+        let refresh = Duration::from_millis(refresh).max(MIN_REFRESH_INTERVAL);
         Ok(OAuthIssuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
     }
 
@@ -106,11 +106,11 @@ impl OAuthIssuer {
             JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),
         };
-        checked.map_err(|refused| {
-            if matches!(refused, JwtRejection::UnknownKey(_)) {
+        checked.map_err(|rejection| {
+            if matches!(rejection, JwtRejection::UnknownKey(_)) {
                 self.wanted.notify_one();
             }
-            refused.to_string()
+            rejection.to_string()
         })
     }
 
@@ -127,20 +127,20 @@ impl OAuthIssuer {
                             changed = now;
                             self.replace(read_file(path).map_err(|error| error.to_string()));
                         }
-                        LOOK
+                        FILE_POLL_INTERVAL
                     }
                     JwksSource::Web(url, tls) => {
                         let fetched = tokio::select! {
                             fetched = fetch(&transport, tls.as_ref(), url) => fetched,
-                            () = clock.sleep(PATIENCE) => Err(format!("{} did not respond within {PATIENCE:?}", url.host)),
+                            () = clock.sleep(FETCH_TIMEOUT) => Err(format!("{} did not respond within {FETCH_TIMEOUT:?}", url.host)),
                         };
-                        let next = if fetched.is_ok() { self.refresh } else { PATIENCE };
+                        let next = if fetched.is_ok() { self.refresh } else { FETCH_TIMEOUT };
                         self.replace(fetched);
                         next
                     }
                 };
                 let early = async {
-                    clock.sleep(EARLY).await;
+                    clock.sleep(MIN_REFRESH_INTERVAL).await;
                     self.wanted.notified().await;
                 };
                 tokio::select! {

@@ -32,11 +32,11 @@ impl JaasLoginModule {
 /// What is wrong, as the end of a sentence about the config key.
 pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
     let mut words = words(text)?.into_iter();
-    let must = || "it must be CLASS required key=\"value\" ... ;".to_owned();
-    let class = words.next().ok_or_else(must)?;
-    let flag = words.next().ok_or_else(must)?.to_ascii_lowercase();
+    let syntax_error = || "it must be CLASS required key=\"value\" ... ;".to_owned();
+    let class = words.next().ok_or_else(syntax_error)?;
+    let flag = words.next().ok_or_else(syntax_error)?.to_ascii_lowercase();
     if !["required", "requisite", "sufficient", "optional"].contains(&flag.as_str()) {
-        return Err(must());
+        return Err(syntax_error());
     }
     let mut options = Vec::new();
     loop {
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_module_has_a_class_and_options() {
+    fn parse_returns_class_and_options() {
         let text = "a.b.PlainLoginModule required\n  username=\"app\" password=\"a \\\"b\\\";=c\" user_x='y';";
         let module = parse(text).unwrap();
         assert_eq!(module.class, "a.b.PlainLoginModule");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_sections_of_modules_and_comments() {
+    fn modules_splits_file_into_sections_and_skips_comments() {
         let file =
             "// a; b\nOne {\n A required url=\"http://x;}\\\"\"; /* c; */ B optional;\n};\nx.Two { C required; };";
         let expected =
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_is_right_and_hide_the_values() {
+    fn parse_errors_show_expected_syntax_and_hide_values() {
         for (text, expected) in [
             ("", "it must be CLASS"),
             ("A maybe;", "it must be CLASS"),

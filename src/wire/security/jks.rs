@@ -105,15 +105,15 @@ fn certificate(rest: &mut &[u8], version: u32) -> Result<Vec<u8>, String> {
 fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let data = octets(sealed).ok_or("its key uses an unknown encryption algorithm")?;
     let end = data.len().checked_sub(DIGEST).filter(|end| *end > DIGEST).ok_or("its key is truncated")?;
-    let (salt, hidden, check) = (&data[..DIGEST], &data[DIGEST..end], &data[end..]);
+    let (salt, ciphertext, checksum) = (&data[..DIGEST], &data[DIGEST..end], &data[end..]);
     let password = utf16(password);
-    let mut key = Vec::with_capacity(hidden.len());
+    let mut key = Vec::with_capacity(ciphertext.len());
     let mut mask = salt.to_vec();
-    for chunk in hidden.chunks(DIGEST) {
+    for chunk in ciphertext.chunks(DIGEST) {
         mask = sha1(&[&password, &mask]);
         key.extend(chunk.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
-    if sha1(&[&password, &key]) != check {
+    if sha1(&[&password, &key]) != checksum {
         return Err("the key password is wrong (ssl.key.password)".to_owned());
     }
     Ok(key)
@@ -179,7 +179,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn damaged_files_are_refused(cut in 0usize..200, at in 0usize..200, flip in 1u8..) {
+        fn corrupted_keystore_is_rejected(cut in 0usize..200, at in 0usize..200, flip in 1u8..) {
             let mut file = store("p", &[3; 30]);
             let at = at % file.len();
             file[at] ^= flip;

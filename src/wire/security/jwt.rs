@@ -110,8 +110,8 @@ pub fn check(
     }
     let algorithm = header.get("alg").and_then(Value::as_str).unwrap_or("none");
     let id = header.get("kid").and_then(Value::as_str);
-    let fits = |key: &&JsonWebKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
-    let mut candidates = keys.iter().filter(fits).peekable();
+    let matches_id = |key: &&JsonWebKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
+    let mut candidates = keys.iter().filter(matches_id).peekable();
     if candidates.peek().is_none() {
         return Err(JwtRejection::UnknownKey(id.unwrap_or_default().to_owned()));
     }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_must_be_signed_current_and_for_this_cluster() {
+    fn check_validates_signature_expiry_issuer_and_audience() {
         let (keys, sign) = issuer();
         let expected = ExpectedJwtClaims {
             audiences: vec!["kafka".to_owned()],
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_restrictions_of_keys_and_headers_hold() {
+    fn check_enforces_key_restrictions_and_critical_headers() {
         let (set, sign) = signer();
         let expected = ExpectedJwtClaims { subject_claim: "sub".to_owned(), skew: 30, ..ExpectedJwtClaims::default() };
         let claims = json!({"sub": "app", "iat": 0, "exp": 1e300});
@@ -290,7 +290,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_refused(token in "[ -~]{0,80}") {
+        fn arbitrary_strings_are_rejected(token in "[ -~]{0,80}") {
             let (keys, _) = issuer();
             proptest::prop_assert!(check(&token, &keys, &ExpectedJwtClaims::default(), NOW).is_err());
         }

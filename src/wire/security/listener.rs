@@ -33,7 +33,7 @@ use super::tls_eof::EofTolerantStream;
 use super::trust::{ClientCertificateVerifier, is_for};
 
 /// How often the files of certificates are looked at, at most.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The protection of one listener.
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ pub struct TlsServer {
     config: ReloadingTlsConfig<LoadedTlsConfig>,
     rules: SslPrincipalMapper,
     /// When the files were last looked at, on the monotonic clock.
-    looked: Mutex<Duration>,
+    last_checked_at: Mutex<Duration>,
 }
 
 impl TlsServer {
@@ -132,7 +132,7 @@ impl TlsServer {
         let config = ReloadingTlsConfig::new(settings, move |settings| {
             load(settings, &client_auth, readings.fetch_add(1, Ordering::Relaxed))
         });
-        Ok(TlsServer { config, rules, looked: Mutex::default() })
+        Ok(TlsServer { config, rules, last_checked_at: Mutex::default() })
     }
 
     /// Reads the files again if they have changed, and returns what the next connection gets; `None` if they could never be
@@ -155,10 +155,10 @@ impl TlsServer {
     /// The handshake failed, or no rule has a user for the certificate.
     pub async fn accept(&self, stream: BoxStream, now: Duration) -> io::Result<(BoxStream, Option<String>)> {
         let is_due = {
-            let mut looked = self.looked.lock();
-            let is_due = now.saturating_sub(*looked) >= LOOK;
+            let mut last_checked_at = self.last_checked_at.lock();
+            let is_due = now.saturating_sub(*last_checked_at) >= RELOAD_CHECK_INTERVAL;
             if is_due {
-                *looked = now;
+                *last_checked_at = now;
             }
             is_due
         };

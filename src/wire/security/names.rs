@@ -91,7 +91,7 @@ impl SslPrincipalMapper {
         let groups = Regex::new(r"\$(\d+)").map_err(|cause| SecurityConfigError(cause.to_string()))?;
         let mut rest = text.trim();
         while !rest.is_empty() {
-            let must = || {
+            let syntax_error = || {
                 let form = "DEFAULT, or RULE:pattern/replacement/ with L or U at its end";
                 SecurityConfigError(format!("ssl.principal.mapping.rules has {rest}: a rule must be {form}"))
             };
@@ -99,12 +99,12 @@ impl SslPrincipalMapper {
                 rules.push(SslPrincipalMappingRule::Default);
                 after
             } else {
-                let (pattern, after) = rest.strip_prefix("RULE:").and_then(split_at_slash).ok_or_else(must)?;
-                let (replacement, after) = split_at_slash(after).ok_or_else(must)?;
+                let (pattern, after) = rest.strip_prefix("RULE:").and_then(split_at_slash).ok_or_else(syntax_error)?;
+                let (replacement, after) = split_at_slash(after).ok_or_else(syntax_error)?;
                 let case = after.chars().next().filter(|case| matches!(case, 'L' | 'U'));
                 // Java writes $1, and the regex crate reads $1_ as a longer name.
                 let replacement = groups.replace_all(&replacement, "$${$1}").into_owned();
-                let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|_| must())?;
+                let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|_| syntax_error())?;
                 rules.push(SslPrincipalMappingRule::Replace { pattern, replacement, case });
                 after.strip_prefix(['L', 'U']).unwrap_or(after)
             };
@@ -112,7 +112,7 @@ impl SslPrincipalMapper {
             rest = match after.strip_prefix(',') {
                 Some(next) => next.trim_start(),
                 None if after.is_empty() => after,
-                None => return Err(must()),
+                None => return Err(syntax_error()),
             };
         }
         Ok(SslPrincipalMapper(rules))
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_change_subjects_as_in_kafka() {
+    fn mapping_rules_transform_subjects_like_kafka() {
         let apply = |rules: &str, subject: &str| SslPrincipalMapper::parse(rules).unwrap().apply(subject);
         let subject = "CN=Duke,OU=ServiceUsers,O=Org,C=US";
         assert_eq!(apply("DEFAULT", subject).as_deref(), Some(subject));

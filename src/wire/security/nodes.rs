@@ -114,15 +114,15 @@ fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<Jaas
 /// A sentence about a setting that cannot work.
 pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = open_listeners(values)?;
-    for (name, (chooses, mechanism), role) in links(values)? {
+    for (name, (mechanism_key, mechanism), role) in inter_node_listeners(values)? {
         let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityConfigReader::of_listener(values, &name);
         // Nodes without the role have no such listener themselves.
         let accepts = role == ListenerRole::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
-            check_login(&keys, (&name, role), (chooses, &mechanism))?;
+            check_login(&keys, (&name, role), (mechanism_key, &mechanism))?;
         }
-        warnings.extend(missing_right(values, &name, &mechanism));
+        warnings.extend(missing_permission_warning(values, &name, &mechanism));
     }
     warnings.extend(review_certificates(values, now)?);
     warnings.dedup();
@@ -136,7 +136,7 @@ pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, Secu
 /// A sentence about a setting that cannot work.
 pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = Vec::new();
-    for (name, _, role) in links(values)? {
+    for (name, _, role) in inter_node_listeners(values)? {
         if listener::protocol_of(values, &name)?.has_tls() {
             let (keys, host) = (SecurityConfigReader::of_listener(values, &name), host(values, &name, role)?);
             warnings.extend(own_certificate(&keys, &name, &host, now));
@@ -177,18 +177,22 @@ impl CertificateHostnameMonitor {
 type InterNodeListener = (String, (&'static str, String), ListenerRole);
 
 /// Returns the listeners by which this node connects to others.
-fn links(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
+fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
     let mut links = Vec::new();
     if !has_others(values)? {
         return Ok(links);
     }
     if let Some(name) = controllers(values) {
-        let chooses = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
-        links.push((name, (chooses.name(), values.get(chooses)), ListenerRole::Controller));
+        let mechanism_key = key::SASL_MECHANISM_CONTROLLER_PROTOCOL;
+        links.push((name, (mechanism_key.name(), values.get(mechanism_key)), ListenerRole::Controller));
     }
     if listener::has_role(values, "broker") {
-        let chooses = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
-        links.push((listener::inter_broker(values)?, (chooses.name(), values.get(chooses)), ListenerRole::Client));
+        let mechanism_key = key::SASL_MECHANISM_INTER_BROKER_PROTOCOL;
+        links.push((
+            listener::inter_broker(values)?,
+            (mechanism_key.name(), values.get(mechanism_key)),
+            ListenerRole::Client,
+        ));
     }
     Ok(links)
 }
@@ -216,13 +220,13 @@ fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String,
 fn check_login(
     keys: &SecurityConfigReader<'_>,
     (name, role): (&str, ListenerRole),
-    (chooses, mechanism): (&str, &str),
+    (mechanism_key, mechanism): (&str, &str),
 ) -> Result<(), SecurityConfigError> {
     let enabled = keys.get(key::SASL_ENABLED_MECHANISMS);
     if !enabled.iter().any(|known| known == mechanism) {
-        let (has, key) = (enabled.join(", "), keys.name_of(key::SASL_ENABLED_MECHANISMS));
+        let (accepted, key) = (enabled.join(", "), keys.name_of(key::SASL_ENABLED_MECHANISMS));
         return Err(SecurityConfigError(format!(
-            "{chooses} is {mechanism}, and listener {name} accepts {has}: other nodes could not log in; add {mechanism} to {key}"
+            "{mechanism_key} is {mechanism}, and listener {name} accepts {accepted}: other nodes could not log in; add {mechanism} to {key}"
         )));
     }
     let Some(module) = login_module(keys, mechanism) else { return Ok(()) };
@@ -237,7 +241,7 @@ fn check_login(
             if role == ListenerRole::Controller && !is_known =>
         {
             Err(SecurityConfigError(format!(
-                "{chooses} is {mechanism}: controllers cannot log in to each other by it, because they read its passwords from \
+                "{mechanism_key} is {mechanism}: controllers cannot log in to each other by it, because they read its passwords from \
                  the log that they must first join. Use PLAIN, with username=\"{user}\" and user_{user}=\"PASSWORD\" in \
                  listener.name.{}.plain.sasl.jaas.config",
                 name.to_ascii_lowercase()
@@ -257,7 +261,7 @@ fn own_certificate(keys: &SecurityConfigReader<'_>, name: &str, host: &str, now:
 }
 
 /// Returns a warning if the authorizer may refuse the requests of other nodes.
-fn missing_right(values: &ConfigValues, name: &str, mechanism: &str) -> Option<String> {
+fn missing_permission_warning(values: &ConfigValues, name: &str, mechanism: &str) -> Option<String> {
     if values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
     }
@@ -335,7 +339,7 @@ mod tests {
         ("listener.security.protocol.map", "SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT");
 
     #[test]
-    fn a_listener_without_login_is_named_beside_one_with_login() {
+    fn review_warns_about_open_listener_next_to_authenticated_one() {
         let warnings = reviewed(&[]).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].starts_with(
@@ -344,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_rights_is_named_with_its_user() {
+    fn review_warns_when_node_principal_is_not_a_super_user() {
         let authorizer = ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
         let warnings = reviewed(&[authorizer, ("super.users", "User:b")]).unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_that_cannot_work_are_refused() {
+    fn review_rejects_inter_node_logins_that_cannot_work() {
         let scram = "S required username=\"b\" password=\"x\";";
         let by_scram = [
             MAP,

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_may_end_in_any_way() {
+    fn any_line_ending_is_accepted() {
         for text in [
             "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n",
             "\u{feff}-----BEGIN CERTIFICATE-----\r\nMA\r\nA=\r\n-----END CERTIFICATE-----",
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_block_is_named() {
+    fn error_names_the_malformed_block() {
         let missing = blocks("-----BEGIN CERTIFICATE-----\nMAA=").unwrap_err();
         assert_eq!(missing, "its CERTIFICATE is truncated: -----END CERTIFICATE----- is missing");
         let damaged = blocks("-----BEGIN CERTIFICATE-----\nMA%=\n-----END CERTIFICATE-----").unwrap_err();
@@ -127,7 +127,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in "(-----(BEGIN|END) [AB]-----|[ -~\n]{0,9}){0,9}") {
+        fn parsing_arbitrary_text_never_panics(text in "(-----(BEGIN|END) [AB]-----|[ -~\n]{0,9}){0,9}") {
             let _ = blocks(&text);
         }
     }

@@ -42,7 +42,7 @@ impl<C> ReloadingTlsConfig<C> {
         settings: TlsSettings,
         read: impl Fn(&TlsSettings) -> Result<Arc<C>, SecurityConfigError> + Send + Sync + 'static,
     ) -> ReloadingTlsConfig<C> {
-        let (files, config) = (stamps(&settings), read(&settings));
+        let (files, config) = (modification_times(&settings), read(&settings));
         ReloadingTlsConfig {
             read: Box::new(read),
             last: Mutex::new(LastLoadedTlsConfig { settings, files, config, unreadable: None }),
@@ -60,7 +60,7 @@ impl<C> ReloadingTlsConfig<C> {
     /// Reads the files again if they have changed.
     pub(super) fn look(&self) {
         let mut last = self.last.lock();
-        let files = stamps(&last.settings);
+        let files = modification_times(&last.settings);
         // A file may be missing for a moment, or be deleted once it was read.
         if files == last.files || files.iter().any(|(_, changed)| changed.is_none()) {
             return;
@@ -92,12 +92,12 @@ impl<C> ReloadingTlsConfig<C> {
         if last.settings == settings && last.config.is_ok() {
             return Ok(false);
         }
-        let (files, config) = (stamps(&settings), (self.read)(&settings)?);
+        let (files, config) = (modification_times(&settings), (self.read)(&settings)?);
         *last = LastLoadedTlsConfig { settings, files, config: Ok(config), unreadable: None };
         Ok(true)
     }
 }
 
-fn stamps(settings: &TlsSettings) -> Vec<(String, Option<ModificationTime>)> {
+fn modification_times(settings: &TlsSettings) -> Vec<(String, Option<ModificationTime>)> {
     settings.files().map(|path| (path.to_owned(), files::changed(path))).collect()
 }

@@ -81,7 +81,8 @@ impl CertificateRewrittenAsV3 {
             rewritten: self,
         };
         let algorithms: Vec<RewrittenCertSignatureVerifier<'_>> = algorithms.all.iter().map(over_original).collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|one| one as _).collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|algorithm| algorithm as _).collect();
         let parsed = ParsedCertificate::try_from(&self.certificate)?;
         if owner == TlsPeerRole::Server {
             return verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, &algorithms);
@@ -204,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn random_bytes_are_not_parsed_as_a_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             prop_assert!(CertificateRewrittenAsV3::of(&bytes.into()).is_none());
         }
     }

@@ -21,7 +21,7 @@ use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server::{SaslCredentialStore, SaslResponse, SaslServerExchange};
 
 /// The time before which a client may not log in again.
-const SOONEST: Duration = Duration::from_secs(1);
+const MIN_REAUTH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The login of one connection.
 #[derive(Debug)]
@@ -112,14 +112,14 @@ impl SaslSession {
         self.state.lock().user.is_none().then_some(self.logins.largest_message)
     }
 
-    /// Judges a frame by its first bytes, the API key. `is_of_login` says whether an API may be used before the login.
-    pub fn judge(&self, frame: &[u8], is_of_login: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
+    /// Judges a frame by its first bytes, the API key. `is_login_api` says whether an API may be used before the login.
+    pub fn judge(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
         if state.is_bare && state.exchange.is_some() {
             return SaslFrameKind::Message;
         }
         let key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
-        if is_of_login(key) {
+        if is_login_api(key) {
             return SaslFrameKind::Request;
         }
         match &state.user {
@@ -145,7 +145,7 @@ impl SaslSession {
         let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
         let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
         if let Some(known) = &state.user {
-            if known.until.is_none() || now < known.since + SOONEST {
+            if known.until.is_none() || now < known.since + MIN_REAUTH_INTERVAL {
                 return Err(SaslHandshakeError::AlreadyLoggedIn);
             }
             if known.mechanism != mechanism {
@@ -179,15 +179,16 @@ impl SaslSession {
             SaslResponse::Accepted { message, user, expires, is_delegated } => (message, user, expires, is_delegated),
         };
         state.exchange = None;
-        if let Some(before) = state.user.as_ref().filter(|before| before.user != user) {
-            let cause = format!("{} logged in again as {user}", before.user);
+        if let Some(previous) = state.user.as_ref().filter(|previous| previous.user != user) {
+            let cause = format!("{} logged in again as {user}", previous.user);
             return SaslLoginProgress::Refused {
                 sentence: "Cannot change principals during re-authentication".to_owned(),
                 cause,
             };
         }
-        let left = |expires: Timestamp| Duration::from_millis(u64::try_from(expires - wall).unwrap_or(0));
-        let lifetime = self.logins.max_sessions.get(&mechanism).copied().into_iter().chain(expires.map(left)).min();
+        let time_until = |expires: Timestamp| Duration::from_millis(u64::try_from(expires - wall).unwrap_or(0));
+        let lifetime =
+            self.logins.max_sessions.get(&mechanism).copied().into_iter().chain(expires.map(time_until)).min();
         let until = lifetime.map(|lifetime| now + lifetime);
         state.user = Some(AuthenticatedUser { user: user.clone(), mechanism, since: now, until });
         SaslLoginProgress::LoggedIn { message, user, is_delegated, lifetime: lifetime.unwrap_or_default() }
@@ -295,7 +296,7 @@ mod tests {
             scram: SaslPlainPasswords::of(&module),
             issuer: None,
             kerberos: None,
-            max_sessions: max_session.into_iter().map(|most| (mechanism, most)).collect(),
+            max_sessions: max_session.into_iter().map(|lifetime| (mechanism, lifetime)).collect(),
             delay: Duration::ZERO,
             largest_message: 100,
         }))
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_login_is_allowed_before_a_login() {
+    fn only_login_requests_are_allowed_before_authentication() {
         let session = session(None);
         let now = Duration::ZERO;
         assert!(matches!(judge(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_unless_the_same_user_logs_in_again() {
+    fn session_expires_unless_same_user_reauthenticates() {
         let session = session(Some(Duration::from_secs(60)));
         let handshake = |now| session.handshake("PLAIN", 1, Duration::from_secs(now));
         handshake(0).unwrap();
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_with_its_delegation_token() {
+    fn session_expires_with_its_delegation_token() {
         for (max_session, wall, expected) in [(None, 0, 30), (Some(60), 10_000, 20), (Some(5), 0, 5)] {
             let session = session_by(SaslMechanism::ScramSha256, max_session.map(Duration::from_secs));
             session.handshake("SCRAM-SHA-256", 1, Duration::ZERO).unwrap();
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_client_sends_messages_without_headers() {
+    fn handshake_v0_accepts_messages_without_request_headers() {
         let session = session(None);
         session.handshake("PLAIN", 0, Duration::ZERO).unwrap();
         assert_eq!(judge(&session, b"\0app\0secret", 0), SaslFrameKind::Message);

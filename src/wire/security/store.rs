@@ -85,12 +85,12 @@ pub(crate) fn trusted(
 /// A sentence with the config key.
 pub(crate) fn identity(
     store: &KeystoreSource,
-    apart: Option<&KeystoreSource>,
+    key_source: Option<&KeystoreSource>,
     passwords: (Option<&Secret>, Option<&Secret>),
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, SecurityConfigError> {
     let KeystoreContent { mut certificates, mut keys } = read(store, passwords, KeystorePurpose::Identity)?;
-    if let Some(source) = apart {
+    if let Some(source) = key_source {
         let other = read(source, passwords, KeystorePurpose::Identity)?;
         if other.keys.is_empty() {
             return Err(source.fail("it has no private key"));
@@ -180,13 +180,15 @@ fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpo
         }
     }
     match others.first() {
-        Some(other) if content.certificates.is_empty() && content.keys.is_empty() => Err(instead(other)),
+        Some(other) if content.certificates.is_empty() && content.keys.is_empty() => {
+            Err(unexpected_block_message(other))
+        }
         _ => Ok(content),
     }
 }
 
 /// Returns what to do with a file that has only blocks of another kind.
-fn instead(label: &str) -> String {
+fn unexpected_block_message(label: &str) -> String {
     let hint = match label {
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "the CA returns a certificate for it",
         "PKCS7" => "convert it with openssl pkcs7 -print_certs -in FILE -out NEW.pem",
@@ -243,8 +245,8 @@ fn from_der(
     let mut content = KeystoreContent::default();
     let mut rest = bytes;
     while !rest.is_empty() {
-        let (one, after) = whole(rest).ok_or_else(unknown)?;
-        let (inner, _) = value(one, SEQUENCE).ok_or_else(unknown)?;
+        let (item, after) = whole(rest).ok_or_else(unknown)?;
+        let (inner, _) = value(item, SEQUENCE).ok_or_else(unknown)?;
         let (first, second) = whole(inner).ok_or_else(unknown)?;
         let label = match (first.first(), second.first()) {
             (Some(&INTEGER), Some(&SEQUENCE)) if value(first, INTEGER).and_then(|(v, _)| number(v)) == Some(3) => {
@@ -264,9 +266,9 @@ fn from_der(
             _ => return Err(unknown()),
         };
         if label == "CERTIFICATE" {
-            content.certificates.push(one.to_vec().into());
+            content.certificates.push(item.to_vec().into());
         } else if purpose == KeystorePurpose::Identity {
-            content.keys.push(private_key(label, None, one.to_vec(), passwords)?);
+            content.keys.push(private_key(label, None, item.to_vec(), passwords)?);
         }
         rest = after;
     }
@@ -278,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_name_the_key_and_never_the_text() {
+    fn errors_name_the_config_key_but_never_inline_content() {
         let inline = KeystoreSource::Inline("ssl.keystore.key", Secret::new("hush"));
         assert_eq!(
             trusted(&inline, None).unwrap_err().to_string(),
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn another_file_than_a_certificate_is_named_with_what_to_do() {
+    fn non_certificate_pem_error_suggests_a_fix() {
         let error =
             |text: &str| trusted(&KeystoreSource::Inline("x", Secret::new(text)), None).unwrap_err().to_string();
         let request = error("-----BEGIN CERTIFICATE REQUEST-----\nMAA=\n-----END CERTIFICATE REQUEST-----");

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_readers_of_a_full_cache_get_their_own_store() {
+    fn concurrent_readers_of_a_full_cache_get_correct_values() {
         let cache = &KeystoreCache::<usize>::new();
         let read = move |number: usize| {
             let store = number.to_string();

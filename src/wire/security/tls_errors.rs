@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError
 use super::trust::WeakCertificateError;
 
 /// Returns the error of TLS in an error of a stream.
-fn of_tls(error: &io::Error) -> Option<&Error> {
+fn as_tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
@@ -18,7 +18,7 @@ pub fn explain(error: &io::Error, host: &str) -> String {
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
     );
-    match of_tls(error) {
+    match as_tls_error(error) {
         None if closed => "it closed the connection during the TLS handshake: its port may not use TLS \
                            (security.protocol PLAINTEXT or SASL_PLAINTEXT)"
             .to_owned(),
@@ -31,13 +31,13 @@ pub fn explain(error: &io::Error, host: &str) -> String {
         Some(Error::PeerIncompatible(problem)) => {
             format!("it shares no TLS version or cipher suite with this client ({})", words(problem))
         }
-        Some(other) => format!("the TLS connection failed: {}", of_protocol(other)),
+        Some(other) => format!("the TLS connection failed: {}", describe_protocol_error(other)),
     }
 }
 
 /// Returns what went wrong in a broker's handshake with a client, for its log.
 pub fn explain_client(error: &io::Error) -> String {
-    match of_tls(error) {
+    match as_tls_error(error) {
         None => error.to_string(),
         Some(Error::InvalidMessage(_)) => "the client is not using TLS".to_owned(),
         Some(Error::NoCertificatesPresented) => {
@@ -61,12 +61,12 @@ pub fn explain_client(error: &io::Error) -> String {
         Some(Error::PeerIncompatible(problem)) => {
             format!("the client shares no TLS version or cipher suite with this listener ({})", words(problem))
         }
-        Some(other) => of_protocol(other),
+        Some(other) => describe_protocol_error(other),
     }
 }
 
 /// Returns an error of the protocol itself.
-fn of_protocol(error: &Error) -> String {
+fn describe_protocol_error(error: &Error) -> String {
     match error {
         Error::PeerMisbehaved(problem) => format!("the peer violated the TLS protocol ({})", words(problem)),
         other => other.to_string(),
@@ -110,14 +110,14 @@ fn words(value: &dyn Debug) -> String {
     let name = format!("{value:?}");
     let name = name.split(['(', ' ', '{']).next().unwrap_or_default();
     let mut words = String::new();
-    let mut before = None;
+    let mut previous = None;
     for letter in name.chars() {
-        let begins = letter.is_uppercase() && before.is_some_and(|before: char| !before.is_uppercase());
-        if begins {
+        let starts_word = letter.is_uppercase() && previous.is_some_and(|previous: char| !previous.is_uppercase());
+        if starts_word {
             words.push(' ');
         }
         words.push(letter);
-        before = Some(letter);
+        previous = Some(letter);
     }
     let lower = |word: &str| match word.chars().all(char::is_uppercase) {
         true => word.to_owned(),
@@ -127,7 +127,7 @@ fn words(value: &dyn Debug) -> String {
 }
 
 fn certificate(problem: &CertificateError, host: &str) -> String {
-    let switch = "connect with a matching hostname, or set ssl.endpoint.identification.algorithm to an empty string";
+    let advice = "connect with a matching hostname, or set ssl.endpoint.identification.algorithm to an empty string";
     match problem {
         // A bad signature means another CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
@@ -137,10 +137,10 @@ fn certificate(problem: &CertificateError, host: &str) -> String {
         }
         CertificateError::NotValidForNameContext { presented, .. } if !presented.is_empty() => {
             let names: Vec<_> = presented.iter().map(|name| plain(name)).collect();
-            format!("its certificate is for {}, not for {host}: {switch}", names.join(", "))
+            format!("its certificate is for {}, not for {host}: {advice}", names.join(", "))
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("its certificate is not for {host}: {switch}")
+            format!("its certificate is not for {host}: {advice}")
         }
         CertificateError::Other(weak) if weak.0.is::<WeakCertificateError>() => {
             format!("its certificate is refused: {}", weak.0)
@@ -187,7 +187,7 @@ pub struct UnexpectedTlsResponse;
 /// Returns whether a failed handshake will fail again, because something must be changed. A broker that stops also
 /// closes connections during their handshakes.
 pub fn is_lasting(error: &io::Error) -> bool {
-    of_tls(error).is_some() || error.kind() == io::ErrorKind::InvalidInput
+    as_tls_error(error).is_some() || error.kind() == io::ErrorKind::InvalidInput
 }
 
 /// Returns the lasting problem with TLS in an error after the handshake. With TLS 1.3 the client completes its handshake
@@ -196,7 +196,7 @@ pub fn after_handshake(error: &io::Error) -> Option<String> {
     if let Some(plain) = error.get_ref().and_then(|inner| inner.downcast_ref::<UnexpectedTlsResponse>()) {
         return Some(plain.to_string());
     }
-    match of_tls(error)? {
+    match as_tls_error(error)? {
         Error::AlertReceived(alert) => Some(refusal(*alert)),
         _ => None,
     }
@@ -208,24 +208,25 @@ mod tests {
 
     use super::*;
 
-    fn of(error: Error) -> String {
+    fn explain_tls_error(error: Error) -> String {
         explain(&io::Error::new(io::ErrorKind::InvalidData, error), "host")
     }
 
     #[test]
-    fn each_problem_comes_with_a_remedy() {
+    fn handshake_error_messages_suggest_a_fix() {
         let eof = io::Error::from(io::ErrorKind::UnexpectedEof);
         assert!(explain(&eof, "host").contains("its port may not use TLS"));
-        assert!(of(CertificateError::UnknownIssuer.into()).contains("ssl.truststore.location"));
-        assert!(of(CertificateError::NotValidForName.into()).contains("not for host"));
+        assert!(explain_tls_error(CertificateError::UnknownIssuer.into()).contains("ssl.truststore.location"));
+        assert!(explain_tls_error(CertificateError::NotValidForName.into()).contains("not for host"));
         assert!(
-            of(Error::AlertReceived(AlertDescription::CertificateRequired)).contains("requires a client certificate")
+            explain_tls_error(Error::AlertReceived(AlertDescription::CertificateRequired))
+                .contains("requires a client certificate")
         );
         assert_eq!(plain("DnsName(\"a.example\")"), "a.example");
     }
 
     #[test]
-    fn no_sentence_has_the_library_s_own_names() {
+    fn error_messages_do_not_leak_rustls_variant_names() {
         /// The error of the library for certificates, whose text is the name of its variant.
         #[derive(Debug, thiserror::Error)]
         #[error("{0}")]
@@ -240,12 +241,12 @@ mod tests {
         ];
         for (problem, part) in problems {
             let client = explain_client(&io::Error::new(io::ErrorKind::InvalidData, problem.clone()));
-            assert!(of(problem.clone()).contains(part) && client.contains(part), "{client}");
+            assert!(explain_tls_error(problem.clone()).contains(part) && client.contains(part), "{client}");
         }
     }
 
     #[test]
-    fn only_an_alert_or_an_answer_in_tls_lasts() {
+    fn after_handshake_reports_only_alerts_and_unexpected_tls() {
         let alert = Error::AlertReceived(AlertDescription::CertificateRequired);
         assert!(after_handshake(&io::Error::other(alert)).is_some());
         assert!(after_handshake(&io::Error::other(UnexpectedTlsResponse)).unwrap().contains("security.protocol"));

@@ -18,7 +18,7 @@ use super::http::{self, HttpUrl, form_encoded};
 use super::tls::TlsClient;
 
 /// The part of its lifetime after which a token is replaced (`sasl.login.refresh.window.factor`).
-const RENEW: f64 = 0.8;
+const REFRESH_FACTOR: f64 = 0.8;
 
 /// A token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl OAuthTokenCache {
             match self.source.fetch(transport, clock).await {
                 Ok(token) => {
                     let lifetime = token.expires.map_or(0, |expires| expires.saturating_sub(now));
-                    *kept = Some((token.clone(), now.saturating_add((lifetime as f64 * RENEW) as Timestamp)));
+                    *kept = Some((token.clone(), now.saturating_add((lifetime as f64 * REFRESH_FACTOR) as Timestamp)));
                     Ok(token)
                 }
                 Err(error) => match &*kept {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_is_replaced_before_it_expires_and_used_until_then() {
+    async fn cache_refreshes_early_and_keeps_valid_token_on_failure() {
         let manual = ManualClock::new(1_000_000);
         let (transport, clock): (SharedTransport, SharedClock) = (TcpTransport::shared(), manual.clone());
         let tokens = OAuthTokenCache::new(Arc::new(Counting::default()));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_expiry_does_not_overflow() {
+    fn out_of_range_expiry_is_clamped() {
         let expires = |exp: &str| {
             let claims = URL_SAFE_NO_PAD.encode(format!(r#"{{"exp":{exp}}}"#));
             OAuthToken::new(format!("e30.{claims}."), None).expires
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_answers_with_a_token_or_a_reason() {
+    fn token_endpoint_response_yields_token_or_error() {
         let answer =
             |status, body: &str| token_of("idp", &http::HttpClientResponse { status, body: body.into() }, 1000);
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_endpoint_gets_the_request_again() {
+    fn only_transient_endpoint_statuses_are_retriable() {
         let is_retriable = |status: &u16| {
             let refused = http::HttpClientResponse { status: *status, body: Vec::new() };
             token_of("idp", &refused, 1000).unwrap_err().retriable

@@ -86,7 +86,7 @@ impl ServerCertificateVerifier {
 
     /// Checks a certificate that is trusted itself.
     fn check_pinned(&self, der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
-        let certificate = current(der, now)?;
+        let certificate = parse_if_valid(der, now)?;
         if self.checks_name && !is_for(&certificate, name) {
             return Err(CertificateError::NotValidForName.into());
         }
@@ -229,7 +229,7 @@ fn weak_key(certificate: &X509Certificate<'_>) -> Option<String> {
 }
 
 /// Returns a certificate if it is valid now.
-fn current<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509Certificate<'a>, Error> {
+fn parse_if_valid<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509Certificate<'a>, Error> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if now > certificate.validity().not_after.timestamp() {
@@ -303,7 +303,7 @@ impl ClientCertVerifier for ClientCertificateVerifier {
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.trusted.iter().any(|trusted| trusted == end_entity) =>
             {
-                current(end_entity, now).map(|_| ClientCertVerified::assertion())
+                parse_if_valid(end_entity, now).map(|_| ClientCertVerified::assertion())
             }
             Ok(_) if !authorities.allow_client(end_entity) => {
                 let reason = "its key usage, that of a CA, or a CA's name constraints do not allow this client";
@@ -343,13 +343,13 @@ impl ClientCertVerifier for ClientCertificateVerifier {
 /// Returns whether a certificate is for this host: by its alternative names, or by its common name if it has none.
 pub(super) fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
     let host = name.to_str();
-    let fits = |pattern: &str| match pattern.strip_prefix("*.") {
+    let matches_host = |pattern: &str| match pattern.strip_prefix("*.") {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
         None => pattern.eq_ignore_ascii_case(&host),
     };
     match certificate.subject_alternative_name() {
         Ok(Some(names)) => names.value.general_names.iter().any(|known| match (known, name) {
-            (GeneralName::DNSName(pattern), ServerName::DnsName(_)) => fits(pattern),
+            (GeneralName::DNSName(pattern), ServerName::DnsName(_)) => matches_host(pattern),
             (GeneralName::IPAddress(bytes), ServerName::IpAddress(address)) => {
                 let address = std::net::IpAddr::from(*address);
                 match address {
@@ -359,7 +359,7 @@ pub(super) fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -
             }
             _ => false,
         }),
-        _ => certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).any(fits),
+        _ => certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).any(matches_host),
     }
 }
 
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn unusual_certificates_pass_the_usual_checks() {
+    fn v1_and_ca_server_certificates_get_the_standard_checks() {
         for index in [1, 2] {
             assert_eq!(verify(0, index, "localhost", NOW), Ok(()), "{index}");
             let names = verify(0, index, "example.com", NOW).unwrap_err();
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_is_held_against_name_constraints() {
+    fn name_constraints_apply_to_the_common_name() {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let domain = |name: &str| rcgen::GeneralSubtree::DnsName(name.to_owned());
         let network = rcgen::GeneralSubtree::IpAddress(rcgen::CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_chain_of_a_client_must_be_for_clients() {
+    fn whole_client_chain_must_allow_client_auth() {
         use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         for (restricted, usage) in (0..3).flat_map(|index| [(index, ClientAuth), (index, ServerAuth)]) {
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn two_cas_with_one_name_do_not_share_their_limits() {
+    fn cas_with_the_same_name_do_not_share_constraints() {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let limits: [fn(&mut rcgen::CertificateParams); 2] = [
             |ca| ca.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth],
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_usages_and_the_common_name_of_a_client_are_checked() {
+    fn client_key_usages_and_common_name_are_checked() {
         use rcgen::KeyUsagePurpose::{DigitalSignature, KeyCertSign, KeyEncipherment};
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         for (name, usages, is_accepted) in [
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_in_any_type_of_string_is_checked() {
+    fn common_name_is_checked_in_every_asn1_string_type() {
         use rcgen::DnValue::{BmpString, TeletexString, UniversalString};
         let (now, name) = (UnixTime::since_unix_epoch(Duration::from_secs(NOW)), "app.b.test");
         for value in [
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn weak_signatures_are_named() {
+    fn errors_name_weak_signatures_and_keys() {
         let weak = verify(0, 4, "localhost", NOW).unwrap_err();
         assert!(weak.contains("CN=localhost was signed with SHA-1"), "{weak}");
         let short = verify(5, 6, "localhost", NOW).unwrap_err();
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_may_have_unusual_certificates_too() {
+    fn v1_and_ca_certificates_are_accepted_from_clients() {
         let all = certificates();
         let trust = |index: usize| ClientCertificateVerifier::new(provider(), vec![all[index].clone()], true).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));

@@ -32,10 +32,10 @@ impl Acl {
     /// Returns whether the entry applies to a client and an operation. The resource is not compared.
     pub fn applies(&self, principal: &Principal, host: IpAddr, operation: Operation) -> bool {
         let is_everyone = self.principal.kind == Principal::USER && self.principal.name == WILDCARD;
-        let is_operation = self.operation == Operation::All
+        let operation_matches = self.operation == Operation::All
             || self.operation == operation
             || (self.permission == Permission::Allow && implies(self.operation, operation));
-        is_operation
+        operation_matches
             && (is_everyone || self.principal == *principal)
             && (self.host == WILDCARD || self.host.parse() == Ok(host))
     }
@@ -109,7 +109,7 @@ impl AclPatternFilter {
 impl AclFilter {
     /// Returns whether the filter selects an entry.
     pub fn matches(&self, acl: &Acl) -> bool {
-        let is_name = |name: &String| match self.pattern {
+        let name_matches = |name: &String| match self.pattern {
             AclPatternFilter::Any => acl.name == *name,
             AclPatternFilter::Only(pattern) => acl.pattern == pattern && acl.name == *name,
             AclPatternFilter::Match => match acl.pattern {
@@ -117,13 +117,13 @@ impl AclFilter {
                 PatternType::Prefixed => name.starts_with(&acl.name),
             },
         };
-        let is_pattern = match self.pattern {
+        let pattern_matches = match self.pattern {
             AclPatternFilter::Only(pattern) => acl.pattern == pattern,
             AclPatternFilter::Any | AclPatternFilter::Match => true,
         };
-        is_pattern
+        pattern_matches
             && self.kind.is_none_or(|kind| acl.kind == kind)
-            && self.name.as_ref().is_none_or(is_name)
+            && self.name.as_ref().is_none_or(name_matches)
             && self.principal.as_ref().is_none_or(|principal| acl.principal.to_string() == *principal)
             && self.host.as_ref().is_none_or(|host| acl.host == *host)
             && self.operation.is_none_or(|operation| acl.operation == operation)

@@ -16,7 +16,7 @@ fn body(mut frame: Frame) -> Bytes {
 }
 
 #[test]
-fn a_request_survives_its_frame_with_either_header() {
+fn request_round_trips_with_both_header_versions() {
     let client = Str::from_static("tester");
     for version in [11, 12] {
         let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, ..FetchRequest::default() };
@@ -30,7 +30,7 @@ fn a_request_survives_its_frame_with_either_header() {
 }
 
 #[test]
-fn a_response_survives_its_frame_with_either_header() {
+fn response_round_trips_with_both_header_versions() {
     for version in [11, 12] {
         let response = FetchResponse { throttle_time_ms: 3, ..FetchResponse::default() };
         let frame = body(encode_response::<FetchRequest>(&response, version, 42).unwrap());
@@ -40,14 +40,14 @@ fn a_response_survives_its_frame_with_either_header() {
 }
 
 #[test]
-fn the_response_to_api_versions_has_no_tags_in_its_header() {
+fn api_versions_response_header_has_no_tagged_fields() {
     let frame = body(encode_response::<ApiVersionsRequest>(&ApiVersionsResponse::default(), 3, 1).unwrap());
     // Correlation id, error code, no APIs, throttle time, no tags.
     assert_eq!(frame, &[0, 0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0][..]);
 }
 
 #[test]
-fn an_unserved_api_is_reported_by_its_key() {
+fn unknown_api_error_reports_the_key() {
     let error = decode_request_header(Bytes::from_static(&[0, 4, 0, 0, 0, 0, 0, 0, 0, 0])).unwrap_err();
     assert_eq!(error.problem, DecodeErrorKind::UnknownApi(4));
 }
@@ -60,7 +60,7 @@ fn a_header_in_an_unknown_version_can_still_be_read() {
 }
 
 #[test]
-fn a_truncated_header_is_refused_at_each_byte() {
+fn header_truncated_at_any_byte_is_rejected() {
     let whole = [0, 18, 0, 3, 0, 0, 0, 7, 0, 1, b'x', 0];
     for len in 0..whole.len() {
         assert!(decode_request_header(Bytes::copy_from_slice(&whole[..len])).is_err());

@@ -47,7 +47,7 @@ fn a_message_definition_sets_its_versions() {
 }
 
 #[test]
-fn defaults_are_those_of_the_table() {
+fn defaults_come_from_the_message_table() {
     let tide = Tide::default();
     assert_eq!((tide.lost, tide.dropped, tide.wind, tide.moon), (-1, 7, 5, None));
     assert_eq!(Foam::default().colour, "white");
@@ -67,7 +67,7 @@ fn each_version_is_encoded_as_defined() {
 }
 
 #[test]
-fn a_value_that_a_version_lacks_is_an_error_unless_ignorable() {
+fn encoding_field_missing_from_version_fails_unless_ignorable() {
     let lost = Tide { lost: 1, ..tide() }.to_bytes(2).unwrap_err();
     assert_eq!(lost.problem, EncodeErrorKind::NotInVersion(2));
     assert_eq!(lost.to_string(), "Tide.lost: has a value that version 2 does not support");
@@ -89,14 +89,14 @@ fn null_is_encoded_only_in_versions_that_allow_it() {
 }
 
 #[test]
-fn a_version_that_does_not_exist_is_refused() {
+fn unsupported_version_is_rejected() {
     let error = Tide::from_bytes(Bytes::new(), 4).unwrap_err();
     assert_eq!(error.to_string(), "Tide.start at byte 0: version 4 is not one of 1-3");
     assert_eq!(tide().to_bytes(0).unwrap_err().to_string(), "Tide.start: version 0 is not one of 1-3");
 }
 
 #[test]
-fn trailing_bytes_are_refused() {
+fn trailing_bytes_are_rejected() {
     let error = Wave::from_bytes(Bytes::from_static(&[0, 0, 0, 1, 0, 9]), 0).unwrap_err();
     assert_eq!(error.problem, DecodeErrorKind::TrailingBytes(1));
     let mut decoder = Decoder::new(Bytes::from_static(&[0, 0, 0, 1, 0, 9]));
@@ -119,7 +119,7 @@ fn an_unknown_tagged_field_is_skipped() {
 }
 
 #[test]
-fn a_tag_of_another_version_is_ignored() {
+fn tagged_field_from_a_later_version_is_ignored() {
     // Tag 4 (shells) begins with version 3.
     let bytes = Bytes::from_static(b"\0\0\0\x01\0\xff\x01\x04\x02\x09\x09");
     assert_eq!(Tide::from_bytes(bytes, 2).unwrap(), Tide { height: 1, ..Tide::default() });

@@ -27,7 +27,7 @@ fn each_message(check: &impl Check) {
 }
 
 #[test]
-fn a_row_and_its_file_declare_the_same_api() {
+fn api_table_rows_match_their_message_files() {
     struct Names;
     impl ForRequest for Names {
         type Output = (ApiKey, &'static str, &'static str);
@@ -42,9 +42,9 @@ fn a_row_and_its_file_declare_the_same_api() {
 }
 
 #[test]
-fn each_version_of_each_message_survives_the_wire() {
-    struct Survives;
-    impl Check for Survives {
+fn every_message_round_trips_in_every_version() {
+    struct RoundTrip;
+    impl Check for RoundTrip {
         fn check<T: Message>(&self) {
             for version in T::VERSIONS.iter() {
                 let mut seed = SeededRng(version as u64);
@@ -59,7 +59,7 @@ fn each_version_of_each_message_survives_the_wire() {
             }
         }
     }
-    each_message(&Survives);
+    each_message(&RoundTrip);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn each_version_encodes_default_values() {
 }
 
 #[test]
-fn a_message_cut_short_is_refused_wherever_the_cut_is() {
+fn message_truncated_at_any_byte_is_rejected() {
     struct Cut;
     impl Check for Cut {
         fn check<T: Message>(&self) {
@@ -100,9 +100,9 @@ fn a_message_cut_short_is_refused_wherever_the_cut_is() {
 }
 
 /// Checks that decoding any bytes ends, and that a decoded message can be encoded.
-struct Digest(Bytes);
+struct DecodeArbitrary(Bytes);
 
-impl Check for Digest {
+impl Check for DecodeArbitrary {
     fn check<T: Message>(&self) {
         for version in T::VERSIONS.iter() {
             if let Ok(message) = T::from_bytes(self.0.clone(), version) {
@@ -113,15 +113,15 @@ impl Check for Digest {
 }
 
 /// Checks a sample with one replaced byte.
-struct DigestDamaged {
+struct DecodeCorrupted {
     seed: u64,
     position: usize,
     byte: u8,
 }
 
-impl Check for DigestDamaged {
+impl Check for DecodeCorrupted {
     fn check<T: Message>(&self) {
-        let DigestDamaged { seed, position, byte } = *self;
+        let DecodeCorrupted { seed, position, byte } = *self;
         for version in T::VERSIONS.iter() {
             let message = T::sample(&mut SeededRng(seed), T::version(version));
             let mut bytes = message.to_bytes(version).unwrap().to_vec();
@@ -140,17 +140,17 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn random_bytes_are_refused_in_peace(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        each_message(&Digest(bytes.into()));
+    fn decoding_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        each_message(&DecodeArbitrary(bytes.into()));
     }
 
     #[test]
-    fn bytes_of_small_numbers_are_refused_in_peace(bytes in proptest::collection::vec(0u8..4, 0..200)) {
-        each_message(&Digest(bytes.into()));
+    fn decoding_random_small_bytes_never_panics(bytes in proptest::collection::vec(0u8..4, 0..200)) {
+        each_message(&DecodeArbitrary(bytes.into()));
     }
 
     #[test]
-    fn a_damaged_message_is_refused_or_read_in_peace(seed: u64, position: usize, byte: u8) {
-        each_message(&DigestDamaged { seed, position, byte });
+    fn decoding_corrupted_message_never_panics(seed: u64, position: usize, byte: u8) {
+        each_message(&DecodeCorrupted { seed, position, byte });
     }
 }

@@ -10,9 +10,9 @@ use super::{ApiVersionRange, FieldPath, MessageVersion, WireCodec};
 
 /// Bytes of at least this length are spliced in and not copied. Below it, a copy costs less than writing one more
 /// chunk.
-const SPLICE: usize = 4096;
+const MIN_SPLICE_LEN: usize = 4096;
 /// The capacity for the bytes after a splice: about the size of the fields between the records of two partitions.
-const ROOM: usize = 128;
+const CAPACITY_AFTER_SPLICE: usize = 128;
 /// The maximum length of a string, in both formats.
 const MAX_STRING: usize = i16::MAX as usize;
 
@@ -135,11 +135,11 @@ impl Encoder {
 
     /// Writes the bytes without a length. Short ones are copied, and long ones are spliced in.
     pub fn splice(&mut self, bytes: &Bytes) {
-        if bytes.len() < SPLICE {
+        if bytes.len() < MIN_SPLICE_LEN {
             return self.put(bytes);
         }
         if !self.head.is_empty() {
-            let head = std::mem::replace(&mut self.head, Vec::with_capacity(ROOM));
+            let head = std::mem::replace(&mut self.head, Vec::with_capacity(CAPACITY_AFTER_SPLICE));
             if self.is_empty() {
                 self.first = head;
             } else {
@@ -275,12 +275,12 @@ impl TaggedFieldsEncoder {
         value: &T,
         version: MessageVersion,
     ) -> Result<(), EncodeError> {
-        let mut one = Encoder::new();
-        one.at(place);
-        value.write(&mut one, version)?;
+        let mut value_encoder = Encoder::new();
+        value_encoder.at(place);
+        value.write(&mut value_encoder, version)?;
         self.fields.uvarint(tag);
-        self.fields.uvarint(one.len() as u32);
-        self.fields.append(one);
+        self.fields.uvarint(value_encoder.len() as u32);
+        self.fields.append(value_encoder);
         self.count += 1;
         Ok(())
     }

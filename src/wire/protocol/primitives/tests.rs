@@ -19,7 +19,7 @@ fn read<T: WireCodec>(bytes: impl Into<Bytes>, version: MessageVersion) -> Resul
 }
 
 #[test]
-fn strings_have_an_old_and_a_compact_form() {
+fn strings_have_classic_and_compact_encodings() {
     let text = Str::from("sea");
     assert_eq!(bytes_of(&text, OLD), &[0, 3, b's', b'e', b'a'][..]);
     assert_eq!(bytes_of(&text, FLEXIBLE), &[4, b's', b'e', b'a'][..]);
@@ -28,7 +28,7 @@ fn strings_have_an_old_and_a_compact_form() {
 }
 
 #[test]
-fn arrays_have_an_old_and_a_compact_form() {
+fn arrays_have_classic_and_compact_encodings() {
     assert_eq!(bytes_of(&vec![1i16], OLD), &[0, 0, 0, 1, 0, 1][..]);
     assert_eq!(bytes_of(&vec![1i16], FLEXIBLE), &[2, 0, 1][..]);
     assert_eq!(bytes_of(&None::<Vec<i16>>, OLD), &[0xff; 4][..]);
@@ -43,7 +43,7 @@ fn a_string_is_a_slice_of_its_frame() {
 }
 
 #[test]
-fn null_is_refused_if_the_type_does_not_allow_it() {
+fn null_is_rejected_for_non_nullable_types() {
     assert_eq!(read::<Str>(&[0xff, 0xff][..], OLD), Err(DecodeErrorKind::UnexpectedNull(0)));
     assert_eq!(read::<Vec<i8>>(&[0][..], FLEXIBLE), Err(DecodeErrorKind::UnexpectedNull(0)));
     assert_eq!(read::<Option<Str>>(&[0xff, 0xff][..], OLD), Ok(None));
@@ -65,7 +65,7 @@ fn invalid_utf_8_in_a_string_is_replaced() {
 }
 
 #[test]
-fn a_compact_string_is_no_longer_than_an_old_one() {
+fn compact_strings_have_the_classic_length_limit() {
     let mut frame = vec![0x81, 0x80, 0x02];
     frame.resize(40_000, b'a');
     assert_eq!(read::<Str>(frame, FLEXIBLE), Err(DecodeErrorKind::StringTooLong(32_768)));
@@ -82,7 +82,7 @@ fn an_impossible_item_count_allocates_nothing() {
 }
 
 #[test]
-fn the_memory_of_many_tiny_items_is_limited() {
+fn decoding_many_tiny_items_hits_the_memory_limit() {
     let count = 4 << 20u32;
     let mut encoder = Encoder::new();
     encoder.uvarint(count + 1);
@@ -103,7 +103,7 @@ fn a_uvarint_has_at_most_32_bits() {
 }
 
 #[test]
-fn unknown_tagged_fields_are_skipped_and_known_ones_bounded() {
+fn tagged_fields_skip_unknown_tags_and_enforce_sizes() {
     let frame = Bytes::from_static(&[2, 7, 3, 1, 2, 3, 9, 1, 42, 99]);
     let mut decoder = Decoder::new(frame.clone());
     let mut seen = Vec::new();
@@ -161,7 +161,7 @@ fn spliced_bytes_keep_their_order() {
 }
 
 #[test]
-fn a_frame_can_be_sent_in_pieces() {
+fn frame_can_be_consumed_by_partial_writes() {
     let large = Bytes::from((0..5000u32).map(|n| n as u8).collect::<Vec<_>>());
     let mut encoder = Encoder::new();
     encoder.i32(1);
@@ -182,7 +182,7 @@ fn a_frame_can_be_sent_in_pieces() {
 }
 
 #[test]
-fn a_map_with_str_keys_can_be_queried_with_text() {
+fn str_looks_up_compares_and_formats_like_a_string() {
     let map = std::collections::HashMap::from([(Str::from_static("tide"), 1)]);
     assert_eq!(map.get("tide"), Some(&1));
     let (ebb, flood) = (Str::from("ebb"), Str::from("flood"));
@@ -191,7 +191,7 @@ fn a_map_with_str_keys_can_be_queried_with_text() {
 }
 
 #[test]
-fn versions_are_written_as_kafka_does() {
+fn version_ranges_display_in_kafka_format() {
     let written = [
         ApiVersionRange::new(3, 13),
         ApiVersionRange::new(9, i16::MAX),

@@ -64,7 +64,7 @@ impl KerberosInitiator {
                 KerberosTicketSource::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {
-                check_cache_is_meant(module)?;
+                check_ticket_cache_allowed(module)?;
                 let cache = option(module, "ticketCache");
                 KerberosTicketSource::Cache(
                     cache.map(|path| for_library("ticketCache in sasl.jaas.config", path)).transpose()?,
@@ -190,21 +190,22 @@ impl KerberosInitiator {
 }
 
 /// Refuses options that request a keytab or exclude the ticket cache, because the cache may have another user's ticket.
-fn check_cache_is_meant(module: Option<&JaasLoginModule>) -> Result<(), SecurityConfigError> {
-    let refuse = |problem: &str| Err(SecurityConfigError(format!("sasl.jaas.config has {problem}")));
+fn check_ticket_cache_allowed(module: Option<&JaasLoginModule>) -> Result<(), SecurityConfigError> {
+    let reject = |problem: &str| Err(SecurityConfigError(format!("sasl.jaas.config has {problem}")));
     for (name, _) in module.into_iter().flat_map(|module| module.options("")) {
         let letters = name.replace(['_', '-', '.'], "");
         let known = ["keyTab", "useKeyTab", "ticketCache", "useTicketCache", "principal"];
-        if let Some(right) = known.iter().find(|right| **right != name && right.eq_ignore_ascii_case(&letters)) {
-            return refuse(&format!("the option {name}: it must be spelled {right}"));
+        if let Some(correct) = known.iter().find(|correct| **correct != name && correct.eq_ignore_ascii_case(&letters))
+        {
+            return reject(&format!("the option {name}: it must be spelled {correct}"));
         }
     }
     let flag = |name: &str| option(module, name).map(|value| !value.eq_ignore_ascii_case("false"));
     match (flag("useKeyTab"), flag("useTicketCache")) {
-        (Some(true), None | Some(false)) => refuse(
+        (Some(true), None | Some(false)) => reject(
             "useKeyTab=true and no keyTab: add keyTab=\"FILE\", or useTicketCache=true for the ticket from kinit",
         ),
-        (_, Some(false)) => refuse("useTicketCache=false and uses no keytab: set useKeyTab=true keyTab=\"FILE\""),
+        (_, Some(false)) => reject("useTicketCache=false and uses no keytab: set useKeyTab=true keyTab=\"FILE\""),
         _ => Ok(()),
     }
 }

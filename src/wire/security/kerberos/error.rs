@@ -1,7 +1,7 @@
 //! The errors of the Kerberos library, by what a user can do about them.
 
 /// The number of the first error in `krb5.h`.
-const FIRST: i32 = -1_765_328_384;
+const KRB5_ERROR_BASE: i32 = -1_765_328_384;
 /// The major statuses for missing and for expired credentials.
 const NO_CREDENTIAL: u32 = 7 << 16;
 const CREDENTIAL_EXPIRED: u32 = 11 << 16;
@@ -42,7 +42,7 @@ pub(super) struct KerberosError {
 impl KerberosError {
     /// Classifies the major and minor status of a call.
     pub(super) fn of(major: u32, minor: i32, text: String) -> KerberosError {
-        let reason = match (minor.wrapping_sub(FIRST), major) {
+        let reason = match (minor.wrapping_sub(KRB5_ERROR_BASE), major) {
             (6, _) => KerberosErrorKind::UnknownClient,
             // NAME_EXP, CLIENT_REVOKED, KEY_EXP
             (1 | 18 | 23, _) => KerberosErrorKind::Locked,

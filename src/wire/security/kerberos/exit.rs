@@ -15,7 +15,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 /// How long an exit waits for logins.
 #[cfg(unix)]
-const PATIENCE: Duration = Duration::from_millis(200);
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 static LOGINS: RwLock<()> = RwLock::new(());
 
@@ -40,7 +40,7 @@ pub(super) fn guard() {
 /// Blocks all later logins. If one waits for its KDC, which can take 20 s, the process ends without destructors.
 #[cfg(unix)]
 extern "C" fn before_destructors(status: c_int, _: *mut c_void) {
-    match LOGINS.try_write_for(PATIENCE) {
+    match LOGINS.try_write_for(EXIT_TIMEOUT) {
         Some(lock) => std::mem::forget(lock),
         // SAFETY: null means all streams, and the process is ending already.
         None => unsafe {

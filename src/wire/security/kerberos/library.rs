@@ -412,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_not_the_library_is_refused() {
+    fn open_rejects_missing_or_unrelated_library() {
         let cause = open("libno-kerberos.so").unwrap_err();
         assert!(cause.contains("libno-kerberos.so"), "{cause}");
         if cfg!(target_os = "linux") {

@@ -84,7 +84,7 @@ impl KerberosPrincipalRules {
 }
 
 /// Converts a replacement of Java, in which a backslash escapes, for the regex crate, which reads `$1_` as a longer name.
-fn of_java(replacement: &str) -> Option<String> {
+fn convert_java_replacement(replacement: &str) -> Option<String> {
     let converted =
         Regex::new(r"\\(.)|\$(\d+)").ok()?.replace_all(replacement, |found: &Captures<'_>| match found.get(1) {
             Some(escaped) => escaped.as_str().replace('$', "$$"),
@@ -102,9 +102,11 @@ impl KerberosPrincipalRule {
         }
         let filter = part(3).map(|filter| Regex::new(&format!("^(?:{filter})$"))).transpose().ok()?;
         let substitution = match part(4).zip(part(5)) {
-            Some((pattern, replacement)) => {
-                Some((Regex::new(pattern).ok()?, of_java(replacement)?, usize::from(part(6).is_none())))
-            }
+            Some((pattern, replacement)) => Some((
+                Regex::new(pattern).ok()?,
+                convert_java_replacement(replacement)?,
+                usize::from(part(6).is_none()),
+            )),
             None => None,
         };
         let case = part(7).and_then(|case| case.chars().next());
@@ -121,7 +123,7 @@ impl KerberosPrincipalRule {
             return None;
         }
         let user = match &self.substitution {
-            Some((pattern, replacement, most)) => pattern.replacen(&name, *most, replacement.as_str()).into_owned(),
+            Some((pattern, replacement, limit)) => pattern.replacen(&name, *limit, replacement.as_str()).into_owned(),
             None => name.into_owned(),
         };
         Some(match self.case {
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_matches_names_the_user() {
+    fn first_matching_rule_determines_the_user() {
         for (rules, principal, expected) in [
             ("DEFAULT", "alice@HOME", Some("alice")),
             ("DEFAULT", "etl/host@HOME", Some("etl")),
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_rule_is_named() {
+    fn parse_error_names_the_invalid_rule() {
         for rule in ["default", "RULE:[x:$1]", "RULE:[1:$2]", "RULE:[1:$1]([)", "RULE:[1:$1]s/a/b/X"] {
             let error = KerberosPrincipalRules::parse(&[rule.to_owned()]).unwrap_err();
             assert!(error.0.contains(&format!("has {rule}: a rule must be")), "{error}");

@@ -47,18 +47,18 @@ pub struct OAuthInitialResponse {
 /// # Errors
 /// The message is malformed.
 pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
-    let must = "the OAUTHBEARER message must be n,, and auth=Bearer TOKEN";
-    let text = std::str::from_utf8(message).map_err(|_| must)?;
-    let (header, rest) = text.split_once(SEPARATOR).ok_or(must)?;
+    let syntax_error = "the OAUTHBEARER message must be n,, and auth=Bearer TOKEN";
+    let text = std::str::from_utf8(message).map_err(|_| syntax_error)?;
+    let (header, rest) = text.split_once(SEPARATOR).ok_or(syntax_error)?;
     if !header.starts_with("n,") || !header.ends_with(',') {
-        return Err(must.into());
+        return Err(syntax_error.into());
     }
-    let pairs = rest.strip_suffix(&SEPARATOR.repeat(2)).ok_or(must)?;
+    let pairs = rest.strip_suffix(&SEPARATOR.repeat(2)).ok_or(syntax_error)?;
     let (mut token, mut extensions) = (None, Vec::new());
     for pair in pairs.split(SEPARATOR) {
-        let (key, value) = pair.split_once('=').ok_or(must)?;
+        let (key, value) = pair.split_once('=').ok_or(syntax_error)?;
         if key == "auth" {
-            let (scheme, value) = value.split_once(' ').ok_or(must)?;
+            let (scheme, value) = value.split_once(' ').ok_or(syntax_error)?;
             token = scheme.eq_ignore_ascii_case("bearer").then(|| Secret::new(value.trim()));
         } else if !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             extensions.push((key.to_owned(), value.to_owned()));
@@ -66,7 +66,7 @@ pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
             return Err("an OAUTHBEARER extension has a name that is not made of letters".into());
         }
     }
-    let token = token.filter(|token| !token.reveal().is_empty()).ok_or(must)?;
+    let token = token.filter(|token| !token.reveal().is_empty()).ok_or(syntax_error)?;
     Ok(OAuthInitialResponse { token, extensions })
 }
 
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_answered_with_one_byte() {
+    fn client_acknowledges_rejection_with_one_byte() {
         assert_eq!(OAuthBearerClient::default().next(b""), None);
         assert_eq!(OAuthBearerClient::default().next(&refusal()), Some(vec![1]));
     }

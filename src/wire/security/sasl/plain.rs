@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_has_three_parts() {
+    fn plain_message_follows_rfc_4616() {
         // The first example of RFC 4616, section 4.
         assert_eq!(first("tim", &Secret::new("tanstaaftanstaaf")), b"\0tim\0tanstaaftanstaaf");
         assert_eq!(read(b"\0tim\0tanstaaftanstaaf"), Ok(("tim", "tanstaaftanstaaf")));

@@ -172,15 +172,15 @@ impl ScramClientFirstMessage {
     /// # Errors
     /// The message is malformed.
     pub fn read(message: &[u8]) -> Result<ScramClientFirstMessage, SaslError> {
-        let must = "the first SCRAM message must be n,,n=USER,r=NONCE";
-        let text = std::str::from_utf8(message).map_err(|_| must)?;
-        let end = text.match_indices(',').nth(1).ok_or(must)?.0 + 1;
+        let syntax_error = "the first SCRAM message must be n,,n=USER,r=NONCE";
+        let text = std::str::from_utf8(message).map_err(|_| syntax_error)?;
+        let end = text.match_indices(',').nth(1).ok_or(syntax_error)?.0 + 1;
         let (header, bare) = text.split_at(end);
         if !header.starts_with("n,") {
             return Err("SCRAM with channel binding is not supported".into());
         }
-        let user = field(bare, "n").filter(|user| !user.is_empty()).ok_or(must)?;
-        let nonce = field(bare, "r").filter(|nonce| !nonce.is_empty()).ok_or(must)?;
+        let user = field(bare, "n").filter(|user| !user.is_empty()).ok_or(syntax_error)?;
+        let nonce = field(bare, "r").filter(|nonce| !nonce.is_empty()).ok_or(syntax_error)?;
         let acts_as = header[2..].trim_end_matches(',').trim_start_matches("a=");
         if !acts_as.is_empty() && acts_as != user {
             return Err("the authorization id must be empty or the user".into());
@@ -225,14 +225,14 @@ impl ScramServer {
     /// # Errors
     /// The message is malformed.
     pub fn verify(&self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
-        let must = "the second SCRAM message must be c=biws,r=NONCE,p=PROOF";
-        let text = std::str::from_utf8(message).map_err(|_| must)?;
-        let (bare, proof) = text.rsplit_once(",p=").ok_or(must)?;
-        let proof = BASE64.decode(proof).map_err(|_| must)?;
-        let header = field(bare, "c").and_then(|text| BASE64.decode(text).ok()).ok_or(must)?;
+        let syntax_error = "the second SCRAM message must be c=biws,r=NONCE,p=PROOF";
+        let text = std::str::from_utf8(message).map_err(|_| syntax_error)?;
+        let (bare, proof) = text.rsplit_once(",p=").ok_or(syntax_error)?;
+        let proof = BASE64.decode(proof).map_err(|_| syntax_error)?;
+        let header = field(bare, "c").and_then(|text| BASE64.decode(text).ok()).ok_or(syntax_error)?;
         // librdkafka before 2.6.1 sends its own nonce twice.
-        let fits = field(bare, "r").is_some_and(|nonce| nonce.ends_with(&self.nonce));
-        if header != self.header.as_bytes() || !fits {
+        let nonce_matches = field(bare, "r").is_some_and(|nonce| nonce.ends_with(&self.nonce));
+        if header != self.header.as_bytes() || !nonce_matches {
             return Err("the second SCRAM message does not continue the first".into());
         }
         let authenticated = format!("{},{bare}", self.authenticated);
@@ -242,8 +242,10 @@ impl ScramServer {
         }
         let key = self.hash.digest(&xor(&proof, &signature));
         // The comparison of digests under a key takes the same time for every wrong password.
-        let comparing = hmac::Key::new(self.hash.hmac(), self.nonce.as_bytes());
-        if hmac::verify(&comparing, &key, hmac::sign(&comparing, &self.credential.stored_key).as_ref()).is_err() {
+        let comparison_key = hmac::Key::new(self.hash.hmac(), self.nonce.as_bytes());
+        if hmac::verify(&comparison_key, &key, hmac::sign(&comparison_key, &self.credential.stored_key).as_ref())
+            .is_err()
+        {
             return Ok(None);
         }
         let signature = self.hash.sign(&self.credential.server_key, authenticated.as_bytes());
@@ -290,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exchange_is_that_of_rfc_7677() {
+    fn exchange_matches_rfc_7677_example() {
         let (mut client, first) =
             ScramClient::first(ScramHashAlgorithm::Sha256, "user", Secret::new("pencil"), CLIENT_NONCE.to_owned(), &[]);
         assert_eq!(first, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_librdkafka_repeats_its_nonce() {
+    fn server_accepts_repeated_nonce_from_old_librdkafka() {
         let hello = ScramClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
         let (server, _) = ScramServer::challenge(
             ScramHashAlgorithm::Sha256,
@@ -343,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_cannot_make_the_client_work_for_ever() {
+    fn client_rejects_out_of_range_iteration_counts() {
         for iterations in ["1", "4095", "4294967295", "x"] {
             let (mut client, _) =
                 ScramClient::first(ScramHashAlgorithm::Sha256, "u", Secret::new("p"), "n".to_owned(), &[]);
@@ -353,7 +355,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_message_is_read_or_refused(message in proptest::collection::vec(0..=255u8, 0..80), text in "[a-z=,0-9]{0,40}") {
+        fn arbitrary_scram_messages_never_panic(message in proptest::collection::vec(0..=255u8, 0..80), text in "[a-z=,0-9]{0,40}") {
             let hello = ScramClientFirstMessage::read(b"n,,n=u,r=ab").unwrap();
             let (server, _) = ScramServer::challenge(ScramHashAlgorithm::Sha256, &hello, credential(ScramHashAlgorithm::Sha256, "x"), "cd");
             for message in [&message[..], text.as_bytes()] {

@@ -159,7 +159,7 @@ impl SaslServerExchange {
                         })
                     };
                     let (claimed, credential) = known.unzip();
-                    let credential = credential.unwrap_or_else(|| no_credential(&hello.user));
+                    let credential = credential.unwrap_or_else(|| dummy_credential(&hello.user));
                     let (server, challenge) = scram::ScramServer::challenge(hash, &hello, credential, nonce);
                     self.state = SaslExchangeState::Challenged(hello.user, claimed, Box::new(server));
                     SaslResponse::Continue(challenge)
@@ -239,7 +239,7 @@ pub fn credential(
 }
 
 /// Returns a credential for a user that does not exist.
-fn no_credential(user: &str) -> scram::StoredScramCredential {
+fn dummy_credential(user: &str) -> scram::StoredScramCredential {
     let (iterations, no_key) = (scram::LEAST_ITERATIONS, vec![0; 32]);
     scram::StoredScramCredential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
 }
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_right_secret_is_accepted_and_others_are_refused() {
+    fn every_mechanism_accepts_only_the_correct_secret() {
         // Kerberos needs a realm, which the tests in Python have.
         for mechanism in SaslMechanism::ALL.into_iter().filter(|mechanism| *mechanism != SaslMechanism::Gssapi) {
             let (right, expires) =
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_does_not_reveal_whether_the_user_exists() {
+    fn rejection_does_not_reveal_whether_the_user_exists() {
         for mechanism in [SaslMechanism::Plain, SaslMechanism::ScramSha256, SaslMechanism::ScramSha512] {
             let sentence = |user: &str| match log_in(mechanism, user, "wrong").unwrap() {
                 SaslResponse::Refused { sentence, .. } => sentence,
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_password_is_no_password_of_an_unknown_user() {
+    fn empty_password_is_rejected_for_known_and_unknown_users() {
         let module = crate::jaas::parse("P required user_app=\"secret\";").unwrap();
         let users = SaslPlainPasswords::of(&module);
         assert!(users.is("app", "secret") && !users.is("app", "") && !users.is("other", ""));
