@@ -1,4 +1,4 @@
-//! What a connection needs from outside: a transport, a clock and a runtime.
+//! The external dependencies of a connection: a transport, a clock and a runtime.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use strandline_security::token::OAuthTokenSource;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// The transport, clock and runtime that a client uses, and the protection of its connections.
+/// The transport, clock, runtime and security settings that a client opens its connections with.
 #[derive(Debug, Clone)]
 pub struct ConnectionFactory {
     /// Opens connections.
@@ -20,9 +20,9 @@ pub struct ConnectionFactory {
     pub clock: SharedClock,
     /// Runs the client's tasks.
     pub runtime: Handle,
-    /// Provides the tokens for logins by OAUTHBEARER, if the program does so.
+    /// The application's token source for OAUTHBEARER authentication, if it supplies one.
     pub tokens: Option<Arc<dyn OAuthTokenSource>>,
-    /// How connections are protected. A client reads it from its configuration.
+    /// TLS and SASL settings, taken from the client's configuration.
     pub security: ClientSecurity,
 }
 

@@ -1,4 +1,4 @@
-//! The errors of a request to a cluster.
+//! Errors returned by requests to a cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use strandline_record::BatchError;
 
 use crate::requirements;
 
-/// Returns the message about this error with the name of its code. The code's general text, which may name another
-/// cause, is used only if there is no message.
+/// Formats `message` followed by the name of `code`. The code's generic description may suggest a different cause, so
+/// it is used only when there is no message.
 fn explanation(code: ErrorCode, message: Option<&str>) -> String {
     match message.filter(|text| !text.is_empty() && *text != code.message()) {
         Some(text) => format!("{text} ({})", code.name()),
@@ -20,7 +20,7 @@ fn explanation(code: ErrorCode, message: Option<&str>) -> String {
     }
 }
 
-/// Returns the offsets of lost records as text.
+/// Describes the range of lost offsets, from `end` (negative if unknown) to just before `position`.
 pub fn lost(end: Offset, position: Offset) -> String {
     match end {
         ..0 => format!("up to offset {}", position - 1),
@@ -28,7 +28,7 @@ pub fn lost(end: Offset, position: Offset) -> String {
     }
 }
 
-/// Returns an optional reason, as the end of a sentence.
+/// Formats an optional cause as a suffix for an error message.
 fn reason(cause: Option<&str>) -> String {
     cause.map(|cause| format!(": {cause}")).unwrap_or_default()
 }
@@ -42,19 +42,19 @@ fn buffer_full(waited: Option<Duration>) -> String {
     }
 }
 
-/// An error of a client.
+/// A client error.
 ///
 /// Cloning is cheap, because all records of a batch may get the same error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// A broker answered with an error.
+    /// A broker responded with an error code.
     #[error("{context}: {}", explanation(*code, message.as_deref()))]
     Kafka {
-        /// Kafka's error.
+        /// The Kafka error code.
         code: ErrorCode,
-        /// The request and its subject.
+        /// The request that failed and the resource it referred to.
         context: Arc<str>,
-        /// The broker's message, or the cause that the client knows.
+        /// The broker's error message, or an explanation added by the client.
         message: Option<Arc<str>>,
     },
     /// A timeout.
@@ -64,7 +64,7 @@ pub enum ClientError {
         what: Arc<str>,
         /// The time limit.
         after: Duration,
-        /// Why the attempts in that time failed, if one did.
+        /// The error from an attempt that failed before the time limit, if any.
         cause: Option<Arc<str>>,
     },
     /// The connection could not be opened, or was closed.
@@ -72,12 +72,12 @@ pub enum ClientError {
     Disconnected {
         /// `host:port`, or a description if it is not known.
         address: Arc<str>,
-        /// The system's error, if the connection could not be opened.
+        /// The I/O error kind, if the connection could not be opened.
         kind: Option<io::ErrorKind>,
         /// The reason.
         cause: Arc<str>,
     },
-    /// TLS with the broker is not possible, and will not be before something is changed.
+    /// TLS with the broker failed in a way that retrying will not fix.
     #[error("no TLS connection to {address}: {cause}")]
     Tls {
         /// `host:port`
@@ -92,9 +92,9 @@ pub enum ClientError {
         address: Arc<str>,
         /// The API.
         api: ApiKey,
-        /// The broker's versions; "none" if it does not know the API.
+        /// The versions that the broker supports, or "none" if it does not support the API.
         broker: String,
-        /// The client's versions.
+        /// The versions that the client supports.
         client: String,
     },
     /// A response cannot be decoded.
@@ -111,7 +111,7 @@ pub enum ClientError {
     /// A fetched batch is invalid.
     #[error("{partition}: {cause}")]
     Batch {
-        /// Its partition.
+        /// The partition that the batch was fetched from.
         partition: TopicPartition,
         /// The reason.
         cause: BatchError,
@@ -127,7 +127,7 @@ pub enum ClientError {
     /// An invalid configuration.
     #[error(transparent)]
     Config(Arc<ConfigError>),
-    /// An invalid argument or state; the text says what is valid.
+    /// An invalid argument or state. The message explains what is valid.
     #[error("{0}")]
     Invalid(Arc<str>),
     /// There is no committed offset (or it is gone), and `auto.offset.reset` is `none`.
@@ -147,7 +147,7 @@ pub enum ClientError {
         /// The consumer's position: the offset after the last record that it has read.
         position: Offset,
     },
-    /// `buffer.memory` is used up.
+    /// `buffer.memory` is exhausted.
     #[error("buffer.memory ({limit} bytes) {}", buffer_full(*after))]
     BufferFull {
         /// `buffer.memory`, in bytes.
@@ -169,7 +169,7 @@ pub enum ClientError {
     ClusterUnavailable(Arc<str>),
 }
 
-/// A result of the client modules.
+/// The result type of client operations.
 pub type Result<T> = std::result::Result<T, ClientError>;
 
 impl ClientError {
@@ -234,7 +234,7 @@ impl ClientError {
         self.is_denied() || self.is_unsupported() || self.code() == Some(ErrorCode::POLICY_VIOLATION)
     }
 
-    /// Creates the error of a user who may write to none of these topics.
+    /// Creates the error for a user who lacks WRITE permission on all of `topics`.
     pub fn may_not_write(user: Option<&str>, topics: &[Arc<str>]) -> ClientError {
         let topics = topics.iter().map(|topic| &**topic).collect::<Vec<_>>().join(", ");
         let user = user.map_or_else(|| "an unauthenticated client".to_owned(), |user| format!("user {user}"));
@@ -242,7 +242,7 @@ impl ClientError {
         ClientError::with_message(code, format!("topic {topics}"), Some(&sentence))
     }
 
-    /// Creates the error of a client whose background task has panicked.
+    /// Creates the error for a client whose background task has panicked.
     pub fn panicked(cause: &str) -> ClientError {
         ClientError::with_message(
             ErrorCode::UNKNOWN_SERVER_ERROR,
@@ -251,17 +251,17 @@ impl ClientError {
         )
     }
 
-    /// Creates the error of a connection that has ended.
+    /// Creates the error for a closed connection.
     pub fn disconnected(address: &Arc<str>, cause: impl Into<Arc<str>>) -> ClientError {
         ClientError::Disconnected { address: address.clone(), kind: None, cause: cause.into() }
     }
 
-    /// Creates the error of an action that took too long.
+    /// Creates a timeout error for the action `what`.
     pub fn timeout(what: impl Into<Arc<str>>, after: Duration) -> ClientError {
         ClientError::Timeout { what: what.into(), after, cause: None }
     }
 
-    /// Adds the reason for failed attempts to a timeout. Other errors, and timeouts with a reason, are unchanged.
+    /// Attaches `error` as the cause of a timeout. Other errors, and timeouts that already have a cause, are unchanged.
     pub fn because(mut self, error: Option<ClientError>) -> ClientError {
         if let (ClientError::Timeout { cause: cause @ None, .. }, Some(error)) = (&mut self, error) {
             *cause = Some(error.to_string().into());
@@ -269,8 +269,8 @@ impl ClientError {
         self
     }
 
-    /// Converts the error of a handshake that the broker ended to a lasting one, for a broker that was never reached: it
-    /// is likely that its port expects no TLS.
+    /// Turns an interrupted TLS handshake into a permanent error. Use this for a broker that has never been reached,
+    /// whose port probably does not expect TLS.
     pub fn at_first_contact(self) -> ClientError {
         match self {
             ClientError::Disconnected { address, kind: Some(io::ErrorKind::UnexpectedEof), cause } => {
@@ -280,12 +280,12 @@ impl ClientError {
         }
     }
 
-    /// Returns the error that a transport has wrapped in an I/O error, to tell the client that retrying cannot help.
+    /// Extracts the client error that a transport wrapped in an I/O error to signal that retrying cannot help.
     pub fn wrapped_in(error: &io::Error) -> Option<&ClientError> {
         error.get_ref()?.downcast_ref()
     }
 
-    /// Converts the error of a transport that could not connect to `address`.
+    /// Converts a transport's failure to connect to `address` into a client error.
     pub(crate) fn connect_failed(address: &Arc<str>, cause: &io::Error) -> ClientError {
         ClientError::wrapped_in(cause).cloned().unwrap_or_else(|| ClientError::Disconnected {
             address: address.clone(),
@@ -294,7 +294,7 @@ impl ClientError {
         })
     }
 
-    /// Adds the origin of the address to a connection error.
+    /// Appends `origin`, which describes where the address came from, to a connection error or timeout.
     pub fn with(mut self, origin: &str) -> ClientError {
         match &mut self {
             ClientError::Disconnected { cause: text, .. }
@@ -307,17 +307,17 @@ impl ClientError {
         self
     }
 
-    /// Returns whether the cluster says that the topic does not exist.
+    /// Returns whether the cluster reported that the topic does not exist.
     pub fn is_missing_topic(&self) -> bool {
         matches!(self.code(), Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID))
     }
 
-    /// Returns the error of a call that cannot work: `what` says why.
+    /// Creates the error for an invalid argument or state, with `what` as its message.
     pub fn invalid(what: impl Into<Arc<str>>) -> ClientError {
         ClientError::Invalid(what.into())
     }
 
-    /// Returns the error for the records that fail as a consequence of this one.
+    /// Returns the error for other records that fail as a consequence of this error.
     pub fn collateral(&self) -> ClientError {
         ClientError::Collateral(Arc::new(self.root_cause().clone()))
     }
@@ -338,7 +338,7 @@ impl ClientError {
         }
     }
 
-    /// Returns whether the broker refused the login, or TLS is not possible.
+    /// Returns whether the broker rejected authentication, or TLS failed permanently.
     pub fn is_refusal(&self) -> bool {
         let codes = [
             ErrorCode::SASL_AUTHENTICATION_FAILED,
@@ -357,7 +357,7 @@ impl ClientError {
         }
     }
 
-    /// Returns whether the error suggests stale metadata: another broker may be the right one.
+    /// Returns whether the error suggests that the metadata is stale and the request belongs on another broker.
     pub fn wants_metadata(&self) -> bool {
         match self {
             ClientError::Kafka { code, .. } => matches!(
@@ -373,8 +373,8 @@ impl ClientError {
                     | ErrorCode::LISTENER_NOT_FOUND
                     | ErrorCode::KAFKA_STORAGE_ERROR
                     | ErrorCode::OFFSET_NOT_AVAILABLE
-                    // An isolated leader gets no response from its followers, and does not know that another broker
-                    // leads.
+                    // An isolated leader times out waiting for its followers, unaware that another broker has taken
+                    // over.
                     | ErrorCode::REQUEST_TIMED_OUT
             ),
             ClientError::Disconnected { .. } | ClientError::Timeout { .. } => true,

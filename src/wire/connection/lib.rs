@@ -1,15 +1,16 @@
-//! One connection to one broker: requests are sent as they come, and responses arrive in the same order.
+//! A pipelined connection to one broker: requests are sent without waiting, and responses arrive in request order.
 //!
-//! One task owns the stream. It writes the requests from a queue and reads responses. Each response belongs to the
-//! oldest request without one. A caller may give up at any time; its response is then read and dropped. If the stream
-//! ends, or a response is late, the whole connection is closed and every caller gets an error.
+//! One task owns the stream. It writes queued requests and matches each response to the oldest in-flight request. A
+//! caller may cancel at any time, in which case its response is read and discarded. If the stream ends or a request
+//! times out, the whole connection is closed and every caller gets an error.
 //!
-//! A timeout counts from the last progress: bytes received, or bytes of the oldest request sent. Later requests do not count,
-//! because the send buffer accepts them even if the broker is gone.
+//! Timeouts are measured from the last progress: bytes received, or bytes of the oldest request sent. Sending later
+//! requests is not progress, because the socket buffer accepts them even if the broker is gone.
 //!
-//! The first request is ApiVersions. A broker that does not support its version answers in version 0 with its supported
-//! versions; the request is then repeated in one of these. Each later request uses the highest version that both sides
-//! support. If the client's configuration has TLS or authentication, these come first (`login`).
+//! The first request is ApiVersions. A broker that does not support the request's version responds in version 0 with
+//! the versions it does support, and the request is retried with one of them. Each later request uses the highest
+//! version that both sides support. If configured, the TLS handshake precedes ApiVersions and SASL authentication
+//! (`login`) follows it.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
@@ -63,16 +64,16 @@ pub struct ConnectionOptions {
     pub connect_timeout: Duration,
     /// `request.timeout.ms`
     pub request_timeout: Duration,
-    /// `connections.max.idle.ms`; `None`: never closed.
+    /// `connections.max.idle.ms`, or `None` to keep idle connections open.
     pub max_idle: Option<Duration>,
 }
 
-/// A connection to one broker; it is closed when it is dropped.
+/// A connection to one broker. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Connection {
     shared: Arc<ConnectionState>,
     outgoing: mpsc::UnboundedSender<OutgoingRequest>,
-    /// The requests that wait for the end of a login; `None` if there is no login in progress.
+    /// Requests held back until reauthentication finishes, or `None` if no reauthentication is in progress.
     held: Mutex<Option<Vec<OutgoingRequest>>>,
     renewals: mpsc::UnboundedSender<Reauthentication>,
     versions: OnceLock<Vec<(ApiKey, ApiVersionRange)>>,
@@ -85,25 +86,26 @@ pub struct Connection {
 struct ConnectionState {
     address: Arc<str>,
     closed: AtomicBool,
-    /// Whether the broker has answered a request other than ApiVersions,
+    /// Whether the broker has responded to a request other than ApiVersions.
     is_useful: AtomicBool,
-    /// and whether it ended the connection.
+    /// Whether the connection ended on the read side, typically because the broker closed it.
     is_cut: AtomicBool,
     close: Notify,
-    /// Why it was closed.
+    /// Why the connection was closed.
     cause: Mutex<Option<ClientError>>,
-    /// The callers of the requests without a response, oldest first.
+    /// The correlation ID and response channel of each in-flight request, oldest first.
     waiting: InFlightRequests,
     in_flight: AtomicUsize,
-    /// Whether it has had requests that rely on their order: those of [`Connection::start`] and [`Connection::send`].
+    /// Whether the connection has carried order-dependent requests, which [`Connection::start`] and
+    /// [`Connection::send`] queue.
     is_ordered: AtomicBool,
-    /// Milliseconds on the monotonic clock.
+    /// When the connection was last used, in milliseconds on the monotonic clock.
     last_used: AtomicU64,
-    /// Since when the next response has been awaited without progress, in milliseconds on the monotonic clock.
+    /// When the wait for the next response started or last made progress, in milliseconds on the monotonic clock.
     awaited_since: AtomicU64,
     /// When a partly transferred message last advanced, in milliseconds on the monotonic clock.
     partial_transfer_at: AtomicU64,
-    /// Until when no request is sent, because a quota is exceeded; in milliseconds on the monotonic clock.
+    /// When quota throttling ends, in milliseconds on the monotonic clock. No request is sent before then.
     muted_until: AtomicU64,
 }
 
@@ -114,32 +116,33 @@ struct OutgoingRequest {
     reply: RequestCompletionSender,
 }
 
-/// What the caller of a request waits for.
+/// How the caller is notified that its request has completed.
 #[derive(Debug)]
 enum RequestCompletionSender {
     Response(oneshot::Sender<Bytes>),
-    /// The request has no response. The caller gets no bytes when the system has taken all of the request.
+    /// The request has no response. The caller receives an empty buffer once the whole request is written to the
+    /// socket.
     Write(oneshot::Sender<Bytes>),
 }
 
 type InFlightRequests = Mutex<VecDeque<(i32, oneshot::Sender<Bytes>)>>;
 
-/// How far an attempt to connect has come.
+/// The stage that a connection attempt has reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Default)]
 pub enum ConnectStage {
-    /// The connection is not accepted yet.
+    /// The broker has not accepted the connection yet.
     #[default]
     Connecting,
     /// The broker has accepted the connection, and the TLS handshake is in progress.
     Handshaking,
-    /// There is no response to the first request yet.
+    /// Waiting for the response to the initial ApiVersions request.
     Asking,
-    /// The login is in progress.
+    /// SASL authentication is in progress.
     LoggingIn,
 }
 
 impl ConnectStage {
-    /// Returns what a broker that does not answer at this stage does, and the likely reason.
+    /// Describes a broker that stops responding at this stage, with the likely cause, for use in an error message.
     pub fn silence(self) -> &'static str {
         match self {
             ConnectStage::Connecting => "it has not responded yet",
@@ -160,8 +163,8 @@ impl Connection {
     /// Connects to `host:port` and requests the broker's API versions.
     ///
     /// # Errors
-    /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], the error of a login, or an error
-    /// for a broker that does not support ApiVersions.
+    /// [`ClientError::Disconnected`], [`ClientError::Timeout`], [`ClientError::Tls`], an authentication error, or an
+    /// error if the broker does not support ApiVersions.
     pub async fn dial(
         connector: &ConnectionFactory,
         host: &str,
@@ -313,8 +316,9 @@ impl Connection {
         self.shared.closed.load(Ordering::Acquire)
     }
 
-    /// Returns whether the connection is open, and has not owed a response for as long as `patience`. Requests whose callers
-    /// have given up count too. After a network cut, TCP resumes a connection up to two minutes later than a new one would work.
+    /// Returns whether the connection is open and has not waited `patience` or longer for its next response. Cancelled
+    /// requests count too. After a network partition heals, TCP can take up to two minutes to resume an existing
+    /// connection, while a new connection would work immediately.
     pub fn is_responsive(&self, patience: Duration) -> bool {
         let is_late = || self.connector.clock.monotonic().saturating_sub(self.awaited_since()) >= patience;
         !self.is_closed() && (self.shared.in_flight.load(Ordering::Acquire) == 0 || !is_late())
@@ -324,9 +328,9 @@ impl Connection {
         Duration::from_millis(self.shared.awaited_since.load(Ordering::Relaxed))
     }
 
-    /// Returns whether later requests are better sent on a new connection: the next response has been owed for as long as
-    /// `patience`, and its caller has given up, so that no timeout closes this one. That never holds while a quota delays the
-    /// response, or if requests rely on their order.
+    /// Returns whether later requests should use a new connection: the next response is at least `patience` overdue and
+    /// its caller has cancelled, so no timeout will close this connection. Always false during quota throttling, or if
+    /// the connection carries order-dependent requests.
     pub fn is_stalled(&self, patience: Duration) -> bool {
         if self.shared.is_ordered.load(Ordering::Relaxed) || self.is_responsive(patience) {
             return false;
@@ -336,17 +340,17 @@ impl Connection {
         is_abandoned && !is_throttled
     }
 
-    /// Closes the connection; callers that wait for a response get an error with `cause`.
+    /// Closes the connection. Callers waiting for a response get an error with `cause`.
     pub fn close(&self, cause: &str) {
         self.shared.fail(ClientError::disconnected(&self.shared.address, cause));
     }
 
-    /// Returns until when no request is sent, because a quota is exceeded, on the monotonic clock.
+    /// Returns when quota throttling ends, on the monotonic clock. No request is sent before then.
     pub fn muted_until(&self) -> Duration {
         Duration::from_millis(self.shared.muted_until.load(Ordering::Relaxed))
     }
 
-    /// Returns the number of requests without a response.
+    /// Returns the number of requests awaiting a response.
     pub fn in_flight(&self) -> usize {
         self.shared.in_flight.load(Ordering::Relaxed)
     }
@@ -372,7 +376,7 @@ impl Connection {
         })
     }
 
-    /// Like [`Connection::version`], but at most `max_version`.
+    /// Like [`Connection::version`], but capped at `max_version`.
     ///
     /// # Errors
     /// The errors of [`Connection::version`].
@@ -398,8 +402,8 @@ impl Connection {
         self.decode::<R>(frame, version)
     }
 
-    /// Queues a request without a response (Produce with `acks` 0). The handle gives an empty response when the request
-    /// is in the socket, from where the system sends it also after the connection is closed.
+    /// Queues a request that has no response (Produce with `acks=0`). The handle yields an empty response once the
+    /// request is written to the socket. The OS delivers it from there even if the connection is then closed.
     ///
     /// # Errors
     /// [`ClientError::Disconnected`], or an encoding error.
@@ -427,7 +431,7 @@ impl Connection {
         self.reply(R::KEY, receiver, timeout).await
     }
 
-    /// Sends a request of a login, which other requests wait for.
+    /// Sends a SASL request, bypassing the requests that are held back during authentication.
     async fn ask_login<R: Request>(&self, request: &R, version: i16) -> Result<R::Response> {
         let (sender, receiver) = oneshot::channel();
         self.post(request, version, RequestCompletionSender::Response(sender), true)?;
@@ -450,7 +454,7 @@ impl Connection {
                 }
                 () = clock.sleep(remaining) => {}
             }
-            // The time for which a quota keeps the connection still does not count.
+            // Time spent throttled by a quota does not count toward the timeout.
             let silent_since = started_at.max(self.muted_until()).max(self.awaited_since());
             remaining = (silent_since + timeout).saturating_sub(clock.monotonic());
             if remaining.is_zero() {
@@ -501,7 +505,7 @@ impl Connection {
         Ok(response)
     }
 
-    /// Sends nothing for the time that a response asks for.
+    /// Pauses sending for the response's `throttle_time_ms`.
     fn mute(&self, response: &mut dyn VisitMessageFields, version: i16) {
         response.each_field(version, &mut |field| {
             if let ("throttle_time_ms", FieldValueMut::I32(millis)) = (field.name, field.value)
@@ -550,11 +554,11 @@ impl ConnectionState {
     fn fail(&self, cause: ClientError) {
         self.cause.lock().get_or_insert(cause);
         self.closed.store(true, Ordering::Release);
-        // Stores a permit, so that the task sees it even if it is not waiting now.
+        // `notify_one` stores a permit, so the task is woken even if it is not waiting yet.
         self.close.notify_one();
     }
 
-    /// Records that the wait for the next response began with the last use of the connection.
+    /// Restarts the timer for the next response from the connection's last use.
     fn await_response(&self) {
         self.awaited_since.store(self.last_used.load(Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -570,8 +574,8 @@ impl ConnectionState {
     }
 }
 
-/// Returns the first version of an API in which the client keeps still for the throttle time (KIP-219). Before that, the
-/// broker delays its response.
+/// Returns the first version of `api` in which the client must pause for the throttle time (KIP-219). In earlier
+/// versions, the broker delays its response instead.
 fn first_client_throttled_version(api: ApiKey) -> i16 {
     match api {
         ApiKey::Produce | ApiKey::Metadata => 6,
@@ -581,7 +585,7 @@ fn first_client_throttled_version(api: ApiKey) -> i16 {
     }
 }
 
-/// Returns the error for a failed TLS handshake. If the broker only closed the connection, the next try may succeed.
+/// Returns the error for a failed TLS handshake. It is retriable if the broker merely closed the connection.
 fn handshake_failed(address: &Arc<str>, host: &str, cause: &io::Error) -> ClientError {
     let (address, sentence) = (address.clone(), tls_errors::explain(cause, host).into());
     match tls_errors::is_lasting(cause) {
@@ -663,19 +667,19 @@ async fn write(
                 shared.record_partial_transfer(connector);
             }
         }
-        // TLS may keep the end of the data until it is flushed.
+        // TLS may buffer the last bytes until the stream is flushed.
         if written.is_some() || queue.is_empty() {
             writer.flush().await?;
         }
         if let Some(written) = written {
-            // The caller may have given up.
+            // The caller may have cancelled.
             let _ = written.send(Bytes::new());
         }
     }
     Ok(())
 }
 
-/// Returns when the connection was not used for `max_idle`.
+/// Completes once the connection has been idle for `max_idle`.
 async fn idle(shared: &ConnectionState, connector: &ConnectionFactory, max_idle: Option<Duration>) {
     let Some(max_idle) = max_idle else { return std::future::pending().await };
     loop {

@@ -1,7 +1,8 @@
-//! The login on a connection: SaslHandshake, then the messages of the mechanism in SaslAuthenticate requests.
+//! SASL authentication: a SaslHandshake, then the mechanism's messages in SaslAuthenticate requests.
 //!
-//! If the broker limits the session, the client logs in again on the same connection before the session ends (KIP-368).
-//! Requests that are posted meanwhile are sent after the login, because the broker accepts no others during it.
+//! If the broker limits the session lifetime, the client reauthenticates on the same connection before the session
+//! expires (KIP-368). The broker accepts no other requests during authentication, so they are held back until it
+//! finishes.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,17 +16,17 @@ use tokio::sync::mpsc;
 use super::{Connection, OutgoingRequest};
 use crate::{ClientError, ConnectionFactory, Result};
 
-/// A broker refuses another login on a connection before this time.
+/// The minimum delay before reauthenticating. Brokers reject earlier attempts.
 const MIN_REAUTH_DELAY: Duration = Duration::from_secs(1);
 
-/// A login that is due later.
+/// A scheduled reauthentication.
 #[derive(Debug)]
 pub(super) struct Reauthentication {
     connection: Weak<Connection>,
     after: Duration,
 }
 
-/// Logs in again whenever that is due. Returns the error if it fails.
+/// Runs each scheduled reauthentication. Returns only if one fails.
 pub(super) async fn renew(
     mut due: mpsc::UnboundedReceiver<Reauthentication>,
     connector: &ConnectionFactory,
@@ -35,7 +36,8 @@ pub(super) async fn renew(
         let Some(connection) = connection.upgrade() else { break };
         let _held = connection.hold();
         if let Err(error) = connection.log_in(&|| {}).await {
-            // The listener has authentication, so the credentials are not at fault, and a new connection can log in.
+            // This listener has accepted authentication before, so the credentials are not at fault and a new
+            // connection can succeed.
             if error.code() == Some(ErrorCode::ILLEGAL_SASL_STATE) {
                 return ClientError::disconnected(connection.address(), "the broker refused to renew its session");
             }
@@ -50,7 +52,7 @@ struct ReauthPauseGuard<'a>(&'a Connection);
 
 impl Drop for ReauthPauseGuard<'_> {
     fn drop(&mut self) {
-        // The lock is held until all are queued, so that later requests stay behind them.
+        // Hold the lock until every held request is queued, so that later requests cannot overtake them.
         let mut held = self.0.held.lock();
         for outgoing in held.take().into_iter().flatten() {
             // If the connection is closed, this drops the request, and its caller gets an error.
@@ -65,12 +67,12 @@ impl Connection {
         ReauthPauseGuard(self)
     }
 
-    /// Queues a request; during a login it waits for the end of the login.
+    /// Queues a request. During reauthentication, non-SASL requests are held back until it finishes.
     pub(super) fn enqueue(&self, outgoing: OutgoingRequest, is_login: bool) -> Result<()> {
         if is_login {
             return self.outgoing.send(outgoing).map_err(|_| self.gone());
         }
-        // The lock is held until the request is queued, so that it cannot get into the middle of a login.
+        // Hold the lock until the request is queued, so that it cannot be interleaved with a SASL exchange.
         let mut held = self.held.lock();
         match &mut *held {
             Some(held) => held.push(outgoing),
@@ -79,7 +81,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Logs in, if the client's configuration has a login, and schedules the next login.
+    /// Authenticates if SASL is configured, and schedules reauthentication if the session expires.
     pub(super) async fn log_in(self: &Arc<Self>, on_progress: &(dyn Fn() + Sync)) -> Result<()> {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login, on_progress).await?;
@@ -91,7 +93,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns how long the session lasts; zero if it has no end.
+    /// Runs the SASL exchange and returns the session lifetime, or zero if the session never expires.
     async fn exchange_login(&self, login: &SaslClientLogin, on_progress: &(dyn Fn() + Sync)) -> Result<Duration> {
         let user = login.user().map(|user| format!(" as {user}")).unwrap_or_default();
         let context = format!("login at {}{user} by {}", self.address(), login.mechanism);

@@ -21,7 +21,7 @@ use super::{ClientError, Connection, ConnectionFactory, ConnectionOptions, Resul
 /// How long an address is avoided after it led to the wrong node.
 const WRONG_NODE_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A node and its supposed `host:port`.
+/// A node ID and the `host:port` where the node is expected.
 type NodeRoute = (NodeId, Arc<str>);
 
 /// Connects to the other nodes of a cluster. Clones share their DNS cache.
@@ -41,12 +41,12 @@ impl NodeDialer {
         NodeDialer { connector, cluster_id, resolver: Arc::default(), wrong_routes: Arc::default() }
     }
 
-    /// Returns a dialer for a listener with other security settings.
+    /// Returns a copy of this dialer for a listener with different security settings.
     pub fn with_security(&self, security: ClientSecurity) -> NodeDialer {
         NodeDialer { connector: ConnectionFactory { security, ..self.connector.clone() }, ..self.clone() }
     }
 
-    /// Returns its transport, clock and security settings.
+    /// Returns the dialer's transport, clock and security settings.
     pub fn connector(&self) -> &ConnectionFactory {
         &self.connector
     }

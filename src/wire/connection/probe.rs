@@ -1,7 +1,7 @@
-//! Finds out whether a broker requires authentication, after it closed a connection without one.
+//! Detects whether a broker requires authentication, after it has closed an unauthenticated connection.
 //!
-//! A listener with SASL answers ApiVersions to everyone, and then closes the connection at the first other request. The
-//! answer to a SaslHandshake says why: it lists the mechanisms of the listener.
+//! A SASL listener responds to ApiVersions from any client, but closes the connection on the first other request. Its
+//! response to a SaslHandshake reveals the reason, because it lists the listener's mechanisms.
 
 use std::sync::atomic::Ordering;
 
@@ -13,21 +13,21 @@ use super::Connection;
 use crate::{ClientError, Result};
 
 impl Connection {
-    /// Returns whether the broker ended the connection before it answered any request but ApiVersions, and the client has
-    /// no login: the broker may require one.
+    /// Returns whether the broker may require authentication: SASL is not configured, and the broker closed the
+    /// connection without responding to any request other than ApiVersions.
     pub fn may_lack_login(&self) -> bool {
         let was_closed_early =
             self.shared.is_cut.load(Ordering::Relaxed) && !self.shared.is_useful.load(Ordering::Relaxed);
         self.connector.security.login.is_none() && was_closed_early
     }
 
-    /// Checks that the broker requires no authentication. The connection cannot be used after this.
+    /// Checks that the broker does not require authentication. The connection cannot be used afterwards.
     ///
     /// # Errors
-    /// SASL_AUTHENTICATION_FAILED with the mechanisms of the listener; the errors of [`Connection::call`].
+    /// SASL_AUTHENTICATION_FAILED listing the listener's mechanisms, or the errors of [`Connection::call`].
     pub fn check_no_login(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            // No listener has this mechanism, so that it answers with its own.
+            // No listener supports this mechanism, so the response lists the supported mechanisms.
             let request = SaslHandshakeRequest { mechanism: Str::from_static("NONE") };
             let response = self.call_at(&request, 1, self.options.request_timeout).await?;
             if response.error_code != ErrorCode::UNSUPPORTED_SASL_MECHANISM {

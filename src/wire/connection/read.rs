@@ -1,4 +1,4 @@
-//! Reads the responses of a connection, and passes each to the caller that waits for it.
+//! Reads responses from a connection and delivers each one to its waiting caller.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -11,23 +11,23 @@ use tokio::io::AsyncReadExt;
 use super::ConnectionState;
 use crate::ConnectionFactory;
 
-/// The largest response that is read: far more than any request here asks for.
+/// The maximum response size, far above what any request from this client asks for.
 const MAX_RESPONSE: usize = 1 << 30;
-/// The largest buffer that is allocated from a response's size alone; beyond it the buffer grows as data arrives.
+/// The most memory to allocate up front from a response's size prefix. Beyond this, the buffer grows as data arrives.
 const TRUSTED_RESPONSE: usize = 16 << 20;
-/// Responses of this size or more get a buffer of their own, which is reused once no slice of it is left.
+/// Responses of at least this size get a dedicated buffer, which is reused once all of its slices are dropped.
 const MIN_POOLED_RESPONSE: usize = 64 << 10;
-/// The total size of such buffers that are kept for reuse, in bytes.
+/// The total size of the response buffers that are kept for reuse, in bytes.
 const POOL_BYTES: usize = 4 << 20;
-/// The number of bytes to read at once between two responses.
+/// The read size, in bytes, while waiting for the start of a response.
 const READ_AHEAD: usize = 64 << 10;
 
-/// The error of a port that belongs to another program.
+/// The peer is an HTTP server rather than a Kafka broker.
 #[derive(Debug, thiserror::Error)]
 #[error("is an HTTP server, not a Kafka broker: check the port")]
 struct NonKafkaServerError;
 
-/// Returns whether an error of the stream means that the port is that of another program.
+/// Returns whether a read error means that the peer is not a Kafka broker.
 pub(super) fn is_other_server(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<NonKafkaServerError>())
 }
@@ -59,12 +59,12 @@ pub(super) async fn read(
             let text = format!("the broker responded to request {correlation:?}, but {expected} was expected");
             return io::Error::new(io::ErrorKind::InvalidData, text);
         }
-        // The caller may have given up.
+        // The caller may have cancelled.
         let _ = reply.send(frame);
     }
 }
 
-/// Reads one response. Calls `on_progress` whenever bytes arrive that do not complete it.
+/// Reads one response, calling `on_progress` whenever part of it has arrived and more is needed.
 async fn read_frame(
     reader: &mut (impl AsyncReadExt + Unpin),
     buffer: &mut BytesMut,
@@ -90,7 +90,7 @@ async fn read_frame(
     })?;
     if (MIN_POOLED_RESPONSE..=TRUSTED_RESPONSE).contains(&size) {
         let mut whole = pool.take(4 + size)?;
-        // A table keeps the responses that it was read from, so each of them needs new memory.
+        // A table retains the responses that it was read from, so its buffers are freshly allocated rather than reused.
         whole.prefer_huge_pages();
         let mut filled = buffer.len().min(4 + size);
         whole.bytes_mut()[..filled].copy_from_slice(&buffer[..filled]);

@@ -21,10 +21,10 @@ const REFRESH_WAIT: Duration = Duration::from_millis(100);
 /// A lookup that takes this long is logged.
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 
-/// The addresses of a host, or the reason why there are none.
+/// The addresses of a host, or the error message from its lookup.
 type LookupResult = Result<Vec<String>, String>;
 
-/// The lookups of one name. Times are on the monotonic clock.
+/// The DNS lookup state of one host name. Times are on the monotonic clock.
 #[derive(Debug, Default)]
 struct HostLookupState {
     /// The last known addresses, or the last error if there never were any.
@@ -37,7 +37,7 @@ struct HostLookupState {
 }
 
 impl HostLookupState {
-    /// Returns whether the caller must start a lookup.
+    /// Marks a lookup as in flight if one is due, and returns whether the caller must start it.
     fn begin(&mut self, now: Duration) -> bool {
         let is_due = self.in_flight_since.is_none() && now >= self.next_lookup_at;
         if is_due {
@@ -62,7 +62,7 @@ impl HostLookupState {
     }
 }
 
-/// The lookups of one node.
+/// A node's DNS cache.
 #[derive(Debug, Default)]
 pub(super) struct HostResolver {
     hosts: Mutex<HashMap<String, watch::Sender<HostLookupState>>>,

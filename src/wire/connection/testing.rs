@@ -1,4 +1,4 @@
-//! A scripted broker in memory, for tests of the client and of the modules that use it.
+//! A scripted in-memory broker, for testing the client and the modules that use it.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::HashMap;
@@ -26,11 +26,11 @@ use super::ConnectionFactory;
 
 /// The broker's reaction to a request.
 pub enum ScriptedResponse<T> {
-    /// Answer at once.
+    /// Respond immediately.
     Reply(T),
-    /// Answer after this time on the broker's clock.
+    /// Respond after this delay on the broker's clock.
     Later(Duration, T),
-    /// Never answer.
+    /// Never respond.
     Silence,
     /// Close the connection.
     HangUp,
@@ -38,7 +38,7 @@ pub enum ScriptedResponse<T> {
 
 type FakeBrokerRequestHandler = Box<dyn FnMut(Decoder, i16, i32) -> ScriptedResponse<Frame> + Send>;
 
-/// A cluster of one broker, id 1, at `fake:9092`, unless others are added.
+/// A scripted broker with ID 1 at `fake:9092`. It forms a single-broker cluster unless others are added.
 pub struct FakeBroker {
     clock: Arc<ManualClock>,
     scripts: Mutex<HashMap<ApiKey, FakeBrokerRequestHandler>>,
@@ -46,7 +46,7 @@ pub struct FakeBroker {
     pub requests: Mutex<Vec<(ApiKey, i16)>>,
     /// How many connections were opened.
     pub connects: AtomicUsize,
-    /// Whether it refuses connections.
+    /// Whether the broker refuses connections.
     pub refuses: AtomicBool,
     /// If set, the broker waits this long after each read, and before each byte that it writes.
     pub transfer_delay: Mutex<Option<Duration>>,
@@ -61,8 +61,7 @@ impl std::fmt::Debug for FakeBroker {
 }
 
 impl FakeBroker {
-    /// Creates a broker that supports the newest version of every API, and has the topic `t` with this number of
-    /// partitions.
+    /// Creates a broker that supports the newest version of every API and hosts topic `t` with `partitions` partitions.
     pub fn new(partitions: i32) -> Arc<FakeBroker> {
         let broker = Arc::new(FakeBroker {
             clock: ManualClock::new(1_000_000),
@@ -92,7 +91,7 @@ impl FakeBroker {
         self.scripts.lock().insert(R::KEY, script);
     }
 
-    /// Sets a script that answers requests of one API with bytes, from the version and the correlation id.
+    /// Sets a script that builds a raw response frame for `api` from the request's version and correlation ID.
     pub fn on_raw(&self, api: ApiKey, mut script: impl FnMut(i16, i32) -> Frame + Send + 'static) {
         let script: FakeBrokerRequestHandler =
             Box::new(move |_, version, correlation| ScriptedResponse::Reply(script(version, correlation)));
@@ -152,7 +151,7 @@ impl FakeBroker {
     }
 }
 
-/// A wrapper with the `Arc`, which the broker needs to serve a connection on a task.
+/// A transport that connects to a fake broker. It holds the `Arc` that each connection's task needs.
 #[derive(Debug)]
 struct FakeTransport(Arc<FakeBroker>);
 
@@ -195,12 +194,12 @@ pub fn values(scope: ConfigScope, pairs: &[(&str, &str)]) -> ConfigValues {
     ConfigValues::client(scope, pairs.copied()).unwrap().0
 }
 
-/// Runs `work` to its end, and advances the clock whenever all tasks are idle.
+/// Runs `work` to completion, advancing the clock whenever all tasks are idle.
 pub async fn while_time_passes<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let start = clock.monotonic();
     loop {
-        // Long enough for every task to do what it can.
+        // Yield often enough for every task to run until it blocks.
         for _ in 0..50 {
             tokio::select! {
                 biased;
@@ -209,13 +208,13 @@ pub async fn while_time_passes<T>(clock: &ManualClock, work: impl Future<Output 
             }
         }
         let waited = clock.monotonic() - start;
-        // The steps grow with the time that has passed: a precision of a twentieth is sufficient.
+        // Advance by 5% of the elapsed time, which is precise enough and keeps long waits fast.
         clock.advance((waited / 20).max(Duration::from_millis(1)));
         assert!(waited < Duration::from_secs(600), "nothing came of it in ten minutes");
     }
 }
 
-/// Returns the versions of a broker that supports every API.
+/// Returns the ApiVersions response of a broker that supports every API.
 pub fn all_versions() -> ApiVersionsResponse {
     let api_keys = ApiKey::ALL.iter().map(|api| {
         let spec = api.spec();

@@ -1,7 +1,7 @@
-//! Access control lists: their entries, and the numbers for operations, resource types, pattern types and permissions
-//! on the wire and in the metadata log.
+//! ACL entries, and the numeric codes for operations, resource types, pattern types and permissions that are used on
+//! the wire and in the metadata log.
 //!
-//! The enums contain only what a stored entry can have. In filters, 1 also means "any".
+//! The enums contain only the values that are valid in a stored entry. Filters also accept code 1, which means "any".
 
 mod entry;
 
@@ -10,10 +10,10 @@ use std::str::FromStr;
 
 pub use entry::{Acl, AclFilter, AclPatternFilter, WILDCARD};
 
-/// The number for "any" in a filter.
+/// The code for "any" in a filter.
 pub const ANY: i8 = 1;
 
-/// A text that names nothing of the expected kind.
+/// A string does not name any variant of the expected ACL enum.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {what}: it must be one of {known}")]
 pub struct ParseAclEnumError {
@@ -35,10 +35,10 @@ macro_rules! codes {
         }
 
         impl $name {
-            /// All values, in the order of their numbers.
+            /// All variants, ordered by code.
             pub const ALL: &'static [$name] = &[$($name::$variant),+];
 
-            /// Returns the value with this number, if there is one.
+            /// Returns the variant with this code, if there is one.
             pub const fn from_code(code: i8) -> Option<$name> {
                 match code {
                     $($code => Some($name::$variant),)+
@@ -46,7 +46,7 @@ macro_rules! codes {
                 }
             }
 
-            /// Returns Kafka's name for it.
+            /// Returns Kafka's name for this variant.
             pub const fn name(self) -> &'static str {
                 match self {
                     $($name::$variant => $text,)+
@@ -63,7 +63,7 @@ macro_rules! codes {
         impl FromStr for $name {
             type Err = ParseAclEnumError;
 
-            /// Reads Kafka's name, in capitals or not, with `_`, `-` or nothing between the words.
+            /// Parses Kafka's name for a variant, ignoring case, underscores and hyphens.
             fn from_str(text: &str) -> Result<$name, ParseAclEnumError> {
                 let normalize = |text: &str| text.replace(['_', '-'], "").to_ascii_lowercase();
                 let found = $name::ALL.iter().copied().find(|value| normalize(value.name()) == normalize(text));
@@ -78,7 +78,7 @@ macro_rules! codes {
 }
 
 codes! {
-    /// What a client does with a resource.
+    /// An operation that a client performs on a resource.
     Operation, "an operation" {
         /// Every operation.
         All = 2 "ALL",
@@ -130,7 +130,7 @@ codes! {
     PatternType, "a pattern type" {
         /// The names are equal, or the entry's name is `*`.
         Literal = 3 "LITERAL",
-        /// The resource's name begins with the entry's.
+        /// The resource name starts with the entry's name.
         Prefixed = 4 "PREFIXED",
     }
 
@@ -147,7 +147,7 @@ impl ResourceKind {
     /// The name of the only cluster resource.
     pub const CLUSTER_NAME: &'static str = "kafka-cluster";
 
-    /// Returns the operations that exist for this type, as responses report them.
+    /// Returns the operations that apply to this resource type, as reported in responses.
     pub const fn operations(self) -> &'static [Operation] {
         use Operation::{
             Alter, AlterConfigs, ClusterAction, Create, CreateTokens, Delete, Describe, DescribeConfigs,

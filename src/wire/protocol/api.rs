@@ -1,7 +1,7 @@
 //! The API table: one row for each API that is served.
 //!
-//! A row, a message file and a handler file are all that an API needs. From the row come the response to ApiVersions,
-//! the accepted versions, the header versions, the modules of the two files, and the dispatch of requests.
+//! Adding an API takes a row, a message file and a handler file. The ApiVersions response, the accepted versions, the
+//! header versions, the module declarations for both files, and request dispatch are all derived from the row.
 //!
 //! ```text
 //! 19  CreateTopics  create_topics  [2-7, flexible 5, on controller, needs (Create Topic or Create)];
@@ -25,26 +25,27 @@ use super::acl::Operation;
 use super::primitives::ApiVersionRange;
 use crate::is_given;
 
-/// One row of the table.
+/// One row of the API table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApiSpec {
     /// The API key.
     pub key: i16,
-    /// Kafka's name for it.
+    /// Kafka's name for the API.
     pub name: &'static str,
-    /// The name of its message file and of its handler file, without `.rs`.
+    /// The name shared by the API's message file and handler file, without `.rs`.
     pub file: &'static str,
     /// The versions that are fully served.
     pub served: ApiVersionRange,
-    /// The versions in the response to ApiVersions. They begin below `served` if old clients must find them (Produce).
+    /// The versions reported by ApiVersions. For Produce they start below `served`, because old clients look for those
+    /// versions.
     pub advertised: ApiVersionRange,
     /// The flexible versions.
     pub flexible: ApiVersionRange,
-    /// Whether only the active controller can answer it. Other brokers forward it.
+    /// Whether only the active controller can handle the API. Other brokers forward its requests.
     pub on_controller: bool,
-    /// Whether only brokers and controllers use it. It is then served only on a controller's listener.
+    /// Whether only brokers and controllers use the API. If so, it is served only on controller listeners.
     pub internal: bool,
-    /// The permissions for a request.
+    /// The permissions that a request requires.
     pub needs: &'static [RequiredPermission],
     /// Whether the handler checks the permissions.
     pub checked_by_handler: bool,
@@ -55,9 +56,9 @@ pub struct ApiSpec {
 pub struct RequiredPermission {
     /// The operation.
     pub operation: Operation,
-    /// The resources on which it is needed.
+    /// The resources on which the permission is required.
     pub on: RequiredAclResource,
-    /// The operation on the cluster that is enough instead.
+    /// A cluster-level operation that is accepted as an alternative.
     pub or: Option<Operation>,
 }
 
@@ -66,24 +67,24 @@ pub struct RequiredPermission {
 pub enum RequiredAclResource {
     /// The cluster.
     Cluster,
-    /// The groups that the request names.
+    /// The groups named in the request.
     Group,
-    /// The topics that it names.
+    /// The topics named in the request.
     Topic,
-    /// The transactional ids that it names.
+    /// The transactional IDs named in the request.
     TransactionalId,
-    /// The topics, groups and brokers whose configs it names.
+    /// The topics, groups and brokers whose configs the request refers to.
     Config,
 }
 
-/// The key of the first API that only this implementation has.
+/// The first API key reserved for Strandline's own APIs.
 const FIRST_PRIVATE_KEY: i16 = 10_000;
 
 /// The permission for requests between nodes.
 const CLUSTER_ACTION: &[RequiredPermission] =
     &[RequiredPermission { operation: Operation::ClusterAction, on: RequiredAclResource::Cluster, or: None }];
 
-/// Calls the macro `$then` with the table.
+/// Invokes the macro `$then` with the API table as its input.
 #[macro_export]
 macro_rules! each_api {
     ($then:ident) => {
@@ -270,12 +271,12 @@ macro_rules! or {
 each_api!(apis);
 
 impl ApiKey {
-    /// Returns Kafka's name for it.
+    /// Returns Kafka's name for the API.
     pub const fn name(self) -> &'static str {
         self.spec().name
     }
 
-    /// Returns whether only brokers and controllers use it. It is not advertised to clients.
+    /// Returns whether only brokers and controllers use the API. Such APIs are not advertised to clients.
     pub const fn is_internal(self) -> bool {
         self.spec().internal || self.spec().key >= FIRST_PRIVATE_KEY
     }
@@ -287,7 +288,7 @@ impl ApiKey {
 
     /// Returns the header version of a response in `version`.
     ///
-    /// ApiVersions always has the oldest one, because its client does not know the broker's versions yet.
+    /// ApiVersions responses always use header version 0, because the client does not know the broker's versions yet.
     pub const fn response_header_version(self, version: i16) -> i16 {
         if self.spec().flexible.contains(version) && !matches!(self, ApiKey::ApiVersions) { 1 } else { 0 }
     }
@@ -303,7 +304,7 @@ impl fmt::Display for ApiKey {
 mod tests {
     use super::*;
 
-    /// The response of an Apache Kafka 4.4 broker to ApiVersions: key, name, versions.
+    /// The ApiVersions response of an Apache Kafka 4.4 broker, as (key, name, min version, max version).
     const KAFKA_4_4: &[(i16, &str, i16, i16)] = &[
         (0, "Produce", 0, 13),
         (1, "Fetch", 4, 18),
@@ -396,7 +397,7 @@ mod tests {
 
     #[test]
     fn every_api_declares_its_required_permissions() {
-        // A client sends the first three before its user is known. Every client may push its metrics.
+        // Clients send the first three before authenticating, and any client may push its metrics.
         let open = [
             ApiKey::ApiVersions,
             ApiKey::SaslHandshake,

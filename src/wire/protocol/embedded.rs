@@ -1,7 +1,8 @@
-//! The messages between the members of a classic consumer group, inside JoinGroup and SyncGroup (`protocol_type` is
-//! `consumer`).
+//! The messages that members of a classic consumer group exchange inside JoinGroup and SyncGroup when `protocol_type`
+//! is `consumer`.
 //!
-//! Both begin with their version (i16). A reader handles an unknown later version like the latest it supports.
+//! Subscriptions and assignments start with an `i16` version. An unknown newer version is decoded as the latest
+//! supported version.
 
 use bytes::Bytes;
 use strandline_common::ids::TopicPartition;
@@ -27,7 +28,7 @@ message! {
         user_data: Option<Bytes>,
     }
 
-    /// The user data in the subscription of a member with the assignor `sticky`, which has no version number.
+    /// The subscription user data of the `sticky` assignor. It is encoded without a version prefix.
     StickyUserData (versions 0-1) {
         previous_assignment: Vec<TopicIndexes>,
         generation: i32 [1+] ignorable = -1,
@@ -40,7 +41,7 @@ message! {
     }
 }
 
-/// Returns the partitions of these topics, one by one.
+/// Flattens `topics` into a list of topic partitions.
 pub fn partitions(topics: &[TopicIndexes]) -> Vec<TopicPartition> {
     let topic_partitions = |topic: &TopicIndexes| {
         let name = topic.topic.to_string();

@@ -1,4 +1,4 @@
-//! Kafka's error codes. Each has one line: code, name, whether to retry, and its meaning.
+//! Kafka's error codes. Each row of the table lists a code, its name, whether it is retriable, and its description.
 //!
 //! An unknown code keeps its number, so that it can be forwarded and printed. Otherwise it is treated as
 //! UNKNOWN_SERVER_ERROR.
@@ -12,7 +12,7 @@ use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, MessageVersi
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct ErrorCode(i16);
 
-/// One line of the table.
+/// One row of the error table.
 struct ErrorCodeDefinition {
     code: i16,
     name: &'static str,
@@ -38,7 +38,7 @@ macro_rules! errors {
             )+
         }
 
-        /// The table, which begins at -1 and has no gaps.
+        /// The error table, indexed by code + 1: the codes start at -1 and have no gaps.
         const DEFINITIONS: &[ErrorCodeDefinition] = &[
             $(ErrorCodeDefinition {
                 code: $code,
@@ -201,7 +201,7 @@ impl ErrorCode {
         ErrorCode(code)
     }
 
-    /// Returns its number.
+    /// Returns the numeric code.
     pub const fn code(self) -> i16 {
         self.0
     }
@@ -214,7 +214,7 @@ impl ErrorCode {
         self.known().unwrap_or(&DEFINITIONS[0])
     }
 
-    /// Returns Kafka's name; for an unknown code, that of UNKNOWN_SERVER_ERROR.
+    /// Returns Kafka's name for the code, or `UNKNOWN_SERVER_ERROR` if the code is unknown.
     pub fn name(self) -> &'static str {
         self.line().name
     }
@@ -224,7 +224,7 @@ impl ErrorCode {
         self.line().retriable
     }
 
-    /// Returns its meaning as a sentence.
+    /// Returns the description of the code.
     pub fn message(self) -> &'static str {
         self.line().message
     }
@@ -234,7 +234,7 @@ impl ErrorCode {
         self.known().is_some()
     }
 
-    /// Returns whether it means success.
+    /// Returns whether the code means success.
     pub const fn is_none(self) -> bool {
         self.0 == 0
     }
@@ -244,14 +244,14 @@ impl ErrorCode {
         if self.is_none() { Ok(()) } else { Err(self) }
     }
 
-    /// Returns all codes of the table.
+    /// Returns all known error codes.
     pub fn all() -> impl Iterator<Item = ErrorCode> {
         DEFINITIONS.iter().map(|line| ErrorCode(line.code))
     }
 }
 
 impl fmt::Display for ErrorCode {
-    /// Writes the name and the sentence.
+    /// Writes the code's name and description.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_known() {
             write!(f, "{}: {}", self.name(), self.message())

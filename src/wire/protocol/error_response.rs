@@ -1,11 +1,11 @@
-//! Error responses to any request, made from the message tables.
+//! Builds error responses for any request, using the message tables.
 //!
-//! [`refuse`] walks over the response's struct. If it has an error code, the code is set there. Otherwise the response
-//! gets one item, with the code, for each topic, partition, group or resource that the request names. Such a name is
-//! copied into the field that repeats it (`identifier_kind`); all other fields keep the defaults of their table.
+//! [`refuse`] walks the response struct and sets its top-level error code if it has one. Otherwise it adds an item with
+//! the error code for each topic, partition, group or resource named in the request. Each identifier is copied into the
+//! response field that echoes it (see `identifier_kind`), and all other fields keep their defaults.
 //!
-//! The other functions refuse one topic of a request that names several: [`split`] takes the topic out of the request,
-//! [`merge`] puts the two responses together, and [`refuse_topics`] sets the error in a response.
+//! The other functions reject one topic in a multi-topic request: [`split`] separates the topic from the request,
+//! [`merge`] combines the two responses, and [`refuse_topics`] sets the error in an existing response.
 
 use strandline_common::ids::Uuid;
 
@@ -16,22 +16,22 @@ use super::message::{AnyMessage, Request};
 use super::messages::{new_request, new_response};
 use super::primitives::Str;
 
-/// A topic by its name and id, because messages use either.
+/// A topic's name and ID, since a message may use either.
 #[derive(Debug, Clone)]
 pub struct TopicNameAndId {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Its id; `None` if there is no such topic.
+    /// The topic ID, or `None` if the topic does not exist.
     pub id: Option<Uuid>,
 }
 
-/// Returns the response to `request` with the error `code`; `None` if the response has no field for an error.
+/// Builds the response that fails `request` with `code`. Returns `None` if the response has no error field.
 pub fn refuse<R: Request>(request: &mut R, version: i16, code: ErrorCode) -> Option<R::Response> {
     let mut response = R::Response::default();
     refuse_in(&mut response, R::KEY, request, version, code).then_some(response)
 }
 
-/// Does the same for a request of `api`.
+/// Like [`refuse`], but for a type-erased request of `api`.
 pub fn refuse_any(
     api: ApiKey,
     request: &mut dyn VisitMessageFields,
@@ -50,13 +50,13 @@ fn refuse_in(
     code: ErrorCode,
 ) -> bool {
     let named = read_struct(request, version);
-    // The error of a whole Fetch is about its session: clients do not report it to the application.
+    // A top-level Fetch error refers to the fetch session, and clients do not report it to the application.
     let refusal = ErrorResponseParams { version, code, items_first: api == ApiKey::Fetch };
     refusal.copy_names(response, &named);
     refusal.fill(response, &named)
 }
 
-/// Does the same, but sets the error for each item that the request names, even if the response has an error of its own.
+/// Like [`refuse_any`], but sets the error on each requested item even if the response has a top-level error code.
 pub fn refuse_items(
     api: ApiKey,
     request: &mut dyn VisitMessageFields,
@@ -68,14 +68,14 @@ pub fn refuse_items(
     ErrorResponseParams { version, code, items_first: true }.fill(&mut *response, &named).then_some(response)
 }
 
-/// An item in a list of a request: what it names.
+/// Identifies the resource that one item in a request's list refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestedResourceId {
     /// The name of a topic, group or resource.
     pub name: Option<Str>,
     /// The id of a topic.
     pub id: Option<Uuid>,
-    /// The type of a resource with configs.
+    /// The resource type, in config requests.
     pub kind: Option<i64>,
 }
 
@@ -106,8 +106,8 @@ impl RequestedResourceId {
     }
 }
 
-/// Removes the items that `allows` refuses from the lists whose names begin with `list`. Returns a request with only
-/// these, and whether nothing is left; `None` if there are none.
+/// Removes the items that `allows` rejects from every list field whose name starts with `list`. Returns a copy of the
+/// request with only the removed items, and whether all items were removed. Returns `None` if nothing was removed.
 pub fn remove(
     request: &mut dyn AnyMessage,
     version: i16,
@@ -152,10 +152,10 @@ pub fn has_topic_errors(api: ApiKey) -> bool {
         && response.is_some_and(|mut response| refuse_topics(&mut *response, version, Some(&topic), ErrorCode::NONE))
 }
 
-/// The part of a request about a topic, and the rest, if there is any.
+/// A request split into the part for one topic and the remainder, if any.
 pub type RequestSplitByTopic = (Box<dyn AnyMessage>, Option<Box<dyn AnyMessage>>);
 
-/// Splits `request` into the part about `topic` and the rest; `None` if it does not name the topic.
+/// Splits `request` into the part for `topic` and the remainder. Returns `None` if the request does not name the topic.
 pub fn split(request: &dyn AnyMessage, version: i16, topic: &TopicNameAndId) -> Option<RequestSplitByTopic> {
     let keep = |is_wanted: bool| {
         let (mut part, mut count) = (request.clone_any(), 0);
@@ -189,8 +189,8 @@ pub fn merge(response: &mut dyn VisitMessageFields, version: i16, part: &mut dyn
     });
 }
 
-/// Replaces the results of `topic` in `response` by the error `code`, or those of all topics if it is `None`. Returns
-/// whether there were any.
+/// Replaces the results for `topic` in `response` with the error `code`, or the results for all topics if `topic` is
+/// `None`. Returns whether any result was replaced.
 pub fn refuse_topics(
     response: &mut dyn VisitMessageFields,
     version: i16,
@@ -222,7 +222,7 @@ pub fn refuse_topics(
     is_refused
 }
 
-/// Returns the int in the field `name`, which may be in a struct inside the request.
+/// Returns the integer field `name` of the request, also searching nested structs.
 pub fn int(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<i64> {
     let mut found = None;
     request.each_field(version, &mut |field| match field.value {
@@ -237,7 +237,7 @@ pub fn int(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Op
     found
 }
 
-/// Returns the text in the field `name` of the request; `None` if it is null.
+/// Returns the string field `name` of the request, or `None` if it is null or missing.
 pub fn text(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> Option<Str> {
     let mut found = None;
     request.each_field(version, &mut |field| {
@@ -248,7 +248,7 @@ pub fn text(request: &mut dyn VisitMessageFields, version: i16, name: &str) -> O
     found
 }
 
-/// A value of the request that the response may repeat.
+/// A request value that the response may echo.
 enum EchoedRequestField {
     Text(Str),
     Id(Uuid),
@@ -287,8 +287,8 @@ fn read_struct(fields: &mut dyn VisitMessageFields, version: i16) -> EchoedReque
     EchoedRequestField::Struct(named)
 }
 
-/// Returns what a field identifies, because requests and responses use different names for it; `None` if it does not
-/// identify anything.
+/// Maps a field name to the kind of identifier that the field holds, because requests and responses name the same
+/// identifier differently. Returns `None` if the field is not an identifier.
 fn identifier_kind(name: &str) -> Option<&str> {
     match name {
         "name" | "topic" | "topic_name" => Some("topic"),
@@ -299,12 +299,12 @@ fn identifier_kind(name: &str) -> Option<&str> {
     }
 }
 
-/// Returns whether a list of this name contains topics.
+/// Returns whether the list field called `name` contains topics.
 fn is_topics(name: &str) -> bool {
     name.starts_with("topic")
 }
 
-/// Returns whether an item of a request or a response is `topic`.
+/// Returns whether a request or response item refers to `topic`.
 fn is_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId) -> bool {
     match item {
         FieldValueMut::Text(name) => name.as_str() == topic.name,
@@ -343,7 +343,7 @@ fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId)
                     (*text, is_set) = (Some(topic.name.as_str().into()), true)
                 }
                 (Some("topic_id"), FieldValueMut::Id(id)) => (*id, is_set) = (topic.id.unwrap_or_default(), true),
-                // Without a partition some responses have no error for the topic.
+                // Add a partition, because some responses report errors only per partition.
                 (_, FieldValueMut::List(partitions)) => drop(partitions.push(&mut |_| true)),
                 _ => {}
             })
@@ -353,16 +353,16 @@ fn set_topic(item: &mut FieldValueMut<'_>, version: i16, topic: &TopicNameAndId)
     is_set
 }
 
-/// The error to set, and where.
+/// The error code to set in a response, and the level to set it at.
 struct ErrorResponseParams {
     version: i16,
     code: ErrorCode,
-    /// Whether the items get the error even if the response has an error code of its own.
+    /// Whether to set the error on each item even if the response has a top-level error code.
     items_first: bool,
 }
 
 impl ErrorResponseParams {
-    /// Sets the error in a response's struct that has its default values. Returns whether it has a field for it.
+    /// Sets the error in a default-initialized response struct. Returns whether there was an error field to set.
     fn fill(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
         let (mut error, mut lists) = (None, Vec::new());
         response.each_field(self.version, &mut |field| match field {
@@ -388,17 +388,18 @@ impl ErrorResponseParams {
         true
     }
 
-    /// Does the same for an item, which must repeat something that `named` names.
+    /// Like `fill`, for a list item. Returns `false` if the item has identifier fields and `named` supplies none of
+    /// them.
     fn fill_item(&self, item: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> bool {
         self.fill(item, named) && self.copy_names(item, named).is_none_or(|is_named| is_named)
     }
 
-    /// Copies the names into the fields that repeat them. Returns whether there was one; `None` if there is no such
-    /// field.
+    /// Copies the identifiers in `named` into the response fields that echo them. Returns whether any was copied, or
+    /// `None` if the response has no identifier field.
     fn copy_names(&self, response: &mut dyn VisitMessageFields, named: &EchoedRequestField) -> Option<bool> {
         let mut is_named = None;
         response.each_field(self.version, &mut |mut field| {
-            // The entity of a quota is a list of names.
+            // A quota entity is identified by a list of names.
             if let (EchoedRequestField::Struct(fields), "entity", FieldValueMut::List(list)) =
                 (named, field.name, &mut field.value)
             {
@@ -421,7 +422,7 @@ impl ErrorResponseParams {
         is_named
     }
 
-    /// Appends an item with the error for each item of the lists in `named`. Returns whether there are any.
+    /// Appends an error item to `list` for each item of the lists in `named`. Returns whether any was appended.
     fn fill_list(&self, list: &mut dyn MessageArray, named: &EchoedRequestField) -> bool {
         let EchoedRequestField::Struct(fields) = named else { return false };
         let lists = fields
@@ -434,14 +435,15 @@ impl ErrorResponseParams {
                 FieldValueMut::Struct(fields) => refusal.fill_item(fields, item),
                 _ => false,
             });
-            // The response may lack a level of the request, such as the log dirs of AlterReplicaLogDirs.
+            // The response may omit a nesting level of the request, such as the log directories in AlterReplicaLogDirs.
             has_items |= is_filled || self.fill_list(list, item);
         }
         has_items
     }
 }
 
-/// Copies what the request names into the field of the response that has the same meaning, and type.
+/// Copies the request identifier of kind `wanted` into the response field `to`. Returns whether one with a matching
+/// type was found.
 fn copy(named: &EchoedRequestField, wanted: &str, to: &mut FieldValueMut<'_>) -> bool {
     match (named, to) {
         (EchoedRequestField::Struct(fields), to) => {
@@ -588,9 +590,9 @@ mod tests {
     #[test]
     fn has_topic_errors_detects_per_topic_error_fields() {
         assert!(has_topic_errors(ApiKey::CreateTopics) && has_topic_errors(ApiKey::DeleteTopics));
-        // Their newest versions have the id and not the name.
+        // The newest versions of these APIs identify topics only by ID.
         assert!(has_topic_errors(ApiKey::Produce) && has_topic_errors(ApiKey::OffsetCommit));
-        // The errors are about groups and about the whole request.
+        // These APIs report errors per group or for the whole request.
         assert!(!has_topic_errors(ApiKey::DescribeGroups) && !has_topic_errors(ApiKey::AlterReplicaLogDirs));
     }
 }

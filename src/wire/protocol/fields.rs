@@ -1,4 +1,4 @@
-//! The fields of a message by their names, for code that treats all messages alike.
+//! Access to message fields by name, for code that is generic over all messages.
 //!
 //! [`message!`](crate::message!) implements [`VisitMessageFields`] for each struct. Reading a message this way is slower
 //! than using its struct, so use it only where speed does not matter, such as for error responses.
@@ -10,19 +10,19 @@ use strandline_common::ids::Uuid;
 use super::error::ErrorCode;
 use super::primitives::{Str, WireCodec};
 
-/// A struct of a message.
+/// A message struct whose fields can be visited by name.
 pub trait VisitMessageFields {
     /// Calls `visit` with each field of `version`, in the order of the message table.
     fn each_field<'a>(&'a mut self, version: i16, visit: &mut dyn FnMut(MessageFieldMut<'a>));
 }
 
-/// A field of a struct.
+/// A mutable view of one field in a message struct.
 pub struct MessageFieldMut<'a> {
-    /// Its name in the table.
+    /// The field's name in the message table.
     pub name: &'static str,
-    /// Whether it may be null in this version.
+    /// Whether the field may be null in this version.
     pub nullable: bool,
-    /// Its value.
+    /// The field's value.
     pub value: FieldValueMut<'a>,
 }
 
@@ -30,9 +30,9 @@ pub struct MessageFieldMut<'a> {
 pub enum FieldValueMut<'a> {
     /// An error code.
     Error(&'a mut ErrorCode),
-    /// A text.
+    /// A string.
     Text(&'a mut Str),
-    /// A text that may be null.
+    /// A nullable string.
     NullableText(&'a mut Option<Str>),
     /// A UUID.
     Id(&'a mut Uuid),
@@ -52,7 +52,7 @@ pub enum FieldValueMut<'a> {
     Other,
 }
 
-/// An array.
+/// A type-erased array in a message.
 pub trait MessageArray: Any {
     /// Calls `visit` with each item.
     fn each_item(&mut self, visit: &mut dyn FnMut(FieldValueMut<'_>));
@@ -69,16 +69,16 @@ pub trait MessageArray: Any {
     /// Appends an item with the default value.
     fn push_default(&mut self);
 
-    /// Removes the items from this index on.
+    /// Shortens the array to `count` items.
     fn truncate(&mut self, count: usize);
 
     /// Appends the items of `other` if both arrays have the same type.
     fn append(&mut self, other: &mut dyn MessageArray);
 }
 
-// Not methods of the trait, which are compiled for each type of item.
+// Inherent methods, because trait methods would be compiled once per item type.
 impl dyn MessageArray + '_ {
-    /// Appends an item with the default value. Removes it again if `fill` returns `false`.
+    /// Appends a default item and passes it to `fill`. The item is removed again if `fill` returns `false`.
     pub fn push(&mut self, fill: &mut dyn FnMut(FieldValueMut<'_>) -> bool) -> bool {
         let end = self.count();
         self.push_default();
@@ -89,7 +89,8 @@ impl dyn MessageArray + '_ {
         is_filled
     }
 
-    /// Replaces an item by a default one, unless `fill` returns `false` for it.
+    /// Replaces the item at `at` with a default item that `fill` populates. Keeps the old item if `fill` returns
+    /// `false`.
     pub fn replace(&mut self, at: usize, fill: &mut dyn FnMut(FieldValueMut<'_>) -> bool) -> bool {
         let is_filled = self.push(fill);
         if is_filled {

@@ -1,13 +1,12 @@
-//! Complete frames with header and message, for both ends of a connection.
+//! Encodes and decodes complete frames (header and message), for both clients and brokers.
 //!
 //! ```text
 //! size i32 | header | message          size is the number of bytes after it
 //! ```
 //! Bytes after a message are ignored, as in Kafka.
 //!
-//! The code that reads a connection also reads the size and checks it against its own limit
-//! (`socket.request.max.bytes`). It passes the rest as one [`Bytes`]. Frames that are encoded here begin with their
-//! size.
+//! The code that reads from a connection consumes the size prefix, checks it against its own limit
+//! (`socket.request.max.bytes`), and passes the rest here as one [`Bytes`]. Encoded frames do include the size prefix.
 
 use bytes::Bytes;
 
@@ -20,15 +19,15 @@ use super::primitives::{DecodeError, Decoder, EncodeError, Encoder, Frame, Str};
 /// The initial capacity of an encoder. Most frames are smaller.
 const INITIAL_CAPACITY: usize = 256;
 
-/// Decodes the header of a request's frame (without the size field). Returns it with the decoder, which is at the start
-/// of the message.
+/// Decodes the header of a request frame (without the size prefix). Returns the header and a decoder positioned at the
+/// start of the message.
 pub fn decode_request_header(frame: Bytes) -> Result<(RequestHeader, Decoder), DecodeError> {
     let mut decoder = Decoder::new(frame);
     let header = RequestHeader::decode(&mut decoder)?;
     Ok((header, decoder))
 }
 
-/// Returns the frame with the response to a request `R` in `version`.
+/// Encodes the response frame for a request of type `R` in `version`.
 pub fn encode_response<R: Request>(
     response: &R::Response,
     version: i16,
@@ -37,7 +36,7 @@ pub fn encode_response<R: Request>(
     encode_any_response(R::KEY, response, version, correlation_id)
 }
 
-/// Does the same for a response of `api`.
+/// Like [`encode_response`], but for a type-erased response of `api`.
 pub fn encode_any_response(
     api: ApiKey,
     response: &dyn AnyMessage,
@@ -50,7 +49,7 @@ pub fn encode_any_response(
     encoder.finish_frame()
 }
 
-/// Returns the frame with a request.
+/// Encodes a request frame.
 pub fn encode_request<R: Request>(
     request: &R,
     version: i16,
@@ -61,7 +60,7 @@ pub fn encode_request<R: Request>(
     encode_any_request(&RequestHeader { api_key: R::KEY, api_version: version, correlation_id, client_id }, request)
 }
 
-/// Returns the frame with a request and this header.
+/// Encodes a request frame with the given header.
 pub fn encode_any_request(header: &RequestHeader, request: &dyn AnyMessage) -> Result<Frame, EncodeError> {
     let mut encoder = Encoder::begin_frame(INITIAL_CAPACITY);
     header.encode(&mut encoder)?;
@@ -69,12 +68,12 @@ pub fn encode_any_request(header: &RequestHeader, request: &dyn AnyMessage) -> R
     encoder.finish_frame()
 }
 
-/// Returns the correlation id of a response's frame (without the size field), which identifies its request.
+/// Returns the correlation ID of a response frame (without the size prefix), which identifies its request.
 pub fn decode_response_header(frame: &Bytes) -> Result<i32, DecodeError> {
     Decoder::new(frame.clone()).i32()
 }
 
-/// Returns the correlation id and the message of the response to a request `R` in `version`.
+/// Decodes the response to a request of type `R` in `version`. Returns the correlation ID and the message.
 pub fn decode_response<R: Request>(frame: Bytes, version: i16) -> Result<(i32, R::Response), DecodeError> {
     let mut decoder = Decoder::new(frame);
     let header = ResponseHeader::decode(&mut decoder, R::KEY, version)?;
@@ -82,7 +81,7 @@ pub fn decode_response<R: Request>(frame: Bytes, version: i16) -> Result<(i32, R
     Ok((header.correlation_id, response))
 }
 
-/// Does the same for a response of `api`.
+/// Like [`decode_response`], but returns a type-erased response of `api`.
 pub fn decode_any_response(api: ApiKey, frame: Bytes, version: i16) -> Result<(i32, Box<dyn AnyMessage>), DecodeError> {
     let mut decoder = Decoder::new(frame);
     let header = ResponseHeader::decode(&mut decoder, api, version)?;

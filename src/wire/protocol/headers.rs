@@ -1,12 +1,12 @@
-//! The headers before a message in its frame.
+//! The request and response headers that precede the message in a frame.
 //!
 //! ```text
 //! request   api_key i16 | api_version i16 | correlation_id i32 | client_id nullable string | v2: tagged fields
 //! response  correlation_id i32 | v1: tagged fields
 //! ```
-//! The client id has an i16 length in v2 too, so that a broker can read the first part of the header before it knows
-//! the API. For this reason the headers are written by hand and are not tables. Tagged fields of headers are skipped,
-//! because Kafka defines none.
+//! The client ID keeps its `i16` length prefix even in v2, so that a broker can read the start of the header before it
+//! knows the API. That is why the headers are handwritten instead of generated from tables. Tagged fields in headers
+//! are skipped, because Kafka defines none.
 
 use super::api::ApiKey;
 use super::primitives::{DecodeError, DecodeErrorKind, Decoder, EncodeError, Encoder, FieldPath, Str};
@@ -16,7 +16,7 @@ use super::primitives::{DecodeError, DecodeErrorKind, Decoder, EncodeError, Enco
 pub struct RequestHeader {
     /// The requested API.
     pub api_key: ApiKey,
-    /// The version of the request, which may not be served.
+    /// The request's API version, which the broker may not support.
     pub api_version: i16,
     /// Chosen by the client, and returned in the response.
     pub correlation_id: i32,

@@ -11,9 +11,9 @@
 //! | the meaning of error codes | [`error`] |
 //! | ACLs and their numbers | [`acl`] |
 //!
-//! Decoding copies nothing: a string or a sequence of records is a slice of its frame. Encoding copies only small
-//! values. Records are spliced between the bytes around them. Each length in a frame is checked against the available
-//! bytes before any allocation.
+//! Decoding is zero-copy: strings and records are slices of their frame. Encoding copies only small values, and splices
+//! records in between the surrounding bytes. Every length in a frame is checked against the remaining bytes before
+//! anything is allocated.
 //!
 //! This module does not depend on disks, sockets or record batches: records are bytes here.
 

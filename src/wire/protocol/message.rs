@@ -34,8 +34,8 @@
 //!   = -1                  the default value; without it, the default of the type
 //! ```
 //!
-//! If a version lacks a field, writing it is an error unless the field has its default value or is ignorable. So no
-//! value is lost without notice. A tagged field with its default value is not written.
+//! Encoding a version that does not include a field fails unless the field is ignorable or has its default value, so no
+//! value is lost silently. A tagged field with its default value is not written.
 
 use std::any::Any;
 
@@ -50,13 +50,13 @@ use super::primitives::{
 
 /// A message with its own versions: a request, a response, or a record's key or value.
 pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug {
-    /// Kafka's name for it.
+    /// Kafka's name for the message.
     const NAME: &'static str;
-    /// All of its versions.
+    /// The supported versions.
     const VERSIONS: ApiVersionRange;
-    /// Its flexible versions.
+    /// The versions that use the flexible encoding.
     const FLEXIBLE: ApiVersionRange;
-    /// The message itself, for errors before the first field.
+    /// The field path that errors report when they occur outside any field.
     const PLACE: &'static FieldPath;
 
     /// Returns the format of `version`.
@@ -91,7 +91,7 @@ pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug 
         Ok(message)
     }
 
-    /// Returns the encoded message in one piece.
+    /// Encodes the message into one contiguous buffer.
     fn to_bytes(&self, version: i16) -> Result<Bytes, EncodeError> {
         let mut encoder = Encoder::new();
         self.encode(&mut encoder, version)?;
@@ -110,7 +110,7 @@ pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug 
         Ok((version, message))
     }
 
-    /// Returns an i16 version and the encoded message after it.
+    /// Encodes the message, prefixed with its version as an `i16`.
     fn to_bytes_with_version(&self, version: i16) -> Result<Bytes, EncodeError> {
         let mut encoder = Encoder::new();
         encoder.i16(version);
@@ -119,12 +119,12 @@ pub trait Message: WireCodec + AnyMessage + Clone + PartialEq + std::fmt::Debug 
     }
 }
 
-/// A message for code that treats all messages alike: compiled once, and not for each type.
+/// A type-erased message, so that code handling all messages is compiled once instead of per type.
 ///
 /// [`message!`](crate::message!) implements it for each message. A blanket implementation would be compiled again in each
 /// crate that uses it.
 pub trait AnyMessage: VisitMessageFields + Any + Send {
-    /// Replaces it by the message at the decoder's position; see [`Message::decode`].
+    /// Overwrites `self` with the message at the decoder's position; see [`Message::decode`].
     fn decode_any(&mut self, decoder: &mut Decoder, version: i16) -> Result<(), DecodeError>;
 
     /// Writes the message; see [`Message::encode`].
@@ -134,11 +134,11 @@ pub trait AnyMessage: VisitMessageFields + Any + Send {
     fn clone_any(&self) -> Box<dyn AnyMessage>;
 }
 
-/// A request and its response.
+/// A request message, which determines its API and response type.
 pub trait Request: Message {
-    /// Its API.
+    /// The request's API.
     const KEY: ApiKey;
-    /// The response, which has the version of the request.
+    /// The response type. A response uses the same version as its request.
     type Response: Message;
 }
 
@@ -182,7 +182,7 @@ macro_rules! message {
             )*
         }
 
-        // A derived `clone` is inline, so each crate that calls it would compile it again.
+        // A derived `clone` is `#[inline]`, so it would be recompiled in every crate that calls it.
         impl Clone for $name {
             fn clone(&self) -> Self {
                 Self { $($field: Clone::clone(&self.$field),)* }
@@ -353,14 +353,14 @@ macro_rules! message {
     )+};
 }
 
-/// Implements the traits for the kind of message in the brackets after its name.
+/// Implements the traits for the message kind that is declared in parentheses after the message's name.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! message_kind {
     ($name:ident: request of $api:ident, answered by $response:ident) => {
         $crate::message_kind! { $name: response of $api }
 
-        /// The request of the API of this file.
+        /// The request type of this module's API.
         pub type ApiRequest = $name;
 
         impl $crate::message::Request for $name {
@@ -404,7 +404,7 @@ macro_rules! message_kind {
     };
 }
 
-/// `3-13`, `9+`, `7`, `none`, or nothing for every version.
+/// Expands `3-13`, `9+`, `7` or `none` to a version range. Empty input means all versions.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! versions {
@@ -425,7 +425,7 @@ macro_rules! versions {
     };
 }
 
-/// The versions as text for the documentation.
+/// Describes a field's versions in its generated documentation.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! carried_text {
@@ -437,7 +437,7 @@ macro_rules! carried_text {
     };
 }
 
-/// The default in the table, or that of the type.
+/// Expands to the default declared in the table, or else to the type's default.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! default_of {
@@ -449,7 +449,7 @@ macro_rules! default_of {
     };
 }
 
-/// Whether there are any tokens.
+/// Expands to `true` if given any tokens, and to `false` otherwise.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! is_given {
@@ -472,7 +472,7 @@ macro_rules! if_tagged {
     }};
 }
 
-/// The name of a field, for errors.
+/// Expands to the `FieldPath` that identifies a field in errors.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! field_path {

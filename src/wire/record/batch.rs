@@ -31,7 +31,7 @@ use super::error::BatchError;
 pub const HEADER_LEN: usize = 61;
 /// The size of the base offset and the length field, which are needed to find the end of a batch.
 pub const LOG_OVERHEAD: usize = 12;
-/// The size of the part that a leader stamps: base offset, length, leader epoch.
+/// The size of the prefix that a leader rewrites on append: base offset, length and leader epoch.
 pub const STAMP_LEN: usize = 16;
 /// The only supported format version.
 pub const MAGIC: i8 = 2;
@@ -87,8 +87,8 @@ impl<'a> Batch<'a> {
             return Err(BatchError::Incomplete { needed: LOG_OVERHEAD, available: bytes.len() });
         };
         let length = i32::from_be_bytes(field(overhead, LENGTH_AT));
-        // The magic byte has the same position in all formats, and a batch in an old format may be shorter than this
-        // header.
+        // Check the magic byte first: it has the same position in every format, and a batch in an older format may be
+        // shorter than the v2 header.
         if let Some(&magic) = bytes.get(MAGIC_AT)
             && magic as i8 != MAGIC
             && length > (MAGIC_AT - LOG_OVERHEAD) as i32
@@ -129,7 +129,7 @@ impl<'a> Batch<'a> {
         i64::from_be_bytes(field(self.header, 0))
     }
 
-    /// Returns the epoch of the leader that appended the batch, or -1 before that.
+    /// Returns the epoch of the leader that appended the batch, or -1 if it has not been appended yet.
     #[inline]
     pub fn partition_leader_epoch(&self) -> LeaderEpoch {
         i32::from_be_bytes(field(self.header, LEADER_EPOCH_AT))
@@ -191,8 +191,8 @@ impl<'a> Batch<'a> {
         self.attributes() & CONTROL_BIT != 0
     }
 
-    /// Returns when compaction may remove the tombstones of this batch, if that is set. The base timestamp field then
-    /// contains this time.
+    /// Returns the time after which compaction may remove this batch's tombstones, if set. It is stored in the base
+    /// timestamp field.
     #[inline]
     pub fn delete_horizon(&self) -> Option<Timestamp> {
         (self.attributes() & DELETE_HORIZON_BIT != 0).then(|| self.base_timestamp())
@@ -222,7 +222,8 @@ impl<'a> Batch<'a> {
         i64::from_be_bytes(field(self.header, BASE_TIMESTAMP_AT))
     }
 
-    /// Returns the timestamp of the first record. If the base timestamp field has another use, this is the largest one.
+    /// Returns the timestamp of the first record. Falls back to the max timestamp if the batch uses log append time or
+    /// has a delete horizon.
     pub fn first_timestamp(&self) -> Timestamp {
         match (self.timestamp_type(), self.delete_horizon()) {
             (TimestampType::CreateTime, None) => self.base_timestamp(),
@@ -297,7 +298,7 @@ impl<'a> Batch<'a> {
 
     /// Returns the first 16 bytes of this batch with this base offset and leader epoch.
     ///
-    /// A writer writes these first, and then `as_bytes()[16..]`. The CRC stays valid, because it does not cover them.
+    /// Write this prefix followed by `as_bytes()[16..]`. The CRC stays valid, because it does not cover the prefix.
     #[inline]
     pub fn stamped_prefix(&self, base_offset: Offset, leader_epoch: LeaderEpoch) -> [u8; STAMP_LEN] {
         let mut prefix = [0; STAMP_LEN];
@@ -307,8 +308,8 @@ impl<'a> Batch<'a> {
         prefix
     }
 
-    /// Returns a copy with another timestamp type and max timestamp, and a matching CRC. The records are unchanged:
-    /// with [`TimestampType::LogAppendTime`], a reader uses the max timestamp for all of them.
+    /// Returns a copy with a new timestamp type and max timestamp, and an updated CRC. The records are unchanged: with
+    /// [`TimestampType::LogAppendTime`], readers use the max timestamp for all of them.
     pub fn with_timestamps(&self, kind: TimestampType, max_timestamp: Timestamp) -> Bytes {
         let mut copy = self.bytes.to_vec();
         let attributes = match kind {
@@ -321,8 +322,8 @@ impl<'a> Batch<'a> {
         Bytes::from(copy)
     }
 
-    /// Returns a copy with another producer id, epoch and base sequence, and a matching CRC. A producer resends such a
-    /// copy after its epoch was increased.
+    /// Returns a copy with a new producer ID, epoch and base sequence, and an updated CRC. A producer uses this to
+    /// resend a batch after an epoch bump.
     pub fn with_producer(&self, id: ProducerId, epoch: ProducerEpoch, base_sequence: i32) -> Bytes {
         let mut copy = self.bytes.to_vec();
         put(&mut copy, PRODUCER_ID_AT, &id.to_be_bytes());
@@ -332,8 +333,8 @@ impl<'a> Batch<'a> {
         Bytes::from(copy)
     }
 
-    /// Appends the copy of this batch for a mirror topic to `out`: it has no producer, belongs to no transaction, and has
-    /// its leader epoch in the base sequence, which is unused without a producer.
+    /// Appends a copy of this batch to `out` for a mirror topic. The copy is non-transactional and has no producer ID.
+    /// Its otherwise unused base sequence field stores the batch's leader epoch.
     pub fn write_without_producer(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(self.bytes);
@@ -345,11 +346,12 @@ impl<'a> Batch<'a> {
         seal(copy);
     }
 
-    /// Returns a copy with another compression, as a topic's `compression.type` requires. The decompressed records are
-    /// unchanged.
+    /// Returns a copy that is recompressed with `compression`, as required by a topic's `compression.type`. The records
+    /// themselves are unchanged.
     ///
     /// # Errors
-    /// [`BatchError::UnknownCodec`], and [`BatchError::Compression`], also if the records have more than `limit` bytes.
+    /// [`BatchError::UnknownCodec`] or [`BatchError::Compression`]. The latter includes records that decompress to more
+    /// than `limit` bytes.
     pub fn recompressed(&self, compression: Compression, limit: usize) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
         let mut copy = Vec::with_capacity(HEADER_LEN + body.as_bytes().len() / 2);
@@ -382,7 +384,7 @@ impl fmt::Debug for Batch<'_> {
     }
 }
 
-/// Returns the sequence number `by` after `sequence`. After `i32::MAX` comes 0.
+/// Adds `by` to `sequence`, wrapping from `i32::MAX` to 0.
 #[inline]
 pub fn increment_sequence(sequence: i32, by: i32) -> i32 {
     match sequence.checked_add(by) {
@@ -392,7 +394,7 @@ pub fn increment_sequence(sequence: i32, by: i32) -> i32 {
     }
 }
 
-/// Returns the sequence number `by` before `sequence`. Before 0 comes `i32::MAX`.
+/// Subtracts `by` from `sequence`, wrapping from 0 to `i32::MAX`.
 #[inline]
 pub fn decrement_sequence(sequence: i32, by: i32) -> i32 {
     if sequence >= by { sequence - by } else { i32::MAX - (by - sequence) + 1 }
@@ -431,7 +433,7 @@ impl<'a> Iterator for RecordBatchIter<'a> {
         let batch = Batch::parse(rest);
         match &batch {
             Ok(batch) => self.position += batch.size_in_bytes(),
-            // Nothing can be found after an error. The position stays at the invalid batch.
+            // Batch boundaries are unknown after an error, so stop with the position at the invalid batch.
             Err(_) => self.bytes = &self.bytes[..self.position],
         }
         Some(batch)

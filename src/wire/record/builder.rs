@@ -34,12 +34,12 @@ impl BatchProducerFields {
     pub const NONE: BatchProducerFields = BatchProducerFields { id: -1, epoch: -1, base_sequence: -1 };
 }
 
-/// The fields of a batch besides its records.
+/// The header fields and settings of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchOptions {
     /// The compression of the records; none by default.
     pub compression: Compression,
-    /// The offset of the first record; 0 by default, because the leader stamps the real one.
+    /// The offset of the first record. Defaults to 0, because the leader assigns the real offset.
     pub base_offset: Offset,
     /// The leader epoch; -1 by default.
     pub leader_epoch: LeaderEpoch,
@@ -51,7 +51,7 @@ pub struct BatchOptions {
     pub control: bool,
     /// The source of the timestamps; the producer by default.
     pub timestamp_type: TimestampType,
-    /// How many bytes to reserve for the batch; 16 KiB by default, as Kafka's `batch.size`.
+    /// How many bytes to reserve for the batch. Defaults to 16 KiB, like Kafka's `batch.size`.
     pub capacity: usize,
 }
 
@@ -129,7 +129,7 @@ impl BatchBuilder {
             + headers_len;
 
         self.buffer.reserve(length + MAX_VARINT);
-        // All numbers before the key are written at once.
+        // Encode all fields before the key into one array, so that they are appended with a single copy.
         let mut head = [0; 3 * MAX_VARINT + MAX_VARLONG + 1];
         let mut at = write_varint(&mut head, length as i32);
         at += 1; // the attributes, 0
@@ -150,8 +150,8 @@ impl BatchBuilder {
         index
     }
 
-    /// Appends all records of another batch, unless this one would have more than `limit` bytes before compression. Returns
-    /// whether it has.
+    /// Appends all records of `other`, unless this batch is empty or its uncompressed size would exceed `limit`.
+    /// Returns whether the records were appended.
     pub fn append_all(&mut self, other: &BatchBuilder, limit: usize) -> bool {
         let len = self.buffer.len();
         let may_fit = self.count > 0 && len + other.buffer.len() - HEADER_LEN <= limit;
@@ -164,7 +164,7 @@ impl BatchBuilder {
         true
     }
 
-    /// Writes the records of another batch with their offsets and timestamps in this one.
+    /// Copies the records of `other`, rebasing their offset and timestamp deltas onto this batch.
     fn copy_records(&mut self, other: &BatchBuilder) -> Option<()> {
         let (bytes, mut at) = (other.buffer.as_slice(), HEADER_LEN);
         for index in self.count..self.count.checked_add(other.count)? {
@@ -186,7 +186,7 @@ impl BatchBuilder {
         Some(())
     }
 
-    /// Returns the maximum size of a record with these sizes, including its length fields.
+    /// Returns an upper bound on the encoded size of a record with the given key, value and header sizes.
     pub fn record_size_bound(key: usize, value: usize, headers: usize) -> usize {
         1 + MAX_VARLONG + 5 * MAX_VARINT + key + value + headers
     }
@@ -214,7 +214,7 @@ impl BatchBuilder {
         self.buffer.len()
     }
 
-    /// Sets the expected ratio of compressed to uncompressed size (1.0 by default). Callers know it from earlier
+    /// Sets the expected ratio of compressed to uncompressed size (1.0 by default). Callers estimate it from earlier
     /// batches.
     pub fn set_expected_ratio(&mut self, ratio: f32) {
         self.ratio = ratio;
@@ -257,10 +257,10 @@ impl BatchBuilder {
         self.build_vec().map(Bytes::from)
     }
 
-    /// As [`BatchBuilder::build`], for callers that continue to write to the buffer.
+    /// Like [`BatchBuilder::build`], but returns a `Vec` that the caller can still modify.
     ///
     /// # Errors
-    /// As [`BatchBuilder::build`].
+    /// The errors of [`BatchBuilder::build`].
     pub fn build_vec(self) -> Result<Vec<u8>, BatchError> {
         let BatchBuilder { options, mut buffer, count, base_timestamp, max_timestamp, .. } = self;
         let codec = options.compression.codec();

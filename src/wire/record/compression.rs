@@ -7,8 +7,8 @@
 //! | lz4 | the LZ4 frame format, 64 KiB blocks | `compression.lz4.level` has no effect: only the fast encoder exists |
 //! | zstd | one frame with its content size | frames without a content size are read too |
 //!
-//! The size of the output is limited: no length in the input is trusted, and no buffer grows past the limit. The zstd
-//! contexts are kept for each thread, because creating one costs more than compressing a small batch.
+//! Decompressed output is bounded: no length in the input is trusted, and no buffer grows past the limit. zstd contexts
+//! are cached per thread, because creating one costs more than compressing a small batch.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -48,13 +48,13 @@ impl Codec {
         Codec::ALL.get(usize::from(id)).copied()
     }
 
-    /// Returns its id in a batch's attributes.
+    /// Returns the codec's ID in a batch's attributes.
     #[inline]
     pub fn id(self) -> u8 {
         self as u8
     }
 
-    /// Returns Kafka's name for it, as used in `compression.type`.
+    /// Returns Kafka's name for the codec, as used in `compression.type`.
     pub fn name(self) -> &'static str {
         ["none", "gzip", "snappy", "lz4", "zstd"][self as usize]
     }
@@ -118,16 +118,16 @@ impl Compression {
     /// No compression.
     pub const NONE: Compression = Compression { codec: Codec::None, level: None };
 
-    /// Creates a compression with `codec` at Kafka's default level.
+    /// Selects `codec` at Kafka's default level.
     pub fn new(codec: Codec) -> Compression {
         Compression { codec, level: None }
     }
 
-    /// Creates a compression with `codec` at `level`.
+    /// Selects `codec` at `level`.
     ///
     /// # Errors
-    /// [`CompressionError::Level`] if Kafka does not accept the level. It accepts gzip 1-9 or -1, lz4 1-17, zstd
-    /// -131072-22.
+    /// [`CompressionError::Level`] if the level is outside Kafka's range: 1 to 9 or -1 for gzip, 1 to 17 for lz4, and
+    /// -131072 to 22 for zstd.
     pub fn with_level(codec: Codec, level: i32) -> Result<Compression, CompressionError> {
         let (fits, expected) = match codec {
             Codec::Gzip => (level == -1 || (1..=9).contains(&level), "it must be 1 to 9, or -1 for the default"),
@@ -176,10 +176,10 @@ impl Compression {
     }
 }
 
-/// Decompresses `input` and appends the result to `out`, at most `limit` bytes.
+/// Decompresses `input` and appends the result to `out`. Fails if the result exceeds `limit` bytes.
 ///
 /// # Errors
-/// [`CompressionError::TooLarge`] and [`CompressionError::Malformed`]. `out` may then have a part of the result.
+/// [`CompressionError::TooLarge`] or [`CompressionError::Malformed`]. After an error, `out` may contain partial output.
 pub fn decompress(codec: Codec, input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
     match codec {
         Codec::None if input.len() > limit => Err(CompressionError::TooLarge { limit }),
@@ -217,7 +217,7 @@ fn compress_zstd(level: i32, input: &[u8], out: &mut Vec<u8>) -> Result<(), Comp
     })
 }
 
-/// Returns at least `capacity` bytes at the end of `out` for zstd to write to, without filling them first.
+/// Reserves `capacity` uninitialized bytes at the end of `out`, and returns a cursor through which zstd can fill them.
 fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
     out.reserve(capacity);
     let end = out.len() as u64;
@@ -226,8 +226,8 @@ fn spare(out: &mut Vec<u8>, capacity: usize) -> Cursor<&mut Vec<u8>> {
     spare
 }
 
-/// Decompresses at once into a buffer that grows until it is large enough. Unlike a stream, this needs no window, whose
-/// size (up to 128 MiB) the input could choose.
+/// Decompresses in one shot, retrying with a larger buffer until the output fits. Unlike streaming, this avoids
+/// allocating a window whose size (up to 128 MiB) is controlled by the input.
 fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
     const MIN_CAPACITY: usize = 64 * 1024;
     ZSTD_DECOMPRESSOR.with_borrow_mut(|cached| {
@@ -239,9 +239,8 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
         if claimed.is_some_and(|claimed| claimed > limit as u64) {
             return Err(CompressionError::TooLarge { limit });
         }
-        // The output is at most the claimed size, and at most what the blocks can contain. The claim may be false, so
-        // the first buffer is not larger than an estimate from the input's size. If that is too small, a second attempt
-        // follows.
+        // The output is bounded by both the declared size and the most that the blocks can expand to. The declared size
+        // may be false, so start with an estimate based on the input's size, and retry with more if that is too small.
         let blocks = (input.len() / MIN_ZSTD_BLOCK_LEN + 1).saturating_mul(MAX_ZSTD_BLOCK_OUTPUT);
         let max_capacity = claimed.map_or(blocks, |claimed| (claimed as usize).min(blocks)).min(limit);
         let mut capacity = input.len().saturating_mul(8).max(MIN_CAPACITY).min(max_capacity);
@@ -261,14 +260,14 @@ fn decompress_zstd(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), 
     })
 }
 
-/// The result of decompressing into a buffer that is too small. zstd returns error codes negated.
+/// The error code for a destination buffer that is too small. zstd returns error codes negated.
 const ZSTD_BUFFER_TOO_SMALL: usize = (ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall as usize).wrapping_neg();
-/// The minimum size of a block in a zstd frame: its header, and the byte that it repeats.
+/// The minimum size of a block in a zstd frame: a three-byte header and one byte to repeat.
 const MIN_ZSTD_BLOCK_LEN: usize = 4;
 /// The maximum decompressed size of a block in a zstd frame (RFC 8878, Block_Maximum_Size).
 const MAX_ZSTD_BLOCK_OUTPUT: usize = 128 * 1024;
 
-/// Returns the total size that the consecutive frames in `input` claim, or `None` if one has no size.
+/// Returns the total content size that the frames in `input` declare, or `None` if any frame omits its size.
 fn declared_zstd_size(mut input: &[u8]) -> Result<Option<u64>, CompressionError> {
     let mut total = Some(0u64);
     while !input.is_empty() {
@@ -286,7 +285,8 @@ fn declared_zstd_size(mut input: &[u8]) -> Result<Option<u64>, CompressionError>
 mod tests {
     use super::*;
 
-    /// Returns a zstd frame with blocks that each repeat a byte. It claims to have `claimed` bytes, or has no size.
+    /// Builds a zstd frame of `blocks` run-length blocks of `each` bytes. Its header declares the content size
+    /// `claimed`, if given.
     fn zstd_bomb(claimed: Option<u8>, blocks: u32, each: u32) -> Vec<u8> {
         let header = match claimed {
             Some(claimed) => [0x20, claimed],

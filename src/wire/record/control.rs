@@ -1,4 +1,4 @@
-//! Control records: written by brokers between the data, and invisible to consumers.
+//! Control records, which brokers write between data batches and consumers never see.
 //!
 //! ```text
 //! key:   version i16 (0) | type i16
@@ -84,10 +84,10 @@ impl EndTxnMarker {
         builder.build()
     }
 
-    /// Returns the marker in a control batch, or `None` if the batch has another content.
+    /// Returns the transaction marker in `batch`, or `None` if the batch does not contain one.
     ///
     /// # Errors
-    /// What is wrong with the batch's record.
+    /// [`BatchError::Record`] if the control record is malformed.
     pub fn read(batch: &Batch<'_>) -> Result<Option<EndTxnMarker>, BatchError> {
         if !batch.is_control() {
             return Ok(None);

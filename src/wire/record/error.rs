@@ -9,8 +9,8 @@ use super::compression::{Codec, CompressionError};
 /// [`BatchError::Incomplete`] may be temporary: the bytes end before the batch does, and more may follow.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// The bytes end before the batch does. `needed` counts from the batch's first byte. If even the length field is
-    /// incomplete, it is [`super::LOG_OVERHEAD`].
+    /// The input ends before the batch does. `needed` counts from the batch's first byte, and is
+    /// [`super::LOG_OVERHEAD`] if the length field itself is incomplete.
     #[error("the batch is incomplete: it needs {needed} bytes and there are {available}")]
     Incomplete {
         /// The full size of the batch in bytes.
@@ -69,7 +69,7 @@ pub enum BatchError {
         base_offset: Offset,
         /// The field.
         what: &'static str,
-        /// Its value.
+        /// The field's actual value.
         found: i64,
         /// The correct value.
         expected: i64,
@@ -81,7 +81,7 @@ pub enum BatchError {
         base_offset: Offset,
         /// The record's index, from 0.
         index: i32,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         what: &'static str,
     },
 }

@@ -18,7 +18,7 @@ use super::records::{Headers, RecordView};
 use super::varint::{MAX_VARINT, MAX_VARLONG, varint_len, varlong_len, write_varint, write_varlong};
 
 impl Batch<'_> {
-    /// Returns a copy without records. It still has the offsets, and the epoch and the sequences of the producer.
+    /// Returns a copy without records. It retains the offset range and the producer's ID, epoch and sequence numbers.
     pub fn emptied(&self) -> Bytes {
         let mut copy = self.as_bytes()[..HEADER_LEN].to_vec();
         let attributes = self.attributes() & !(CODEC_BITS | DELETE_HORIZON_BIT);
@@ -35,7 +35,7 @@ impl Batch<'_> {
     /// removed. `limit` is the maximum size of the decompressed records.
     ///
     /// # Errors
-    /// Any [`BatchError`] that reading the records may give.
+    /// Any [`BatchError`] from reading the records.
     pub fn retaining(
         &self,
         limit: usize,
@@ -60,10 +60,10 @@ impl Batch<'_> {
         self.with_records(&kept, count, max_timestamp, base_timestamp, delete_horizon).map(Some)
     }
 
-    /// Returns a copy with the base offset `first`, which must be inside this batch, and without the records before it.
+    /// Returns a copy that starts at offset `first`, dropping the earlier records. `first` must be within this batch.
     ///
     /// # Errors
-    /// Any [`BatchError`] that reading the records may give.
+    /// Any [`BatchError`] from reading the records.
     pub fn starting_at(&self, first: Offset, limit: usize) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
         let (mut kept, mut count, mut max_timestamp) = (Vec::new(), 0, -1);
@@ -84,10 +84,10 @@ impl Batch<'_> {
         Ok(Bytes::from(copy))
     }
 
-    /// Returns a copy in which each record has the content that `replace` returns. Everything else is as before.
+    /// Returns a copy with each record's key, value and headers transformed by `replace`. Everything else is unchanged.
     ///
     /// # Errors
-    /// Any [`BatchError`] that reading the records may give, and the errors of `replace`.
+    /// Any [`BatchError`] from reading the records, or an error from `replace`.
     pub fn replacing<E: From<BatchError>>(
         &self,
         limit: usize,
@@ -112,7 +112,7 @@ impl Batch<'_> {
         Ok(self.with_records(&replaced, count, self.max_timestamp(), self.base_timestamp(), None)?)
     }
 
-    /// Returns a copy with other records, in the same compression.
+    /// Returns a copy whose body is the encoded records `kept`, compressed with this batch's codec.
     fn with_records(
         &self,
         kept: &[u8],
@@ -172,7 +172,7 @@ fn write_record(out: &mut Vec<u8>, record: &RecordView<'_>, base_offset: i64, ba
     out.extend_from_slice(headers);
 }
 
-/// What a client has put into a record.
+/// The application-supplied parts of a record: its key, value and headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordKeyValueHeaders {
     /// The key.

@@ -31,7 +31,8 @@ const CONTENT_CHECKSUM: u8 = 0x04;
 /// Set in the length of a block that is stored without compression.
 const UNCOMPRESSED: u32 = 1 << 31;
 
-/// The compression ratios for which output space is allocated, in turn. No block exceeds the last one.
+/// The compression ratios to try, in order, when allocating output space for a block. No block can exceed the last
+/// ratio.
 const RATIOS: [usize; 2] = [16, 255];
 
 /// Compresses `input` into one frame, and appends it to `out`.
@@ -51,7 +52,7 @@ pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Resul
     let mut decoder = FrameDecoder { header, start: out.len(), end: out.len(), limit, out };
     let result = decoder.read_blocks(input);
 
-    // A caller may keep many small results.
+    // Release excess capacity, because a caller may retain many small results.
     let end = decoder.end;
     out.truncate(end);
     out.shrink_to(original_capacity.max(2 * end));
@@ -93,7 +94,7 @@ impl FrameHeader {
     }
 }
 
-/// The frame's content so far is `out[start..end]`. Any bytes after it are space for the next block.
+/// Decodes one frame. `out[start..end]` is the content so far, and any bytes after it are space for the next block.
 struct FrameDecoder<'a> {
     header: FrameHeader,
     out: &'a mut Vec<u8>,
@@ -128,7 +129,7 @@ impl FrameDecoder<'_> {
         Ok(())
     }
 
-    /// Returns the new end of the content.
+    /// Copies an uncompressed block to the output, and returns the new end of the content.
     fn copy_block(&mut self, block: &[u8]) -> Result<usize, CompressionError> {
         if block.len() > self.remaining_bytes() {
             return Err(CompressionError::TooLarge { limit: self.limit });
@@ -139,7 +140,7 @@ impl FrameDecoder<'_> {
         Ok(end)
     }
 
-    /// Returns the new end of the content.
+    /// Decompresses a block into the output, and returns the new end of the content.
     fn decompress_block(&mut self, block: &[u8]) -> Result<usize, CompressionError> {
         let history_start = if self.header.has(INDEPENDENT_BLOCKS) { self.end } else { self.start };
         let max_bytes = self.header.max_block_bytes.min(self.remaining_bytes());
@@ -187,7 +188,7 @@ fn read_array<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], CompressionE
     Ok(*bytes)
 }
 
-/// Reads a checksum from `input`, and compares it with that of `bytes`.
+/// Reads a checksum from `input` and verifies it against `bytes`.
 fn verify_checksum(name: &str, bytes: &[u8], input: &mut &[u8]) -> Result<(), CompressionError> {
     if u32::from_le_bytes(read_array(input)?) != XxHash32::oneshot(0, bytes) {
         return Err(malformed(format_args!("the LZ4 {name} checksum does not match")));

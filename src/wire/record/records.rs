@@ -22,9 +22,9 @@ use super::compression::{CompressionError, decompress};
 use super::error::BatchError;
 use super::varint::{read_varint, read_varlong};
 
-/// A batch of up to this many bytes is decompressed without waiting for others.
+/// Batches that decompress to at most this many bytes are validated without taking `LARGE_BATCH_LOCK`.
 const MAX_UNLOCKED_BYTES: usize = 16 << 20;
-/// Locked while a larger batch is decompressed.
+/// Held while a batch above `MAX_UNLOCKED_BYTES` is decompressed and validated.
 static LARGE_BATCH_LOCK: Mutex<()> = Mutex::new(());
 
 /// A batch and its records, decompressed if necessary.
@@ -37,24 +37,24 @@ pub struct DecompressedBatch<'a> {
 /// One record, as slices of its batch's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordView<'a> {
-    /// Its offset in the partition.
+    /// The record's offset in the partition.
     pub offset: Offset,
-    /// Its own timestamp, or the batch's with log append time; -1 if it has none.
+    /// The record's timestamp, or the batch's timestamp under log append time. -1 if there is none.
     pub timestamp: Timestamp,
-    /// Its key.
+    /// The record's key.
     pub key: Option<&'a [u8]>,
-    /// Its value; `None` is a tombstone.
+    /// The record's value. `None` marks a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Its headers.
+    /// The record's headers.
     pub headers: Headers<'a>,
 }
 
 /// One header of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header<'a> {
-    /// Its key, which should be UTF-8.
+    /// The header's key, which should be UTF-8.
     pub key: &'a [u8],
-    /// Its value.
+    /// The header's value.
     pub value: Option<&'a [u8]>,
 }
 
@@ -97,10 +97,10 @@ impl<'a> Batch<'a> {
         Ok(DecompressedBatch { batch: *self, bytes })
     }
 
-    /// Decompresses the batch's records and appends them to `out`, at most `limit` bytes.
+    /// Decompresses the batch's records and appends them to `out`. Fails if they exceed `limit` bytes.
     ///
     /// # Errors
-    /// As [`Batch::body`].
+    /// The errors of [`Batch::body`].
     pub fn decompress_into(&self, limit: usize, out: &mut Vec<u8>) -> Result<(), BatchError> {
         let codec = self.codec()?;
         decompress(codec, self.body_bytes(), limit, out).map_err(|cause| BatchError::Compression {
@@ -116,8 +116,8 @@ impl<'a> Batch<'a> {
         self.records_from(body, 0, 0)
     }
 
-    /// As [`Batch::records`], but starts at the record with this `index`, which begins at byte `at` of `body`. Both
-    /// values come from [`RecordIter::position`] and [`RecordIter::index`].
+    /// Like [`Batch::records`], but resumes at record `index`, which starts at byte `at` of `body`. The two values come
+    /// from [`RecordIter::index`] and [`RecordIter::position`].
     pub fn records_from<'b>(&self, body: &'b [u8], at: usize, index: i32) -> RecordIter<'b> {
         RecordIter {
             body,
@@ -131,11 +131,11 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Checks all rules for producers, without allocating records: the count and the last offset delta agree, offset
-    /// deltas are dense from 0, each length is exact, and every byte is used. [`Batch::verify_crc`] checks the CRC.
+    /// Validates a produced batch without allocating records: the count matches the last offset delta, offset deltas
+    /// are consecutive from 0, every length is exact, and no bytes are left over. [`Batch::verify_crc`] checks the CRC.
     ///
-    /// `scratch` is a reusable buffer for the decompressed records, and `limit` is their maximum size. Of batches with
-    /// more than 16 MiB of records, the whole process validates only one at a time.
+    /// `scratch` is a reusable buffer for the decompressed records, and `limit` is their maximum size. Batches that
+    /// decompress to more than 16 MiB are validated one at a time across the whole process.
     ///
     /// # Errors
     /// Any [`BatchError`] except `Incomplete`, `Length`, `Magic` and `Crc`.
@@ -155,7 +155,7 @@ impl<'a> Batch<'a> {
             Err(BatchError::Compression { cause: CompressionError::TooLarge { .. }, .. })
                 if limit > MAX_UNLOCKED_BYTES =>
             {
-                // Only one at a time for all producers, so that several decompression bombs cannot add up.
+                // Serialize large batches, so that concurrent decompression bombs cannot add up in memory.
                 let _guard = LARGE_BATCH_LOCK.lock();
                 *scratch = Vec::new();
                 let survey = self.decompress_into(limit, scratch).and_then(|()| self.validate_records(scratch));
@@ -273,7 +273,7 @@ impl<'a> Iterator for RecordIter<'a> {
             Ok(record) => record,
             Err(what) => return Some(Err(self.fail(what))),
         };
-        // Compaction leaves gaps, so deltas need not be dense here. But they must be within the batch.
+        // Compaction leaves gaps, so offset deltas need not be consecutive here, but they must fall within the batch.
         if record.offset_delta < 0 || record.offset_delta > self.last_delta {
             return Some(Err(self.fail("its offset is outside the batch")));
         }
@@ -291,7 +291,8 @@ impl<'a> Iterator for RecordIter<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        // A record takes at least seven bytes. So a false count cannot make a caller reserve more memory than that.
+        // A record takes at least seven bytes. Cap the hint accordingly, so that a false count cannot make a caller
+        // over-allocate.
         let left = (self.count - self.index).max(0) as usize;
         (0, Some(left.min((self.body.len() - self.at) / 7 + 1)))
     }
@@ -305,7 +306,7 @@ struct RawRecord<'a> {
     headers: Headers<'a>,
 }
 
-/// Reads the record at `*at` and moves `*at` after it.
+/// Reads the record at `*at` and advances `*at` past it.
 #[inline]
 fn read_record<'a>(body: &'a [u8], at: &mut usize) -> Result<RawRecord<'a>, &'static str> {
     const LENGTH: &str = "its length does not fit into the batch";
@@ -315,7 +316,7 @@ fn read_record<'a>(body: &'a [u8], at: &mut usize) -> Result<RawRecord<'a>, &'st
     let record = &body[*at..end];
     *at = end;
 
-    // The attributes of a record are not used yet.
+    // Skip the record's attributes byte, which is unused.
     let mut at = 1;
     let timestamp_delta = read_varlong(record, &mut at).ok_or("its timestamp is incomplete")?;
     let offset_delta = read_varint(record, &mut at).ok_or("its offset is incomplete")?;
@@ -333,7 +334,7 @@ fn read_record<'a>(body: &'a [u8], at: &mut usize) -> Result<RawRecord<'a>, &'st
     Ok(RawRecord { timestamp_delta, offset_delta, key, value, headers })
 }
 
-/// Reads a length and that many bytes. The outer `None` means malformed, the inner one null.
+/// Reads length-prefixed bytes. Returns `None` if they are malformed, and `Some(None)` if they are null.
 #[inline(always)]
 fn read_bytes<'a>(record: &'a [u8], at: &mut usize) -> Option<Option<&'a [u8]>> {
     let length = read_varint(record, at)?;
@@ -363,7 +364,7 @@ impl<'a> Headers<'a> {
         self.count == 0
     }
 
-    /// Returns `count` valid headers from their encoding.
+    /// Wraps the encoding of `count` headers, which must be valid.
     pub(super) fn encoded(bytes: &'a [u8], count: usize) -> Headers<'a> {
         Headers { bytes, count }
     }

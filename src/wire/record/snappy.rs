@@ -39,7 +39,7 @@ pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> Result<(), Compressio
     })
 }
 
-/// Decompresses `input`, framed or raw, and appends the result to `out`, at most `limit` bytes.
+/// Decompresses framed or raw `input` and appends the result to `out`. Fails if the result exceeds `limit` bytes.
 pub(super) fn decompress(input: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), CompressionError> {
     let start = out.len();
     if !input.starts_with(&MAGIC) {

@@ -1,4 +1,4 @@
-//! Tests of the whole module: batches that Apache Kafka built, round trips, and damaged bytes.
+//! Crate-level tests: golden batches built by Apache Kafka, round trips, and corrupted input.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -202,7 +202,7 @@ proptest! {
         prop_assert_eq!(body.iter().last().unwrap().unwrap().offset, batch.last_offset());
     }
 
-    /// The CRC is recomputed, so that the damage is not detected by it.
+    /// Recomputes the CRC after corrupting the batch, so that the CRC check does not mask the damage.
     #[test]
     fn damaged_batches_neither_panic_nor_exceed_the_limit(
         codec in any_codec(),

@@ -1,13 +1,14 @@
-//! Variable-length numbers: zigzag, seven bits in each byte, lowest first; at most 5 bytes for 32 bits and 10 for 64.
+//! Zigzag varints: seven bits per byte, least significant group first. An `i32` takes at most 5 bytes and an `i64` at
+//! most 10.
 //!
-//! Reading is limited by the slice and by these lengths. The result is `None` if a number is incomplete or too large.
+//! Reads never go past the slice or these lengths. They return `None` if a varint is truncated or too large.
 
 /// The maximum size of a 32-bit number in bytes.
 pub(crate) const MAX_VARINT: usize = 5;
 /// The maximum size of a 64-bit number in bytes.
 pub(crate) const MAX_VARLONG: usize = 10;
 
-/// Reads a 32-bit number at `*at` and moves `*at` after it.
+/// Reads a 32-bit varint at `*at` and advances `*at` past it.
 #[inline(always)]
 pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
     // Most numbers in records take one byte.
@@ -20,7 +21,7 @@ pub(crate) fn read_varint(bytes: &[u8], at: &mut usize) -> Option<i32> {
     u32::try_from(raw).ok().map(|raw| zigzag(u64::from(raw)) as i32)
 }
 
-/// Reads a 64-bit number at `*at` and moves `*at` after it.
+/// Reads a 64-bit varint at `*at` and advances `*at` past it.
 #[inline(always)]
 pub(crate) fn read_varlong(bytes: &[u8], at: &mut usize) -> Option<i64> {
     let first = *bytes.get(*at)?;
@@ -36,7 +37,7 @@ fn zigzag(raw: u64) -> i64 {
     (raw >> 1) as i64 ^ -((raw & 1) as i64)
 }
 
-/// Reads a number without zigzag, of at most `max_len` bytes, at `*at` and moves `*at` after it.
+/// Reads a varint of at most `max_len` bytes at `*at` without zigzag decoding, and advances `*at` past it.
 #[inline(always)]
 fn read_unsigned(bytes: &[u8], at: &mut usize, max_len: usize) -> Option<u64> {
     let mut value = 0u64;
@@ -97,7 +98,7 @@ pub(crate) fn varlong_len(value: i64) -> usize {
 
 #[inline]
 fn unsigned_len(raw: u64) -> usize {
-    // One byte for each started group of seven bits; 0 takes one byte too.
+    // One byte per seven significant bits, rounded up. Zero also takes one byte.
     (70 - (raw | 1).leading_zeros() as usize) / 7
 }
 

@@ -1,7 +1,7 @@
-//! The login of an HTTP request: its `Authorization` header, checked like a Kafka client's login.
+//! Authenticates an HTTP request by running its `Authorization` header through the SASL code used for Kafka clients.
 //!
-//! A user and a password (`Basic`) are checked by PLAIN, or by SCRAM if that is what the listener has for the user; a token
-//! (`Bearer`) by OAUTHBEARER. So an HTTP server has the same users as the listener that it is protected like.
+//! `Basic` credentials are checked with each of the listener's PLAIN and SCRAM mechanisms, and a `Bearer` token with
+//! OAUTHBEARER. An HTTP server therefore accepts the same users as the listener whose security settings it shares.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::listener::SaslSettings;
 use super::sasl::{SaslMechanism, oauthbearer, scram};
 use super::session::{SaslLoginProgress, SaslSession, ScramCredentialLookup};
 
-/// Returns the user of an `Authorization` header. `wall` is the time by which tokens expire.
+/// Authenticates an `Authorization` header and returns the user. `wall` is the current time, for checking token expiry.
 ///
 /// # Errors
-/// The reason for the log.
+/// The reason for the failure, for logging.
 pub fn log_in(
     logins: &Arc<SaslSettings>,
     header: &str,
@@ -64,7 +64,7 @@ pub fn log_in(
     Err(last_error)
 }
 
-/// Plays both sides of a login.
+/// Runs both sides of a SASL exchange in memory, and returns the authenticated user.
 fn exchange(
     logins: &Arc<SaslSettings>,
     mechanism: SaslMechanism,

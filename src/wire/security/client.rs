@@ -1,4 +1,4 @@
-//! How a client protects its connections: read once from its configuration, used for each connection.
+//! A client's TLS and SASL settings, read once from its configuration and used for every connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,21 +19,21 @@ use super::tls::{TlsClient, TlsSettings};
 use super::token::{OAuthTokenCache, OAuthTokenEndpoint, OAuthTokenError, OAuthTokenSource, UnsignedTokenSource};
 use super::{Secret, SecurityConfigError};
 
-/// How the connections of a client are protected. The default is not at all.
+/// A client's TLS and SASL settings. The default is plaintext without authentication.
 #[derive(Debug, Clone, Default)]
 pub struct ClientSecurity {
-    /// TLS.
+    /// The TLS client, if TLS is enabled.
     pub tls: Option<TlsClient>,
-    /// The login.
+    /// The SASL mechanism and credentials, if SASL is enabled.
     pub login: Option<Arc<SaslClientLogin>>,
 }
 
 impl ClientSecurity {
-    /// Reads the settings, with the certificates and keys that they name. `tokens` provides the tokens of OAUTHBEARER,
-    /// if the program does so.
+    /// Reads the security settings and loads the certificates and keys that they refer to. `tokens` is the
+    /// application's OAUTHBEARER token source, if it supplies one.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn of(
         protocol: SecurityProtocol,
         mechanism: &str,
@@ -50,10 +50,10 @@ impl ClientSecurity {
     }
 }
 
-/// The login of a client.
+/// A client's SASL mechanism and credentials.
 #[derive(Debug)]
 pub struct SaslClientLogin {
-    /// Its mechanism.
+    /// The SASL mechanism.
     pub mechanism: SaslMechanism,
     credentials: SaslClientCredentials,
 }
@@ -88,7 +88,8 @@ impl SaslClientLogin {
         Ok(SaslClientLogin { mechanism, credentials })
     }
 
-    /// Returns the name of the user, if the client knows it: a token has its own.
+    /// Returns the user name, if the client knows it. With OAUTHBEARER the name is inside the token, so this returns
+    /// `None`.
     pub fn user(&self) -> Option<&str> {
         match &self.credentials {
             SaslClientCredentials::Password { user, .. } => Some(user),
@@ -97,10 +98,10 @@ impl SaslClientLogin {
         }
     }
 
-    /// Begins an exchange with the broker on `host`, and returns its first message.
+    /// Starts a SASL exchange with the broker on `host`. Returns the exchange and its first message.
     ///
     /// # Errors
-    /// There is no token, or no ticket.
+    /// If no OAuth token or Kerberos ticket can be obtained.
     pub async fn begin(
         &self,
         host: &str,
@@ -182,7 +183,7 @@ fn password(
     }
 }
 
-/// Returns where tokens come from: a token endpoint, or the client itself for development.
+/// Returns the configured token source: a token endpoint, or locally generated unsigned tokens for development.
 fn token_source(
     keys: &SecurityConfigReader<'_>,
     module: Option<&JaasLoginModule>,
@@ -222,7 +223,8 @@ fn token_source(
     }))
 }
 
-/// Returns the extensions of the login: `extension_logicalCluster="lkc-1"`, or `logicalCluster=lkc-1`.
+/// Returns the SASL extensions, from JAAS options such as `extension_logicalCluster="lkc-1"` and from config pairs such
+/// as `logicalCluster=lkc-1`.
 fn extensions(keys: &SecurityConfigReader<'_>, module: Option<&JaasLoginModule>) -> Vec<(String, String)> {
     let options = module.into_iter().flat_map(|module| module.options("extension_"));
     let options = options.map(|(name, value)| (name.to_owned(), value.reveal().to_owned()));

@@ -1,7 +1,8 @@
-//! The name constraints of CAs (RFC 5280, section 4.2.1.10), applied to a host that is only in a common name; and the key
-//! usages of a client's chain.
+//! Certificate checks that rustls omits: CA name constraints (RFC 5280, section 4.2.1.10) on a host that appears only
+//! in the common name, and key usages in a client's chain.
 //!
-//! The limits of a CA apply only to the chains that it has signed, so a chain is followed by its signatures, not by its names.
+//! A CA's constraints apply only to the chains that it signed, so chains are built by verifying signatures rather than
+//! by matching names alone.
 
 use std::net::IpAddr;
 
@@ -10,10 +11,10 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use x509_parser::extensions::{GeneralSubtree, KeyUsage};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// How many of the presented certificates count. This bounds the signatures that a peer can make a node check.
+/// The maximum number of presented certificates to consider. This bounds the signature checks that a peer can trigger.
 const MAX_PRESENTED: usize = 16;
 
-/// The CAs from which the chain of a certificate is built.
+/// The presented and trusted CAs from which a certificate's chain can be built.
 pub(crate) struct CertificateAuthorities<'a> {
     pub(crate) provider: &'a CryptoProvider,
     pub(crate) presented: &'a [CertificateDer<'a>],
@@ -27,15 +28,16 @@ impl CertificateAuthorities<'_> {
         self.has_chain(certificate, |ca, _| may_sign(ca, host))
     }
 
-    /// Returns whether the key usages and the name constraints allow a client's certificate; rustls checks neither the first,
-    /// nor a common name. As in OpenSSL, that name counts if it looks like a host and there are no alternative names.
+    /// Returns whether key usages and name constraints permit a client certificate. rustls checks neither key usages
+    /// nor constraints on the common name. As in OpenSSL, the common name is checked if it looks like a host name and
+    /// the certificate has no subject alternative names.
     pub(crate) fn allow_client(&self, der: &CertificateDer<'_>) -> bool {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
         let has_usage = |certificate: &X509Certificate<'_>, allows: fn(&KeyUsage) -> bool| {
             certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| allows(usage.value)))
         };
         let has_names = certificate.subject_alternative_name().is_ok_and(|names| names.is_some());
-        // A host is ASCII, so without the zeros of UTF-16 and UTF-32 it is the same in every type of string.
+        // Host names are ASCII, so dropping the zero bytes of UTF-16 and UTF-32 decodes every ASN.1 string type.
         let text =
             |name: &[u8]| name.iter().filter(|byte| **byte != 0).map(|byte| char::from(*byte)).collect::<String>();
         let names = certificate.subject().iter_common_name().map(|name| text(name.as_slice()));
@@ -49,8 +51,9 @@ impl CertificateAuthorities<'_> {
             })
     }
 
-    /// Returns whether signatures lead from a certificate to a trusted CA that no other trusted one has signed, only through
-    /// CAs that `allows`. Its second argument is whether the CA is trusted itself.
+    /// Returns whether a chain of valid signatures leads from `certificate` to a trusted root, using only CAs that
+    /// `allows` accepts. A root is a trusted CA that is self-issued or not signed by any trusted CA. The second
+    /// argument of `allows` is whether the CA is itself trusted.
     fn has_chain(
         &self,
         certificate: &X509Certificate<'_>,
@@ -93,7 +96,8 @@ impl CertificateAuthorities<'_> {
     }
 }
 
-/// Returns whether a CA's extended key usage allows clients. rustls checks it in all CAs but the trusted one.
+/// Returns whether a CA's extended key usage permits client authentication. rustls checks this for every CA except the
+/// trust anchor.
 fn is_for_clients(ca: &X509Certificate<'_>) -> bool {
     ca.extended_key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth))
 }
@@ -110,7 +114,7 @@ fn may_sign(ca: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
     (permitted.is_empty() || permitted.contains(&true)) && !matches(&constraints.excluded_subtrees).contains(&true)
 }
 
-/// Returns whether a subtree contains the host; `None` if it is for names of another kind.
+/// Returns whether `subtree` contains the host, or `None` if the subtree constrains a different type of name.
 fn contains(subtree: &GeneralName<'_>, host: &ServerName<'_>) -> Option<bool> {
     match (subtree, host) {
         (GeneralName::DNSName(domain), ServerName::DnsName(host)) => {

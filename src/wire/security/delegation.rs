@@ -1,11 +1,12 @@
-//! Delegation tokens (KIP-48): short-lived credentials for SCRAM that act for the user who owns them.
+//! Delegation tokens (KIP-48): short-lived SCRAM credentials that authenticate as the token's owner.
 //!
 //! ```text
 //! HMAC      = HMAC-SHA-512(delegation.token.secret.key, token id)
 //! user      = the token id
 //! password  = the HMAC in base64
 //! ```
-//! Every node has the same secret key, so the metadata has no credentials of tokens: each node derives them.
+//! All nodes share the secret key, so each node derives a token's credentials instead of reading them from the
+//! metadata.
 
 use std::fmt;
 
@@ -18,12 +19,12 @@ use super::Secret;
 use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server;
 
-/// The key that signs the ids of tokens.
+/// The secret key that signs token IDs.
 #[derive(Clone)]
 pub struct DelegationTokenSecretKey(hmac::Key);
 
 impl DelegationTokenSecretKey {
-    /// Returns the key for `delegation.token.secret.key`; `None` for an empty text, which disables tokens.
+    /// Creates the key from `delegation.token.secret.key`. Returns `None` for an empty string, which disables tokens.
     pub fn new(secret: &Secret) -> Option<DelegationTokenSecretKey> {
         let bytes = secret.reveal().as_bytes();
         (!bytes.is_empty()).then(|| DelegationTokenSecretKey(hmac::Key::new(hmac::HMAC_SHA512, bytes)))
@@ -34,12 +35,12 @@ impl DelegationTokenSecretKey {
         hmac::sign(&self.0, id.as_bytes()).as_ref().to_vec()
     }
 
-    /// Returns whether this is the HMAC of a token. The time does not depend on where they differ.
+    /// Returns whether `hmac` is the HMAC of token `id`, comparing in constant time.
     pub fn is_hmac(&self, id: &str, hmac: &[u8]) -> bool {
         hmac::verify(&self.0, id.as_bytes(), hmac).is_ok()
     }
 
-    /// Returns the credential of a token for SCRAM.
+    /// Derives a token's SCRAM credential.
     pub fn credential(&self, hash: ScramHashAlgorithm, id: &str) -> Option<StoredScramCredential> {
         server::credential(hash, id, &password(&self.hmac(id)))
     }
@@ -61,14 +62,14 @@ pub fn hmac_of(password: &Secret) -> Option<Vec<u8>> {
     BASE64.decode(password.reveal()).ok()
 }
 
-/// A token that can log in.
+/// A delegation token that is valid for authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelegationTokenCredential {
     /// The user that the token acts for.
     pub owner: String,
-    /// Its credential for SCRAM.
+    /// The token's SCRAM credential.
     pub credential: StoredScramCredential,
-    /// When it expires, unless it is renewed.
+    /// When the token expires, unless it is renewed.
     pub expires: Timestamp,
 }
 

@@ -1,4 +1,4 @@
-//! The little of ASN.1's DER that keys and keystores need beyond the parsers of certificates.
+//! Minimal ASN.1 DER support for private keys and keystores, covering what the certificate parsers do not.
 
 /// The tag of an integer.
 pub const INTEGER: u8 = 0x02;
@@ -10,11 +10,11 @@ pub const OCTET_STRING: u8 = 0x04;
 pub const OBJECT_ID: u8 = 0x06;
 /// The tag of a sequence.
 pub const SEQUENCE: u8 = 0x30;
-/// The tag of the optional curve in a private key,
+/// The tag of the optional curve parameters in an EC private key.
 pub const PARAMETERS: u8 = 0xA0;
-/// and of the optional public key.
+/// The tag of the optional public key in an EC private key.
 const PUBLIC_KEY: u8 = 0xA1;
-/// The object identifier of keys of elliptic curves, with its tag and length.
+/// The object identifier for elliptic curve keys, including its tag and length.
 const EC: [u8; 9] = [0x06, 0x07, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 0x02, 0x01];
 
 /// Returns the content of the first value, which must have this tag, and the bytes after it.
@@ -40,7 +40,7 @@ pub fn whole(der: &[u8]) -> Option<(&[u8], &[u8])> {
     der.split_at_checked(der.len() - rest.len())
 }
 
-/// Returns the number in the content of an integer; `None` if it is negative, or has more than 64 bits.
+/// Parses the content of an `INTEGER`. Returns `None` if it is negative or exceeds 64 bits.
 pub fn number(content: &[u8]) -> Option<u64> {
     let digits = content.strip_prefix(&[0]).unwrap_or(content);
     let is_negative = digits.len() == content.len() && content.first().is_some_and(|first| *first >= 0x80);
@@ -48,7 +48,7 @@ pub fn number(content: &[u8]) -> Option<u64> {
     fits.then(|| digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit)))
 }
 
-/// Returns an object identifier as text, such as `1.2.840.113549.1.1.1`.
+/// Formats an object identifier in dotted notation, such as `1.2.840.113549.1.1.1`.
 pub fn dotted(id: &[u8]) -> String {
     let mut parts = Vec::new();
     let mut part: u64 = 0;
@@ -59,7 +59,7 @@ pub fn dotted(id: &[u8]) -> String {
             part = 0;
         }
     }
-    // The first two parts share a number.
+    // The first two arcs are encoded as a single number.
     if let Some(first) = parts.first().copied() {
         let top = (first / 40).min(2);
         parts.splice(..1, [top, first - top * 40]);
@@ -67,7 +67,7 @@ pub fn dotted(id: &[u8]) -> String {
     parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
 }
 
-/// Returns a value with this tag.
+/// Encodes a DER value from its tag and the concatenation of `content`.
 pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
     let mut der = vec![tag];
@@ -86,8 +86,8 @@ pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     der
 }
 
-/// Adds the public key to a private key of an elliptic curve in PKCS#8. Java leaves it out, and ring requires it. Returns
-/// `None` if the key has one, or is of another kind.
+/// Adds the public key to a PKCS#8 EC private key. Java omits the public key, but ring requires it. Returns `None` if
+/// the key already includes it or is not an EC key.
 pub fn with_public_key(pkcs8: &[u8], public: &[u8]) -> Option<Vec<u8>> {
     let (info, _) = value(pkcs8, SEQUENCE)?;
     let (_, rest) = value(info, INTEGER)?;
@@ -117,7 +117,7 @@ mod tests {
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, whole.as_ref(), &random).unwrap();
         let public = pair.public_key().as_ref();
         assert_eq!(with_public_key(whole.as_ref(), public), None, "it has one");
-        // The same without the public key, as Java writes it.
+        // Re-encode the key without its public key, as Java writes it.
         let info = value(whole.as_ref(), SEQUENCE).unwrap().0;
         let (algorithm_id, rest) = value(value(info, INTEGER).unwrap().1, SEQUENCE).unwrap();
         let inner = value(value(rest, OCTET_STRING).unwrap().0, SEQUENCE).unwrap().0;

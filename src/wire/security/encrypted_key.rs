@@ -25,11 +25,11 @@ use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
 
 use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, dotted, number, value};
 
-/// The most rounds of a key derivation: they take about ten seconds.
+/// The maximum number of key derivation rounds. This many take about ten seconds.
 const MAX_ROUNDS: u64 = 10_000_000;
-/// The most memory for scrypt.
+/// The maximum memory for scrypt, in bytes.
 const MAX_MEMORY: u64 = 1 << 30;
-/// How to bring a key into a form that is read.
+/// Advice for converting a key to a supported format.
 const CONVERT: &str = "convert it with openssl pkcs8 -topk8 -in OLD.key -out NEW.key";
 
 /// The ciphers, all in CBC mode.
@@ -52,7 +52,7 @@ impl PrivateKeyCipher {
         }
     }
 
-    /// Returns the content; `None` if the key is wrong.
+    /// Decrypts `data`. Returns `None` if the key is wrong.
     fn decrypt(self, key: &[u8], iv: &[u8], data: &[u8]) -> Option<Vec<u8>> {
         let content = match self {
             PrivateKeyCipher::Des => decrypt::<des::Des>(key, iv, data),
@@ -65,7 +65,8 @@ impl PrivateKeyCipher {
     }
 }
 
-/// Returns whether decrypted bytes have the form of a key. With a wrong password the padding is right once in 256 times.
+/// Returns whether decrypted bytes look like a key. Checking the padding is not enough, because a wrong password yields
+/// valid padding once in 256 tries.
 fn is_key(content: &[u8]) -> bool {
     value(content, SEQUENCE).is_some_and(|(_, rest)| rest.is_empty())
 }
@@ -88,11 +89,11 @@ fn damaged() -> String {
     "its encrypted key is damaged".to_owned()
 }
 
-/// Decrypts the content of a block in the traditional form. `cipher` is its `DEK-Info`: name, comma, initialization
-/// vector.
+/// Decrypts a PEM block in OpenSSL's traditional format. `cipher` is the block's `DEK-Info` header: the cipher name and
+/// the initialization vector, separated by a comma.
 ///
 /// # Errors
-/// What is wrong, as the end of a sentence.
+/// A description of the problem, for the caller to append to its error message.
 pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let (name, iv) = cipher.split_once(',').ok_or_else(damaged)?;
     let cipher = match name {
@@ -117,7 +118,7 @@ pub fn traditional(cipher: &str, data: &[u8], password: &str) -> Result<Vec<u8>,
 /// Decrypts a key in PKCS#8.
 ///
 /// # Errors
-/// What is wrong, as the end of a sentence.
+/// A description of the problem, for the caller to append to its error message.
 pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let (algorithm, data) = parts(key).ok_or_else(damaged)?;
     let (name, parameters) = algorithm;
@@ -133,7 +134,7 @@ pub fn pkcs8(key: &[u8], password: &str) -> Result<Vec<u8>, String> {
     }
 }
 
-/// An algorithm's name in numbers, and its parameters.
+/// An algorithm's object identifier in dotted notation, and its parameters.
 type DerAlgorithmIdentifier<'a> = (String, &'a [u8]);
 
 /// Returns the algorithm that a key is encrypted with, and the encrypted key.
@@ -143,14 +144,14 @@ fn parts(key: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
     Some((name, value(rest, OCTET_STRING)?.0))
 }
 
-/// Returns the algorithm at the start, and the bytes after it.
+/// Parses the algorithm identifier at the start of `der`. Returns it and the remaining bytes.
 fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
     let (content, rest) = value(der, SEQUENCE)?;
     let (name, parameters) = value(content, OBJECT_ID)?;
     Some(((dotted(name), parameters), rest))
 }
 
-/// Returns the salt and the number of rounds at the start of parameters.
+/// Parses the salt and the number of rounds at the start of `parameters`.
 fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
     let read = || {
         let (salt, rest) = value(parameters, OCTET_STRING)?;
@@ -204,10 +205,10 @@ fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Str
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong)
 }
 
-/// Derives a key (`purpose` 1) or an initialization vector (2) by appendix B of RFC 7292.
+/// Derives a key (`purpose` 1) or an initialization vector (`purpose` 2) as specified in RFC 7292, appendix B.
 fn pkcs12_bytes(purpose: u8, length: usize, salt: &[u8], rounds: NonZeroU32, password: &str) -> Vec<u8> {
     const BLOCK: usize = 64;
-    // The password is in UTF-16, with a zero at its end.
+    // The password is encoded as null-terminated UTF-16.
     let password: Vec<u8> = password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect();
     let filled =
         |text: &[u8]| -> Vec<u8> { text.iter().copied().cycle().take(text.len().div_ceil(BLOCK) * BLOCK).collect() };
@@ -223,7 +224,7 @@ fn pkcs12_bytes(purpose: u8, length: usize, salt: &[u8], rounds: NonZeroU32, pas
             derived.truncate(length);
             return derived;
         }
-        // Each block of the input becomes its sum with this part and 1.
+        // Add `part` plus 1 to each input block, treating both as big-endian integers.
         for block in input.chunks_mut(BLOCK) {
             let mut carry = 1;
             for (index, byte) in block.iter_mut().enumerate().rev() {
@@ -244,7 +245,7 @@ mod tests {
     use super::super::pem;
     use super::*;
 
-    /// One key in each form. The text before a block is the command that wrote it, with the password `hush`.
+    /// The same key in every format. The text before each block is the command that wrote it, with the password `hush`.
     const KEYS: &str = include_str!("testdata/encrypted_keys.pem");
 
     fn decrypted(block: &pem::PemBlock, password: &str) -> Result<Vec<u8>, String> {
@@ -258,7 +259,7 @@ mod tests {
     fn every_openssl_key_format_is_decrypted() {
         let blocks = pem::blocks(KEYS).unwrap();
         let plain = &blocks[0].bytes;
-        // The key of the curve is the last value in PKCS#8.
+        // A PKCS#8 key wraps the EC key, so look for the private scalar inside it.
         for (index, block) in blocks.iter().enumerate().skip(1) {
             let key = decrypted(block, "hush").unwrap_or_else(|problem| panic!("key {index}: {problem}"));
             assert!(key == *plain || key.windows(32).any(|part| *part == plain[7..39]), "key {index} is another");

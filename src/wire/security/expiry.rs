@@ -1,4 +1,4 @@
-//! The names and the end of a certificate, and the certificate that ends a chain's validity.
+//! Summarizes certificates, and finds the first certificate in a chain to expire.
 
 use strandline_common::ids::Timestamp;
 use tokio_rustls::rustls::pki_types::CertificateDer;
@@ -6,21 +6,21 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::pem;
 
-/// What an operator needs to know of a certificate.
+/// The certificate details that matter to an operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSummary {
-    /// Its subject, such as `CN=node-1`.
+    /// The certificate's subject, such as `CN=node-1`.
     pub subject: String,
     /// The subject of the CA that signed it.
     pub issuer: String,
-    /// When it expires.
+    /// When the certificate expires.
     pub until: Timestamp,
-    /// Its public key, without the algorithm.
+    /// The public key, without its algorithm identifier.
     pub public_key: Vec<u8>,
 }
 
 impl CertificateSummary {
-    /// Parses a certificate in DER; `None` if it is damaged.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(der: &[u8]) -> Option<CertificateSummary> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         Some(CertificateSummary {
@@ -31,7 +31,7 @@ impl CertificateSummary {
         })
     }
 
-    /// Returns the certificates in a text in PEM. Damaged ones are left out.
+    /// Parses the certificates in a PEM string, skipping malformed ones.
     pub fn all_in(text: &str) -> Vec<CertificateSummary> {
         let blocks = pem::blocks(text).unwrap_or_default();
         let certificates = blocks.iter().filter(|block| block.label == "CERTIFICATE");
@@ -39,8 +39,8 @@ impl CertificateSummary {
     }
 }
 
-/// Returns the certificate that expires first on the way from the first one of `chain` to its root CA. If an issuer has
-/// several certificates in `chain` and `trusted`, the one that is valid longest counts.
+/// Returns the earliest-expiring certificate on the path from the leaf of `chain` to its root CA. If an issuer has
+/// several certificates in `chain` and `trusted`, the one that expires last is used.
 pub(crate) fn first_to_expire(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],

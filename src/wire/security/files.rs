@@ -6,13 +6,13 @@ use std::time::SystemTime;
 
 use super::SecurityConfigError;
 
-/// The largest file that is read: a file of certificates is far smaller.
+/// The maximum file size. Real certificate files are far smaller.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// Returns the content of the file that a config key names.
+/// Reads the file at `path`, which is the value of the config key `key`.
 ///
 /// # Errors
-/// A sentence with the key and the path.
+/// An error whose message names the config key and the path.
 pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SecurityConfigError> {
     let fail = |cause: &dyn std::fmt::Display| SecurityConfigError(format!("{key} is {path}: {cause}"));
     let file = File::open(path).map_err(|cause| fail(&cause))?;
@@ -24,7 +24,7 @@ pub fn read(key: &str, path: &str) -> Result<Vec<u8>, SecurityConfigError> {
     Ok(bytes)
 }
 
-/// When a file was last changed, to compare with a later look.
+/// A file's modification time, used to detect later changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ModificationTime(SystemTime);
 

@@ -1,7 +1,7 @@
-//! One HTTP request: for a token endpoint, for the keys that tokens are signed with, and for a schema registry.
+//! A minimal HTTP client for token endpoints, JWKS endpoints and schema registries.
 //!
-//! It is HTTP/1.1, by hyper over the caller's transport. The caller follows redirects. A caller that sends many requests
-//! keeps its connections in an [`HttpPool`].
+//! It speaks HTTP/1.1 through hyper over the caller's transport, and leaves redirects to the caller. Use an
+//! [`HttpPool`] to reuse connections across many requests.
 
 mod pool;
 
@@ -20,7 +20,7 @@ pub use self::pool::HttpPool;
 use super::tls::TlsClient;
 use super::{Secret, tls_errors};
 
-/// The largest response of a token endpoint.
+/// The maximum size of a response from a token or JWKS endpoint.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The parts of a URL.
@@ -68,36 +68,36 @@ impl HttpUrl {
 /// An HTTP proxy.
 #[derive(Debug, Clone)]
 pub struct HttpProxy {
-    /// Its address.
+    /// The proxy's address.
     pub url: HttpUrl,
-    /// The value of the header `proxy-authorization`, if it requires one.
+    /// The value of the `proxy-authorization` header, if the proxy requires one.
     pub authorization: Option<Secret>,
 }
 
-/// A response.
+/// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
 pub struct HttpClientResponse {
     /// The status, such as 200.
     pub status: u16,
-    /// The content.
+    /// The response body.
     pub body: Vec<u8>,
 }
 
-/// The method, type and content of a request, and the largest response that is read.
+/// A request's method and body, and the size limit for its response.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpRequestSpec<'a> {
     /// The method, such as `POST`.
     pub method: &'a str,
-    /// The media type and the bytes; `None` for a request without content.
+    /// The media type and the body, or `None` for a request without a body.
     pub body: Option<(&'a str, &'a [u8])>,
-    /// The largest response in bytes.
+    /// The maximum size of the response body, in bytes.
     pub largest: usize,
 }
 
-/// Sends a request and returns the response. With a form it is a POST, otherwise a GET.
+/// Sends a POST request with `form` as its body, or a GET request if there is no form.
 ///
 /// # Errors
-/// A sentence about the server; the response may still have any status.
+/// A message that names the server and the failure. An HTTP error status is not an error here.
 pub fn send<'a>(
     transport: &'a SharedTransport,
     tls: Option<&'a TlsClient>,
@@ -115,7 +115,7 @@ pub fn send<'a>(
 /// Sends a request and returns the response.
 ///
 /// # Errors
-/// A sentence about the server; the response may still have any status.
+/// A message that names the server and the failure. An HTTP error status is not an error here.
 pub async fn exchange(
     transport: &SharedTransport,
     tls: Option<&TlsClient>,
@@ -126,11 +126,11 @@ pub async fn exchange(
     exchange_through(None, transport, tls, url, headers, content).await.map(|(response, _)| response)
 }
 
-/// Sends a request, through a proxy if there is one, and returns the response with its headers. A request with TLS goes
-/// through a tunnel.
+/// Sends a request, through `proxy` if given, and returns the response and its headers. HTTPS requests go through a
+/// CONNECT tunnel.
 ///
 /// # Errors
-/// A sentence about the server; the response may still have any status.
+/// A message that names the server and the failure. An HTTP error status is not an error here.
 pub fn exchange_through<'a>(
     proxy: Option<&'a HttpProxy>,
     transport: &'a SharedTransport,
@@ -196,7 +196,7 @@ async fn connect(
     HttpConnection::handshake(stream).await
 }
 
-/// Returns the connection with TLS if the URL needs it.
+/// Wraps `stream` in TLS if the URL is `https`.
 async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &HttpUrl) -> Result<BoxStream, String> {
     match (url.is_secure, tls) {
         (false, _) => Ok(stream),
@@ -207,10 +207,11 @@ async fn secured(stream: BoxStream, tls: Option<&TlsClient>, url: &HttpUrl) -> R
     }
 }
 
-/// A pending result. Unless it is boxed for any type of stream, the compiler cannot prove that it is `Send`.
+/// A boxed future. Without boxing, the compiler cannot prove that a future that is generic over the stream is `Send`.
 type HttpFuture<T> = BoxFuture<'static, Result<T, String>>;
 
-/// Returns the settings that read what old servers and gateways send: many headers, folded ones, and spaces before colons.
+/// Returns a builder that tolerates responses from old servers and gateways: many headers, folded headers, and spaces
+/// before colons.
 fn lenient() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
@@ -220,7 +221,7 @@ fn lenient() -> http1::Builder {
     builder
 }
 
-/// A connection without a task of its own: each request drives it.
+/// An HTTP connection without a background task. Each request drives the connection itself.
 struct HttpConnection {
     sender: http1::SendRequest<Full<Bytes>>,
     driver: Fuse<BoxFuture<'static, ()>>,
@@ -235,7 +236,7 @@ impl HttpConnection {
         })
     }
 
-    /// Returns the response to a request, with at most `largest` bytes.
+    /// Sends a request and returns its response. Fails if the body exceeds `largest` bytes.
     async fn round_trip(
         &mut self,
         request: Request<Full<Bytes>>,
@@ -258,7 +259,7 @@ impl HttpConnection {
     }
 }
 
-/// Returns a connection to `authority` through the proxy at the other end of `stream`.
+/// Opens a CONNECT tunnel to `authority` through the proxy at the other end of `stream`.
 fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&Secret>) -> HttpFuture<BoxStream> {
     let request = Request::connect(authority).header("host", authority);
     let request =
@@ -279,7 +280,7 @@ fn tunnel(stream: impl TransportStream, authority: &str, authorization: Option<&
     })
 }
 
-/// Drives a connection until `work` is done. If the connection fails, so does the work, with the reason.
+/// Drives `connection` until `work` completes. If the connection fails, `work` fails with its error.
 async fn beside<T>(connection: impl Future, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     tokio::select! {
@@ -289,12 +290,12 @@ async fn beside<T>(connection: impl Future, work: impl Future<Output = T>) -> T 
     work.await
 }
 
-/// Returns an error with its cause.
+/// Formats an error followed by its source.
 fn describe_error(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
-/// Encodes a text for a form.
+/// URL-encodes a string for use in a form body.
 pub fn form_encoded(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'*').remove(b' ');
     utf8_percent_encode(text, ENCODED).to_string().replace(' ', "+")

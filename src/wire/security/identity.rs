@@ -1,4 +1,4 @@
-//! Finds the certificate of a private key, and the certificates of its issuers, among certificates in any order.
+//! Matches a private key to its certificate and builds its chain from an unordered list of certificates.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::der::{BIT_STRING, INTEGER, OBJECT_ID, OCTET_STRING, PARAMETERS, SEQUENCE, dotted, value, with_public_key};
 
-/// Kinds of keys and curves that are not supported, by their numbers.
+/// Unsupported key types and curves, as object identifiers and display names.
 const UNSUPPORTED: [(&str, &str); 9] = [
     ("1.2.840.10040.4.1", "DSA"),
     ("1.2.840.113549.1.1.10", "RSA-PSS"),
@@ -23,15 +23,15 @@ const UNSUPPORTED: [(&str, &str); 9] = [
     ("1.3.36.3.3.2.8.1.1.11", "brainpoolP384r1"),
     ("1.3.36.3.3.2.8.1.1.13", "brainpoolP512r1"),
 ];
-/// The name of RSA keys in numbers,
+/// The object identifier for RSA keys.
 const RSA: &str = "1.2.840.113549.1.1.1";
-/// and of keys of elliptic curves.
+/// The object identifier for elliptic curve keys.
 const EC: &str = "1.2.840.10045.2.1";
 
-/// Returns the first key that has a certificate, with its certificate and those of its issuers.
+/// Returns the first key that matches a certificate, together with that certificate's chain.
 ///
 /// # Errors
-/// What is wrong, as the end of a sentence.
+/// A description of the problem, for the caller to append to its error message.
 pub(crate) fn certified(
     keys: &[PrivateKeyDer<'static>],
     certificates: &[CertificateDer<'static>],
@@ -47,7 +47,8 @@ pub(crate) fn certified(
     Err(problem)
 }
 
-/// Returns the position of a key's certificate, and the key. Of several certificates the one that is valid longest counts.
+/// Returns the index of the certificate that matches `key`, and the loaded signing key. If several certificates match,
+/// the one that expires last is used.
 fn find_certificate(
     key: &PrivateKeyDer<'static>,
     certificates: &[CertificateDer<'static>],
@@ -64,7 +65,7 @@ fn find_certificate(
     if let PrivateKeyDer::Pkcs8(pkcs8) = key
         && with_public_key(pkcs8.secret_pkcs8_der(), &[]).is_some()
     {
-        // Only the public key of its own certificate completes it.
+        // The key lacks its public key, and loads only when completed with the public key of the matching certificate.
         let complete = |public: &[u8]| with_public_key(pkcs8.secret_pkcs8_der(), public).map(PrivatePkcs8KeyDer::from);
         let own = parsed
             .iter()
@@ -86,7 +87,7 @@ fn public_key<'a>(certificate: &'a X509Certificate<'_>) -> &'a [u8] {
     &certificate.public_key().subject_public_key.data
 }
 
-/// Returns a certificate, followed by the certificates of its issuers.
+/// Returns the certificate at index `leaf`, followed by the certificates of its issuers.
 fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<CertificateDer<'static>> {
     let parsed: Vec<Option<X509Certificate<'_>>> = certificates.iter().map(parse).collect();
     let mut chain = vec![leaf];
@@ -104,7 +105,7 @@ fn chain(leaf: usize, certificates: &[CertificateDer<'static>]) -> Vec<Certifica
     chain.into_iter().map(|index| certificates[index].clone()).collect()
 }
 
-/// Returns why a key cannot be used, and which can.
+/// Explains why a key cannot be used, and which kinds of key are supported.
 fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     let damaged = || "its private key is damaged, or of an unknown kind".to_owned();
     let kind = match key {
@@ -148,14 +149,14 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     }
 }
 
-/// Returns why an RSA key cannot be used: `SEQUENCE { version, modulus, ... }`.
+/// Explains why an RSA key cannot be used. `key` is the DER `SEQUENCE { version, modulus, ... }`.
 fn rsa(key: &[u8]) -> Option<String> {
     let (modulus, _) = value(value(value(key, SEQUENCE)?.0, INTEGER)?.1, INTEGER)?;
     let bits = bits(modulus);
     Some(format!("its RSA key has {bits} bits: generate one with 2048, 3072 or 4096 bits, and the exponent 65537"))
 }
 
-/// Returns the number of bits of an unsigned integer.
+/// Returns the bit length of a big-endian unsigned integer.
 pub(crate) fn bits(integer: &[u8]) -> usize {
     let digits = &integer[integer.iter().take_while(|byte| **byte == 0).count()..];
     digits.len() * 8 - digits.first().map_or(0, |first| first.leading_zeros() as usize)

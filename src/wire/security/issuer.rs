@@ -1,7 +1,7 @@
 //! The issuer whose tokens a listener accepts, with its public keys.
 //!
-//! The keys come from a URL or a file (`sasl.oauthbearer.jwks.endpoint.url`). They are read again at intervals, and early
-//! if a token has an unknown key id.
+//! The keys come from a URL or a file (`sasl.oauthbearer.jwks.endpoint.url`). They are refreshed periodically, and
+//! ahead of schedule if a token has an unknown key ID.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,23 +20,23 @@ use super::jwt::{self, ExpectedJwtClaims, JsonWebKey, JwtRejection};
 use super::tls::{TlsClient, TlsSettings};
 use super::{SecurityConfigError, files};
 
-/// The least time between two early readings.
+/// The minimum time between JWKS fetches after a success, even if a token has an unknown key ID.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a file is looked at.
+/// How often a JWKS file is checked for changes.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a request may take.
+/// The timeout for a JWKS request, and the delay before retrying a failed one.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the keys are.
+/// Where the issuer's public keys are loaded from.
 #[derive(Debug)]
 enum JwksSource {
-    /// Tokens need no signature.
+    /// No keys are needed, because unsigned tokens are accepted.
     Nowhere,
     File(String),
     Web(HttpUrl, Option<TlsClient>),
 }
 
-/// The issuer of a listener.
+/// The OAuth issuer that a listener trusts.
 #[derive(Debug)]
 pub struct OAuthIssuer {
     place: JwksSource,
@@ -47,10 +47,10 @@ pub struct OAuthIssuer {
 }
 
 impl OAuthIssuer {
-    /// Reads the settings. Keys in a file are read too.
+    /// Reads the issuer's settings, and loads its keys if they come from a file.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn of(keys: &SecurityConfigReader<'_>) -> Result<OAuthIssuer, SecurityConfigError> {
         let expected = ExpectedJwtClaims {
             audiences: keys.get(key::SASL_OAUTHBEARER_EXPECTED_AUDIENCE),
@@ -97,10 +97,10 @@ impl OAuthIssuer {
         Ok(OAuthIssuer { place, expected, keys: RwLock::new(known), refresh, wanted: Notify::new() })
     }
 
-    /// Returns the user of a token, and when it expires.
+    /// Validates a token, and returns its user and expiry time.
     ///
     /// # Errors
-    /// Why the token is refused.
+    /// The reason that the token was rejected.
     pub fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
         let checked = match self.place {
             JwksSource::Nowhere => jwt::check_claims(token, &self.expected, now),
@@ -114,7 +114,7 @@ impl OAuthIssuer {
         })
     }
 
-    /// Keeps the keys current. Never returns.
+    /// Refreshes the keys for as long as it runs. Completes only if the issuer uses no keys.
     pub fn keep_current(self: Arc<Self>, transport: SharedTransport, clock: SharedClock) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut changed: Option<files::ModificationTime> = None;

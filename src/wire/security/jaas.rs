@@ -1,4 +1,5 @@
-//! The text of `sasl.jaas.config`: one login module of Java, with its options. A JAAS file has sections of such texts.
+//! Parses `sasl.jaas.config`, which holds one Java login module and its options. A JAAS file groups such modules into
+//! named sections.
 //!
 //! ```text
 //! org.apache.kafka.common.security.plain.PlainLoginModule required username="app" password="..." ;
@@ -9,7 +10,7 @@ use super::Secret;
 /// A login module.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JaasLoginModule {
-    /// The name of its class.
+    /// The login module's Java class name.
     pub class: String,
     options: Vec<(String, Secret)>,
 }
@@ -20,16 +21,16 @@ impl JaasLoginModule {
         self.options.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
-    /// Returns the options whose names begin with `prefix`, without it.
+    /// Returns the options whose names start with `prefix`, with the prefix stripped.
     pub fn options<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a Secret)> {
         self.options.iter().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
     }
 }
 
-/// Parses the text. Its values are never part of an error.
+/// Parses one login module. Error messages never include option values.
 ///
 /// # Errors
-/// What is wrong, as the end of a sentence about the config key.
+/// A description of the problem, for the caller to append to the name of the config key.
 pub fn parse(text: &str) -> Result<JaasLoginModule, String> {
     let mut words = words(text)?.into_iter();
     let syntax_error = || "it must be CLASS required key=\"value\" ... ;".to_owned();
@@ -106,7 +107,8 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
     modules
 }
 
-/// Splits the text at blanks, `=` and `;`, which are words of their own. A quoted text is one word.
+/// Tokenizes `text`. Whitespace separates tokens, `=` and `;` are tokens of their own, and a quoted string is one
+/// token.
 fn words(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut chars = text.chars().peekable();

@@ -6,7 +6,7 @@
 //!        2 (certificate) | alias | date: i64 | certificate
 //! certificate: type (version 2 only) | u32 length, bytes          alias, type: u16 length, bytes
 //! ```
-//! A key is `salt: 20 | bytes XOR a chain of SHA-1 | SHA-1 of password and key: 20`, in an ASN.1 wrapper.
+//! An encrypted key is `salt: 20 | key XOR a SHA-1 keystream | SHA-1 of password and key: 20`, wrapped in ASN.1.
 
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
@@ -28,11 +28,12 @@ pub struct KeystoreEntries {
     pub certificates: Vec<Vec<u8>>,
 }
 
-/// Reads a keystore. `password` checks the whole file, `key_password` decrypts its keys; without a password the file is
-/// not checked, as in Java. If `decrypts_keys` is false, only the certificates are returned.
+/// Reads a keystore. `password` verifies the file's checksum, and `key_password` (by default `password`) decrypts its
+/// keys. As in Java, the checksum is not verified without a password. If `decrypts_keys` is false, only the
+/// certificates are returned.
 ///
 /// # Errors
-/// What is wrong, as the end of a sentence.
+/// A description of the problem, for the caller to append to its error message.
 pub fn read(
     bytes: &[u8],
     password: Option<&str>,
@@ -140,7 +141,7 @@ fn utf16(password: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Writes a store with one key and one certificate, by the rules above.
+    /// Builds a JKS file with one key entry and one trusted certificate.
     fn store(password: &str, key: &[u8]) -> Vec<u8> {
         let secret = utf16(password);
         let mut mask = vec![7; DIGEST];

@@ -1,4 +1,4 @@
-//! Checks the tokens of OAUTHBEARER: JSON web tokens, signed with a key of the issuer's key set (JWKS).
+//! Validates OAUTHBEARER tokens, which are JSON Web Tokens signed with a key from the issuer's key set (JWKS).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,9 +15,9 @@ use super::token::claims;
 /// A public key of the issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JsonWebKey {
-    /// Its id.
+    /// The key ID (`kid`).
     pub id: Option<String>,
-    /// The only algorithm that it may be used with (`alg`), if the key set names one.
+    /// The only algorithm that the key may be used with (`alg`), if the key set specifies one.
     algorithm: Option<String>,
     material: JwkKeyMaterial,
 }
@@ -28,10 +28,10 @@ enum JwkKeyMaterial {
     Ec(Vec<u8>),
 }
 
-/// Reads a key set. Keys of other kinds, and keys that are not for signatures, are left out.
+/// Parses a JSON Web Key Set, skipping keys that are not RSA or EC signature keys.
 ///
 /// # Errors
-/// It is no key set, or has no key that can be used.
+/// If the input is not a key set, or contains no usable key.
 pub fn keys(json: &[u8]) -> Result<Vec<JsonWebKey>, String> {
     let set: Value = serde_json::from_slice(json).map_err(|_| "it is not JSON")?;
     let all = set.get("keys").and_then(Value::as_array).ok_or("it has no list of keys")?;
@@ -58,26 +58,26 @@ fn key(json: &Value) -> Option<JsonWebKey> {
     Some(JsonWebKey { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), material })
 }
 
-/// What a token must have.
+/// The requirements for a token's claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExpectedJwtClaims {
-    /// One of these audiences; any if the list is empty.
+    /// The token must name one of these audiences, unless the list is empty.
     pub audiences: Vec<String>,
-    /// This issuer.
+    /// The required issuer, if any.
     pub issuer: Option<String>,
-    /// The claim with the user.
+    /// The name of the claim that holds the user name.
     pub subject_claim: String,
-    /// How far the clocks may differ, in seconds.
+    /// The allowed clock skew, in seconds.
     pub skew: i64,
 }
 
-/// Why a token is refused.
+/// Why a token was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JwtRejection {
-    /// No known key has the id in the token: the issuer may have a new one.
+    /// The token's key ID is unknown. The issuer may have rotated its keys.
     #[error("the issuer has no key with id {0:?}")]
     UnknownKey(String),
-    /// Another reason.
+    /// Any other reason.
     #[error("{0}")]
     Other(String),
 }
@@ -91,7 +91,7 @@ impl From<&str> for JwtRejection {
 /// Checks the signature and the claims; returns the user and when the token expires.
 ///
 /// # Errors
-/// Why the token is refused.
+/// The reason that the token was rejected.
 pub fn check(
     token: &str,
     keys: &[JsonWebKey],
@@ -149,10 +149,10 @@ fn is_signed(key: &JsonWebKey, algorithm: &str, message: &[u8], signature: &[u8]
     }
 }
 
-/// Checks the claims of a token whose signature is right, or that needs none.
+/// Validates the claims of a token whose signature has been verified or is not required.
 ///
 /// # Errors
-/// Why the token is refused.
+/// The reason that the token was rejected.
 pub fn check_claims(
     token: &str,
     expected: &ExpectedJwtClaims,
@@ -202,7 +202,7 @@ mod tests {
         URL_SAFE_NO_PAD.encode(json.to_string())
     }
 
-    /// Returns a key set and a function that signs tokens with these claims.
+    /// Returns a key set and a function that signs a token with the given claims.
     fn issuer() -> (Vec<JsonWebKey>, impl Fn(Value) -> String) {
         let (set, sign) = signer();
         (keys(set.to_string().as_bytes()).unwrap(), move |claims| sign(json!({"alg": "ES256", "kid": "k"}), claims))

@@ -1,29 +1,29 @@
-//! TLS and SASL, for clients and brokers: keys and certificates, handshakes, the mechanisms of a login.
+//! TLS and SASL for clients and brokers: keys, certificates, handshakes and authentication mechanisms.
 //!
 //! | file | content |
 //! |---|---|
-//! | [`files`] | reads certificates and keys from disk: the only access to files here |
+//! | [`files`] | reads certificates and keys from disk; the only file access in this crate |
 //! | [`store`] | certificates and keys from PEM ([`pem`]), DER ([`der`]), PKCS12 and JKS ([`jks`]) |
 //! | [`encrypted_key`] | decrypts private keys |
-//! | [`identity`] | the certificate of a private key, among others in any order |
-//! | [`expiry`] | when a certificate expires, and which one of a chain does so first |
-//! | [`tls`] | the settings of TLS, and the client's handshake |
-//! | [`trust`] | whether a certificate is accepted, also in a form that rustls refuses ([`rewritten`]) |
-//! | `reloading` | a configuration of TLS that follows its settings and files |
-//! | `tls_eof` | the end of a TLS stream |
-//! | [`tls_errors`] | a failed handshake as a sentence that says what to change |
-//! | [`sasl`] | the mechanisms as state machines, both sides: bytes in, bytes out |
-//! | [`kerberos`] | the mechanism GSSAPI, by the system's library |
+//! | [`identity`] | matches a private key to its certificate and builds the chain |
+//! | [`expiry`] | certificate expiry times, and the first certificate in a chain to expire |
+//! | [`tls`] | TLS settings and the client handshake |
+//! | [`trust`] | certificate verification, including forms that rustls rejects ([`rewritten`]) |
+//! | `reloading` | a TLS configuration that reloads when its settings or files change |
+//! | `tls_eof` | end-of-stream handling for TLS connections |
+//! | [`tls_errors`] | actionable error messages for failed handshakes |
+//! | [`sasl`] | client and server state machines for each SASL mechanism, without I/O |
+//! | [`kerberos`] | the GSSAPI mechanism, using the system's Kerberos library |
 //! | [`delegation`] | delegation tokens: their HMACs and passwords |
-//! | [`jaas`] | the text of `sasl.jaas.config` |
-//! | [`token`] | tokens for OAUTHBEARER, from the program or from a token endpoint ([`http`]) |
+//! | [`jaas`] | parses `sasl.jaas.config` |
+//! | [`token`] | OAUTHBEARER tokens, from the application or from a token endpoint ([`http`]) |
 //! | [`client`] | a client's settings, read from its configuration |
 //! | [`listener`] | a listener's settings, and the TLS handshake of its connections |
-//! | [`authorization`] | the login of an HTTP request |
-//! | [`session`] | the login of one connection to a broker, and when its session ends |
-//! | [`nodes`] | how a node protects its connections to other nodes |
-//! | [`names`] | the user of a client certificate |
-//! | [`issuer`], [`jwt`] | the issuer of tokens, and the check of a token |
+//! | [`authorization`] | authenticates HTTP requests |
+//! | [`session`] | the authentication state and session expiry of one broker connection |
+//! | [`nodes`] | security settings for connections between nodes |
+//! | [`names`] | maps a client certificate to a user name |
+//! | [`issuer`], [`jwt`] | the token issuer's keys, and token validation |
 //!
 //! Passwords, keys and tokens are [`Secret`]s: they appear in no log, error or debug output.
 
@@ -62,24 +62,24 @@ use std::fmt;
 
 pub use client::{ClientSecurity, SaslClientLogin};
 
-/// A text that is never shown.
+/// A sensitive string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Wraps a text.
+    /// Wraps a sensitive string.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())
     }
 
-    /// Returns the text itself.
+    /// Returns the unredacted string.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 }
 
 impl From<String> for Secret {
-    /// Wraps an argument of the command line.
+    /// Wraps a string, such as a command-line argument.
     fn from(text: String) -> Secret {
         Secret(text)
     }
@@ -91,7 +91,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Why settings of TLS or SASL cannot be used: a sentence with the key, and what would be right.
+/// Invalid TLS or SASL settings. The message names the config key and explains how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SecurityConfigError(pub String);

@@ -1,5 +1,4 @@
-//! How a listener protects its connections: TLS, with certificates that are read again when their files change, and the
-//! users that may log in.
+//! A listener's security settings: TLS, with certificates that are reloaded when their files change, and SASL users.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,15 +31,15 @@ use super::tls::{TlsSettings, system};
 use super::tls_eof::EofTolerantStream;
 use super::trust::{ClientCertificateVerifier, is_for};
 
-/// How often the files of certificates are looked at, at most.
+/// The minimum interval between checks for changed certificate files.
 const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The protection of one listener.
+/// The TLS and SASL settings of one listener.
 #[derive(Debug, Default)]
 pub struct ListenerSecurity {
-    /// TLS.
+    /// The TLS server, if TLS is enabled.
     pub tls: Option<TlsServer>,
-    /// The logins.
+    /// The SASL settings, if SASL is enabled.
     pub logins: Option<Arc<SaslSettings>>,
 }
 
@@ -48,7 +47,7 @@ impl ListenerSecurity {
     /// Reads the settings of a listener. [`ListenerSecurity::check`] reports certificates and keys that cannot be read.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn of(values: &ConfigValues, spec: &ListenerSpec) -> Result<ListenerSecurity, SecurityConfigError> {
         let keys = SecurityConfigReader::of_listener(values, &spec.endpoint.name);
         let named = named(spec);
@@ -57,19 +56,19 @@ impl ListenerSecurity {
         Ok(ListenerSecurity { tls: tls.map_err(&named)?, logins: logins.map_err(&named)?.map(Arc::new) })
     }
 
-    /// Checks that there are certificates and keys.
+    /// Checks that the listener's certificates and keys were loaded.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn check(&self, spec: &ListenerSpec) -> Result<(), SecurityConfigError> {
         let checked = self.tls.as_ref().map(|tls| tls.config.get().map(drop));
         checked.transpose().map(drop).map_err(named(spec))
     }
 
-    /// Uses the certificates and keys of changed settings for new connections. Returns whether they have changed.
+    /// Applies updated TLS settings to new connections. Returns whether the settings changed.
     ///
     /// # Errors
-    /// They cannot be read. The old ones stay in use.
+    /// If the new certificates or keys cannot be loaded. The old ones stay in use.
     pub fn follow(&self, values: &ConfigValues, spec: &ListenerSpec) -> Result<bool, SecurityConfigError> {
         let Some(tls) = &self.tls else { return Ok(false) };
         let settings = TlsSettings::of(&SecurityConfigReader::of_listener(values, &spec.endpoint.name));
@@ -77,7 +76,7 @@ impl ListenerSecurity {
     }
 }
 
-/// Names the listener in an error.
+/// Returns a function that prefixes an error with the listener's endpoint.
 fn named(spec: &ListenerSpec) -> impl Fn(SecurityConfigError) -> SecurityConfigError {
     let listener = spec.endpoint.to_string();
     move |error| SecurityConfigError(format!("listener {listener}: {error}"))
@@ -86,25 +85,25 @@ fn named(spec: &ListenerSpec) -> impl Fn(SecurityConfigError) -> SecurityConfigE
 /// The certificates that a listener presents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerCertificates {
-    /// A number that differs each time that the certificates are read.
+    /// A counter that increases each time the certificates are loaded.
     pub reading: u64,
-    /// The certificate of the chain that expires first, with the CA in the truststore.
+    /// The first certificate in the chain to expire, including its CA in the truststore.
     pub first_to_expire: Option<CertificateSummary>,
-    /// Why changed files could not be read. The next start would fail for the same reason.
+    /// Why the changed files could not be reloaded. A restart would fail for the same reason.
     pub unreadable: Option<SecurityConfigError>,
     /// The listener's own certificate.
     own: Option<CertificateDer<'static>>,
 }
 
 impl ServerCertificates {
-    /// Returns whether the listener's own certificate has the name of `host`; `None` if `host` is no name.
+    /// Returns whether the listener's own certificate is valid for `host`, or `None` if either cannot be parsed.
     pub(super) fn names_host(&self, host: &str) -> Option<bool> {
         let (_, certificate) = X509Certificate::from_der(self.own.as_ref()?).ok()?;
         Some(is_for(&certificate, &ServerName::try_from(host).ok()?))
     }
 }
 
-/// What was read from the settings of a listener.
+/// The TLS configuration and certificate details loaded from a listener's settings.
 struct LoadedTlsConfig {
     config: Arc<ServerConfig>,
     reading: u64,
@@ -117,14 +116,14 @@ struct LoadedTlsConfig {
 pub struct TlsServer {
     config: ReloadingTlsConfig<LoadedTlsConfig>,
     rules: SslPrincipalMapper,
-    /// When the files were last looked at, on the monotonic clock.
+    /// When the files were last checked for changes, on the monotonic clock.
     last_checked_at: Mutex<Duration>,
 }
 
 impl TlsServer {
     fn new(keys: &SecurityConfigReader<'_>, has_login: bool) -> Result<TlsServer, SecurityConfigError> {
         let settings = TlsSettings::of(keys)?;
-        // With a login only the listener's own key counts, as in Kafka.
+        // As in Kafka, a SASL listener honors only its listener-specific `ssl.client.auth`.
         let client_auth = if has_login { keys.own(key::SSL_CLIENT_AUTH) } else { Some(keys.get(key::SSL_CLIENT_AUTH)) };
         let client_auth = client_auth.unwrap_or_else(|| "none".to_owned());
         let rules = SslPrincipalMapper::parse(&keys.get(key::SSL_PRINCIPAL_MAPPING_RULES))?;
@@ -135,8 +134,8 @@ impl TlsServer {
         Ok(TlsServer { config, rules, last_checked_at: Mutex::default() })
     }
 
-    /// Reads the files again if they have changed, and returns what the next connection gets; `None` if they could never be
-    /// read.
+    /// Reloads the files if they have changed, and returns the certificates that the next connection will see. Returns
+    /// `None` if they have never loaded successfully.
     pub fn presented(&self) -> Option<ServerCertificates> {
         self.config.look();
         let loaded = self.config.get().ok()?;
@@ -148,11 +147,11 @@ impl TlsServer {
         })
     }
 
-    /// Performs the handshake. Returns the stream, and the user of the client's certificate if it has one. `now` is on
-    /// the monotonic clock.
+    /// Performs the TLS handshake. Returns the stream and, if the client sent a certificate, the user that it maps to.
+    /// `now` is on the monotonic clock.
     ///
     /// # Errors
-    /// The handshake failed, or no rule has a user for the certificate.
+    /// If the handshake fails, or no rule maps the certificate to a user.
     pub async fn accept(&self, stream: BoxStream, now: Duration) -> io::Result<(BoxStream, Option<String>)> {
         let is_due = {
             let mut last_checked_at = self.last_checked_at.lock();
@@ -198,7 +197,8 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
         SecurityConfigError("ssl.keystore.location is not set: TLS needs a certificate with its key".to_owned())
     })?;
     let identity = source.load(builder.crypto_provider())?;
-    // A listener that asks for no certificates works without a readable truststore.
+    // Ignore truststore errors, because a listener that does not request client certificates works without a
+    // truststore.
     let trusted = settings.trust.as_ref().and_then(|(source, password)| store::trusted(source, password.as_ref()).ok());
     let first_to_expire = first_to_expire(&identity.cert, &trusted.unwrap_or_default());
     let own = identity.cert.first().cloned();
@@ -206,20 +206,21 @@ fn load(settings: &TlsSettings, client_auth: &str, reading: u64) -> Result<Arc<L
     Ok(Arc::new(LoadedTlsConfig { config, reading, first_to_expire, own }))
 }
 
-/// The logins of a listener.
+/// A listener's SASL settings.
 #[derive(Debug)]
 pub struct SaslSettings {
-    /// The mechanisms that it offers.
+    /// The enabled mechanisms.
     pub mechanisms: Vec<SaslMechanism>,
-    /// The users of PLAIN.
+    /// The users and passwords for PLAIN.
     pub passwords: SaslPlainPasswords,
-    /// The users of SCRAM that the listener itself has, as `user_NAME="PASSWORD"`. Others are in the metadata.
+    /// The SCRAM users that the listener's JAAS config defines as `user_NAME="PASSWORD"`. Other SCRAM users are stored
+    /// in the metadata.
     pub scram: SaslPlainPasswords,
     /// The issuer of tokens, for OAUTHBEARER.
     pub issuer: Option<Arc<OAuthIssuer>>,
     /// The keytab and the rules, for GSSAPI.
     pub kerberos: Option<KerberosAcceptor>,
-    /// `connections.max.reauth.ms` of each mechanism whose sessions have an end.
+    /// `connections.max.reauth.ms` for each mechanism that limits its session lifetime.
     pub max_sessions: BTreeMap<SaslMechanism, Duration>,
     /// `connection.failed.authentication.delay.ms`
     pub delay: Duration,

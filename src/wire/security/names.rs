@@ -1,4 +1,4 @@
-//! The user of a client certificate: its subject in the form of RFC 2253, changed by `ssl.principal.mapping.rules`.
+//! Maps a client certificate to a user name by applying `ssl.principal.mapping.rules` to its RFC 2253 subject.
 //!
 //! ```text
 //! CN=app,OU=x,O=y                                 the most specific part first, commas without blanks
@@ -13,7 +13,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::SecurityConfigError;
 
-/// The attributes that have a name in RFC 2253. Others appear with their dotted number.
+/// The attribute types that RFC 2253 names. Other types are written as dotted object identifiers.
 const NAMES: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.7", "L"),
@@ -85,7 +85,7 @@ impl SslPrincipalMapper {
     /// Parses the rules.
     ///
     /// # Errors
-    /// A sentence with the rule that is invalid.
+    /// An error whose message quotes the invalid rule.
     pub fn parse(text: &str) -> Result<SslPrincipalMapper, SecurityConfigError> {
         let mut rules = Vec::new();
         let groups = Regex::new(r"\$(\d+)").map_err(|cause| SecurityConfigError(cause.to_string()))?;
@@ -102,7 +102,7 @@ impl SslPrincipalMapper {
                 let (pattern, after) = rest.strip_prefix("RULE:").and_then(split_at_slash).ok_or_else(syntax_error)?;
                 let (replacement, after) = split_at_slash(after).ok_or_else(syntax_error)?;
                 let case = after.chars().next().filter(|case| matches!(case, 'L' | 'U'));
-                // Java writes $1, and the regex crate reads $1_ as a longer name.
+                // Rewrite Java's `$1` as `${1}`, because the `regex` crate would read `$1_` as a group name.
                 let replacement = groups.replace_all(&replacement, "$${$1}").into_owned();
                 let pattern = Regex::new(&format!("^(?:{pattern})$")).map_err(|_| syntax_error())?;
                 rules.push(SslPrincipalMappingRule::Replace { pattern, replacement, case });
@@ -134,7 +134,7 @@ impl SslPrincipalMapper {
     }
 }
 
-/// Splits a text at the first slash without a backslash before it.
+/// Splits `text` at the first unescaped slash.
 fn split_at_slash(text: &str) -> Option<(String, &str)> {
     let mut escaped = false;
     for (index, c) in text.char_indices() {

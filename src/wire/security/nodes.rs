@@ -1,7 +1,7 @@
-//! How a node protects its connections to other nodes: as a client of their listeners.
+//! Security settings for connections between nodes, in which a node acts as a client of another node's listener.
 //!
-//! It logs in with the `username` and `password` in the JAAS text of its own listener, or with the keytab there. All nodes
-//! usually have the same settings, so [`review`] finds most mistakes before another node is there.
+//! A node authenticates with the `username` and `password`, or the keytab, in its own listener's JAAS config. Nodes
+//! usually share the same settings, so [`review`] can detect most mistakes before another node connects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use super::sasl::SaslMechanism;
 use super::tls::{TlsClient, TlsSettings};
 use super::{ClientSecurity, SecurityConfigError};
 
-/// Returns the protection of connections to controllers, and of those to other brokers. [`check`] reports certificates and
-/// keys for other brokers that cannot be read.
+/// Returns the security settings for connections to controllers and for connections to other brokers. Use [`check`] to
+/// verify that the certificates and keys for the broker connections could be loaded.
 ///
 /// # Errors
-/// A sentence with the listener and the config key.
+/// An error whose message names the listener and the config key.
 pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SecurityConfigError> {
     let to_controllers = match controllers(values) {
         Some(name) => to(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
@@ -58,15 +58,15 @@ fn to(values: &ConfigValues, name: &str, mechanism: &str) -> Result<ClientSecuri
 /// Checks that the certificates and keys for connections to other nodes could be read.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// An error whose message names the offending config key.
 pub fn check(security: &ClientSecurity) -> Result<(), SecurityConfigError> {
     security.tls.as_ref().map_or(Ok(()), TlsClient::check).map_err(named)
 }
 
-/// Uses the certificates and keys of changed settings for new connections to other brokers.
+/// Applies updated TLS settings to new connections to other brokers.
 ///
 /// # Errors
-/// They cannot be read. The old ones stay in use.
+/// If the new certificates or keys cannot be loaded. The old ones stay in use.
 pub fn follow(to_brokers: &ClientSecurity, values: &ConfigValues) -> Result<(), SecurityConfigError> {
     let Some(tls) = &to_brokers.tls else { return Ok(()) };
     let keys = SecurityConfigReader::of_listener(values, &listener::inter_broker(values)?);
@@ -78,13 +78,13 @@ fn named(error: SecurityConfigError) -> SecurityConfigError {
     SecurityConfigError(format!("connections to other nodes: {error}"))
 }
 
-/// Returns the name of the listener for controllers.
+/// Returns the name of the controller listener.
 fn controllers(values: &ConfigValues) -> Option<String> {
     values.get(broker::CONTROLLER_LISTENER_NAMES).into_iter().next()
 }
 
-/// Returns the principal that this node is for the controllers, and their listener; `None` for the principal if only they
-/// know it.
+/// Returns the principal that this node authenticates as on the controller listener, and that listener's name. The
+/// principal is `None` if only the controllers can determine it.
 pub fn controller_login(values: &ConfigValues) -> (Option<Principal>, String) {
     let name = controllers(values).unwrap_or_else(|| "CONTROLLER".to_owned());
     let mechanism = values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL);
@@ -107,17 +107,17 @@ fn login_module(keys: &SecurityConfigReader<'_>, mechanism: &str) -> Option<Jaas
     jaas::parse(&keys.of_mechanism(mechanism).own(key::SASL_JAAS_CONFIG)??).ok()
 }
 
-/// Checks the settings with which nodes connect to each other, and returns warnings about those that may not work, and about
-/// listeners that are open to everyone. `now` is the time by which certificates expire.
+/// Validates the settings for connections between nodes. Returns warnings about settings that may not work, and about
+/// unauthenticated listeners. `now` is used to check certificate expiry.
 ///
 /// # Errors
-/// A sentence about a setting that cannot work.
+/// An error whose message describes a setting that cannot work.
 pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = open_listeners(values)?;
     for (name, (mechanism_key, mechanism), role) in inter_node_listeners(values)? {
         let protocol = listener::protocol_of(values, &name)?;
         let keys = SecurityConfigReader::of_listener(values, &name);
-        // Nodes without the role have no such listener themselves.
+        // A node that is not a controller has no controller listener of its own to check.
         let accepts = role == ListenerRole::Client || listener::has_role(values, "controller");
         if protocol.has_login() && accepts {
             check_login(&keys, (&name, role), (mechanism_key, &mechanism))?;
@@ -129,11 +129,11 @@ pub fn review(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, Secu
     Ok(warnings)
 }
 
-/// Returns a warning for each listener between nodes at which this node would refuse its own certificate. It reads their
-/// files.
+/// Returns a warning for each inter-node listener on which this node would reject its own certificate. Reads the
+/// certificate files.
 ///
 /// # Errors
-/// A sentence about a setting that cannot work.
+/// An error whose message describes a setting that cannot work.
 pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<String>, SecurityConfigError> {
     let mut warnings = Vec::new();
     for (name, _, role) in inter_node_listeners(values)? {
@@ -145,18 +145,18 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
     Ok(warnings)
 }
 
-/// Notices a new certificate that lacks the advertised host of its listener, although an earlier one had it. A certificate that
-/// never had it is fine, because its clients cannot be checking names.
+/// Detects when a replacement certificate stops covering its listener's advertised host. A listener whose certificates
+/// never covered the host is not reported, because its clients cannot be verifying host names.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateHostnameMonitor {
-    /// The listeners whose certificate has had their host, each with that host.
+    /// The (listener, host) pairs for which a certificate has covered the advertised host.
     known: BTreeSet<(String, String)>,
 }
 
 impl CertificateHostnameMonitor {
-    /// Returns a warning if the certificate of the listener `name` has lost its advertised host.
+    /// Returns a warning if the certificate of listener `name` has stopped covering its advertised host.
     pub fn review(&mut self, values: &ConfigValues, name: &str, presented: &ServerCertificates) -> Option<String> {
-        // The start of a node checks its listeners.
+        // Ignore errors here, because the listener configuration is validated at startup.
         let advertised = listener::advertised(values).ok()?;
         let host = advertised.into_iter().find(|endpoint| endpoint.name == name)?.host;
         let entry = (name.to_owned(), host.clone());
@@ -173,10 +173,11 @@ impl CertificateHostnameMonitor {
     }
 }
 
-/// The name of a listener, the key that chooses its mechanism with that mechanism, and its role.
+/// A listener's name, the config key that selects its SASL mechanism together with that key's value, and the listener's
+/// role.
 type InterNodeListener = (String, (&'static str, String), ListenerRole);
 
-/// Returns the listeners by which this node connects to others.
+/// Returns the listeners through which this node connects to other nodes.
 fn inter_node_listeners(values: &ConfigValues) -> Result<Vec<InterNodeListener>, String> {
     let mut links = Vec::new();
     if !has_others(values)? {
@@ -205,7 +206,7 @@ fn has_others(values: &ConfigValues) -> Result<bool, String> {
     Ok(voters.iter().any(|(id, ..)| *id != itself) || !listener::bootstrap_servers(values)?.is_empty() && !is_alone)
 }
 
-/// Returns the host at which other nodes reach a listener of this node; empty if that is not known.
+/// Returns the host at which other nodes reach this node's listener, or an empty string if it is unknown.
 fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String, String> {
     if role == ListenerRole::Controller {
         let own = listener::bound(values, role)?;
@@ -216,7 +217,7 @@ fn host(values: &ConfigValues, name: &str, role: ListenerRole) -> Result<String,
     Ok(advertised.into_iter().find(|endpoint| endpoint.name == name).map(|endpoint| endpoint.host).unwrap_or_default())
 }
 
-/// Checks that a listener accepts the login of the nodes themselves.
+/// Checks that a listener accepts the credentials that the nodes use to authenticate to each other.
 fn check_login(
     keys: &SecurityConfigReader<'_>,
     (name, role): (&str, ListenerRole),
@@ -251,8 +252,8 @@ fn check_login(
     }
 }
 
-/// Returns a warning if this node would refuse its own certificate: those of the other nodes are likely to be of the same
-/// authority.
+/// Returns a warning if this node would reject its own certificate, since the other nodes' certificates probably come
+/// from the same CA.
 fn own_certificate(keys: &SecurityConfigReader<'_>, name: &str, host: &str, now: Timestamp) -> Option<String> {
     let problem = TlsSettings::of(keys).ok()?.refusal_of_itself(host, now)?;
     Some(format!(
@@ -260,7 +261,7 @@ fn own_certificate(keys: &SecurityConfigReader<'_>, name: &str, host: &str, now:
     ))
 }
 
-/// Returns a warning if the authorizer may refuse the requests of other nodes.
+/// Returns a warning if the authorizer may deny requests from other nodes.
 fn missing_permission_warning(values: &ConfigValues, name: &str, mechanism: &str) -> Option<String> {
     if values.get(broker::AUTHORIZER_CLASS_NAME).is_empty() {
         return None;
@@ -279,7 +280,8 @@ fn missing_permission_warning(values: &ConfigValues, name: &str, mechanism: &str
     Some(format!("nodes are {user} at listener {name}, which needs CLUSTER_ACTION on the cluster: {advice}"))
 }
 
-/// Returns a warning for each listener that is open to everyone, if another one is protected.
+/// Returns a warning for each unauthenticated non-loopback listener, if some client listener does require
+/// authentication and no authorizer is configured.
 fn open_listeners(values: &ConfigValues) -> Result<Vec<String>, String> {
     let clients = listener::bound(values, ListenerRole::Client)?;
     let is_open = |spec: &ListenerSpec| match spec.protocol {

@@ -1,4 +1,4 @@
-//! Reads PEM: the blocks of a text, each with its label, its bytes, and how it is encrypted.
+//! Parses PEM text into blocks, each with a label, content bytes and an optional cipher.
 //!
 //! ```text
 //! Text before a block is skipped.
@@ -9,8 +9,8 @@
 //! 7SStF7Y8NWN67VFZWnYvGgwkJ2MMbtv1NGI8GM7JiP7HJrdkaFMMbNtipKdDt+Ok
 //! -----END RSA PRIVATE KEY-----
 //! ```
-//! Lines may end in any way. In the value of a config they are often joined by blanks, and in an environment variable by
-//! `\n` as two characters.
+//! Any line ending is accepted. Config values often join the lines with spaces, and environment variables with a
+//! literal two-character `\n`.
 
 use std::borrow::Cow;
 
@@ -21,16 +21,16 @@ use strandline_config::properties;
 /// The start of each block.
 const BEGIN: &str = "-----BEGIN ";
 
-/// Some writers leave the padding out.
+/// Accepts missing padding, which some writers omit.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A block.
+/// A PEM block.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PemBlock {
-    /// What it contains, such as `CERTIFICATE`.
+    /// The type of the content, such as `CERTIFICATE`.
     pub label: String,
     /// The value of `DEK-Info`, if the content is encrypted.
     pub cipher: Option<String>,
@@ -38,7 +38,7 @@ pub struct PemBlock {
     pub bytes: Vec<u8>,
 }
 
-/// Returns the text of a file if it has PEM, in UTF-8 or as PowerShell writes it, in UTF-16.
+/// Decodes a file as UTF-8, or as the UTF-16 that PowerShell writes. Returns `None` if the file contains no PEM.
 pub fn text(bytes: &[u8]) -> Option<Cow<'_, str>> {
     let text = match bytes {
         [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Cow::Owned(properties::utf16(bytes)?),
@@ -47,10 +47,10 @@ pub fn text(bytes: &[u8]) -> Option<Cow<'_, str>> {
     text.contains(BEGIN).then_some(text)
 }
 
-/// Returns the blocks of a text.
+/// Parses all PEM blocks in `text`.
 ///
 /// # Errors
-/// What is wrong with a block, as the end of a sentence.
+/// A description of the malformed block, for the caller to append to its error message.
 pub fn blocks(text: &str) -> Result<Vec<PemBlock>, String> {
     let mut blocks = Vec::new();
     let mut rest = text;

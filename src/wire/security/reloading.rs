@@ -1,6 +1,6 @@
-//! A TLS configuration that follows its settings, and the files that they name.
+//! A TLS configuration that reloads when its settings, or the files that they refer to, change.
 //!
-//! What cannot be read never replaces what could: the old certificates stay in use.
+//! A failed reload never replaces a working configuration: the old certificates stay in use.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use super::SecurityConfigError;
 use super::files::{self, ModificationTime};
 use super::tls::TlsSettings;
 
-/// Makes the configuration from the settings.
+/// Builds the TLS configuration from the settings.
 type TlsConfigLoader<C> = Box<dyn Fn(&TlsSettings) -> Result<Arc<C>, SecurityConfigError> + Send + Sync>;
 
-/// A configuration for servers or clients.
+/// A reloadable TLS configuration for a server or a client.
 pub(super) struct ReloadingTlsConfig<C> {
     read: TlsConfigLoader<C>,
     last: Mutex<LastLoadedTlsConfig<C>>,
 }
 
-/// What was read last.
+/// The state left by the most recent load.
 struct LastLoadedTlsConfig<C> {
     settings: TlsSettings,
-    /// When each file was changed, as far as it is known.
+    /// The path and modification time of each file, or `None` for the time if it could not be read.
     files: Vec<(String, Option<ModificationTime>)>,
-    /// The configuration, or why there has been none yet.
+    /// The configuration, or the error if it has never loaded successfully.
     config: Result<Arc<C>, SecurityConfigError>,
     /// Why the files could not be read after their last change.
     unreadable: Option<SecurityConfigError>,
@@ -52,7 +52,7 @@ impl<C> ReloadingTlsConfig<C> {
     /// Returns the configuration.
     ///
     /// # Errors
-    /// It could never be read.
+    /// If the configuration has never loaded successfully.
     pub(super) fn get(&self) -> Result<Arc<C>, SecurityConfigError> {
         self.last.lock().config.clone()
     }
@@ -61,7 +61,8 @@ impl<C> ReloadingTlsConfig<C> {
     pub(super) fn look(&self) {
         let mut last = self.last.lock();
         let files = modification_times(&last.settings);
-        // A file may be missing for a moment, or be deleted once it was read.
+        // Keep the current configuration while a file is missing: it may be mid-replacement, or was deleted after
+        // loading.
         if files == last.files || files.iter().any(|(_, changed)| changed.is_none()) {
             return;
         }
@@ -83,10 +84,11 @@ impl<C> ReloadingTlsConfig<C> {
         self.last.lock().unreadable.clone()
     }
 
-    /// Follows new settings. Returns whether they differ from the old ones.
+    /// Reloads the configuration with new settings. Returns `false` without reloading if the same settings are already
+    /// loaded.
     ///
     /// # Errors
-    /// What they name cannot be read. The old configuration stays in use.
+    /// If the new certificates or keys cannot be loaded. The old configuration stays in use.
     pub(super) fn set(&self, settings: TlsSettings) -> Result<bool, SecurityConfigError> {
         let mut last = self.last.lock();
         if last.settings == settings && last.config.is_ok() {

@@ -1,12 +1,12 @@
-//! Certificates in a form that rustls refuses, though Java and OpenSSL accept it.
+//! Support for certificates that Java and OpenSSL accept but rustls rejects.
 //!
 //! | certificate | how it is made |
 //! |---|---|
 //! | version 1, which has no extensions | `openssl x509 -req` without `-extfile`, before OpenSSL 3.2 |
-//! | one that may sign others, for a server or client | `openssl req -x509 -CA ca.pem -CAkey ca.key` |
+//! | a CA certificate used by a server or client | `openssl req -x509 -CA ca.pem -CAkey ca.key` |
 //!
-//! Such a certificate is rewritten in a form that rustls accepts, and goes through the same checks as any other: its
-//! issuers, their permissions and the validity of each. Only its signature is verified over its original bytes.
+//! Such a certificate is rewritten into a form that rustls accepts, and then goes through the usual checks of its
+//! issuers, their permissions and all validity periods. Only its signature is verified against the original bytes.
 //!
 //! ```text
 //! certificate:  SEQUENCE { signed part, algorithm, signature }
@@ -29,7 +29,7 @@ use super::der::{INTEGER, OBJECT_ID, SEQUENCE, dotted, value, whole, wrap};
 
 const VERSION: u8 = 0xA0;
 const EXTENSIONS: u8 = 0xA3;
-/// The extension that says whether a certificate may sign others.
+/// The object identifier of the basic constraints extension, which marks a certificate as a CA.
 const BASIC_CONSTRAINTS: &str = "2.5.29.19";
 
 /// Who presented a certificate.
@@ -41,18 +41,18 @@ pub enum TlsPeerRole {
     Client,
 }
 
-/// A certificate in version 3 that may not sign others.
+/// A certificate rewritten as an X.509 v3 end-entity certificate.
 #[derive(Debug)]
 pub struct CertificateRewrittenAsV3 {
     certificate: CertificateDer<'static>,
-    /// The signed part, as it is now,
+    /// The rewritten signed part (`TBSCertificate`).
     signed: Vec<u8>,
-    /// and as it was signed.
+    /// The original signed part, which the signature covers.
     original: Vec<u8>,
 }
 
 impl CertificateRewrittenAsV3 {
-    /// Rewrites a certificate; `None` if it has neither of the forms above.
+    /// Rewrites a certificate. Returns `None` if it is in neither of the forms listed in the module docs.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<CertificateRewrittenAsV3> {
         let parts = X509CertificateFields::of(certificate)?;
         let mut extensions = parts.extensions.clone();
@@ -63,8 +63,8 @@ impl CertificateRewrittenAsV3 {
         Some(parts.rewritten(&extensions))
     }
 
-    /// Checks that a trusted CA signed the certificate, directly or through `intermediates`, and that all of them are valid
-    /// now and may be used for `owner`.
+    /// Checks that a trusted CA signed the certificate, directly or through `intermediates`, and that the whole chain
+    /// is valid at `now` and usable for the role `owner`.
     ///
     /// # Errors
     /// The errors of rustls.
@@ -100,7 +100,7 @@ impl CertificateRewrittenAsV3 {
         }
     }
 
-    /// Checks that the certificate is for this host, by its alternative names.
+    /// Checks that the certificate's subject alternative names match the host `name`.
     ///
     /// # Errors
     /// The errors of rustls.
@@ -109,13 +109,14 @@ impl CertificateRewrittenAsV3 {
     }
 }
 
-/// Returns a certificate of version 1 in version 3, to verify a signature by its key; `None` if it is in version 3.
+/// Rewrites an older certificate as version 3, so that signatures made with its key can be verified. Returns `None` if
+/// it is already version 3.
 pub fn in_version_3(certificate: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
     let parts = X509CertificateFields::of(certificate).filter(|parts| parts.version < 3)?;
     Some(parts.rewritten(&[]).certificate)
 }
 
-/// Verifies signatures, and that of a rewritten certificate over its original bytes.
+/// A signature verifier that substitutes the original bytes when checking a rewritten certificate's signature.
 #[derive(Debug)]
 struct RewrittenCertSignatureVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
@@ -137,14 +138,14 @@ impl SignatureVerificationAlgorithm for RewrittenCertSignatureVerifier<'_> {
     }
 }
 
-/// The parts of a certificate that is rewritten.
+/// The parsed parts of a certificate that are needed to rewrite it.
 struct X509CertificateFields<'a> {
     version: u8,
-    /// The signed part,
+    /// The signed part (`TBSCertificate`).
     signed: &'a [u8],
-    /// and of it the fields from the serial number to the public key.
+    /// The fields of the signed part from the serial number through the public key.
     fields: &'a [u8],
-    /// Each extension, with its name.
+    /// The object identifier and the encoding of each extension.
     extensions: Vec<(String, &'a [u8])>,
     /// The algorithm and the signature.
     signature: &'a [u8],
@@ -155,7 +156,7 @@ impl<'a> X509CertificateFields<'a> {
         let (content, _) = value(certificate, SEQUENCE)?;
         let (signed, signature) = whole(content)?;
         let (content, _) = value(signed, SEQUENCE)?;
-        // Version 1 is the default, and left out.
+        // Version 1 is the default, so its version field is omitted.
         let (version, content) = match value(content, VERSION) {
             Some((version, rest)) => (value(version, INTEGER)?.0.first()?.checked_add(1)?, rest),
             None => (1, content),

@@ -1,4 +1,5 @@
-//! The login of one connection: which requests a client may send before it, and when its session ends (KIP-368).
+//! The SASL state of one connection: which requests are allowed before authentication, and when the session expires
+//! (KIP-368).
 //!
 //! ```text
 //!           handshake                    messages                      handshake again
@@ -20,10 +21,10 @@ use super::sasl::SaslMechanism;
 use super::sasl::scram::{ScramHashAlgorithm, StoredScramCredential};
 use super::sasl::server::{SaslCredentialStore, SaslResponse, SaslServerExchange};
 
-/// The time before which a client may not log in again.
+/// The minimum time between a login and a reauthentication on the same connection.
 const MIN_REAUTH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The login of one connection.
+/// The SASL authentication state of one connection.
 #[derive(Debug)]
 pub struct SaslSession {
     logins: Arc<SaslSettings>,
@@ -34,7 +35,7 @@ pub struct SaslSession {
 struct SaslSessionState {
     user: Option<AuthenticatedUser>,
     exchange: Option<(SaslMechanism, SaslServerExchange)>,
-    /// Whether the messages of the login come without request headers (SaslHandshake 0).
+    /// Whether SASL messages arrive without request headers, as they do after SaslHandshake version 0.
     is_bare: bool,
 }
 
@@ -43,61 +44,61 @@ struct AuthenticatedUser {
     user: String,
     mechanism: SaslMechanism,
     since: Duration,
-    /// When the client must have logged in again.
+    /// The deadline for reauthentication, if the session expires.
     until: Option<Duration>,
 }
 
-/// What a frame from the client is.
+/// How to treat a frame from the client, given the session's state.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SaslFrameKind {
-    /// A request that is allowed now.
+    /// A request that is allowed in the current state.
     Request,
-    /// A message of the login without a request header.
+    /// A raw SASL message without a request header.
     Message,
-    /// Something that is not allowed now: the connection must be closed, for this reason.
+    /// A frame that is not allowed in the current state. The connection must be closed for the given reason.
     Forbidden(String),
 }
 
-/// Why a mechanism is refused.
+/// Why a SaslHandshake was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SaslHandshakeError {
-    /// The listener does not offer it.
+    /// The listener does not support the mechanism.
     Unsupported,
-    /// The client is logged in, and its session has no end.
+    /// The client is already authenticated, and its session either never expires or started too recently.
     AlreadyLoggedIn,
-    /// The client was logged in by another mechanism.
+    /// The client tried to reauthenticate with a different mechanism.
     Changed,
 }
 
-/// The result of a message.
+/// The result of processing one SASL message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SaslLoginProgress {
     /// The login continues with this message.
     Continue(Vec<u8>),
     /// The client is logged in.
     LoggedIn {
-        /// The last message.
+        /// The final message to send to the client.
         message: Vec<u8>,
         /// The user.
         user: String,
         /// Whether the client logged in with a delegation token of the user.
         is_delegated: bool,
-        /// How long the session lasts; zero if it has no end.
+        /// The session lifetime, or zero if the session never expires.
         lifetime: Duration,
     },
     /// The login has failed.
     Refused {
-        /// The reason for the client.
+        /// The error message to send to the client.
         sentence: String,
-        /// The reason for the log.
+        /// The reason for the broker's log.
         cause: String,
     },
-    /// No mechanism was chosen.
+    /// No SaslHandshake has selected a mechanism.
     NoHandshake,
 }
 
 impl SaslSession {
-    /// Begins without a user.
+    /// Creates an unauthenticated session.
     pub fn new(logins: Arc<SaslSettings>) -> SaslSession {
         SaslSession { logins, state: Mutex::new(SaslSessionState { user: None, exchange: None, is_bare: false }) }
     }
@@ -107,12 +108,13 @@ impl SaslSession {
         &self.logins
     }
 
-    /// Returns the largest frame that is read now, if the client is not logged in.
+    /// Returns the frame size limit that applies until the client is authenticated, and `None` after that.
     pub fn largest_frame(&self) -> Option<usize> {
         self.state.lock().user.is_none().then_some(self.logins.largest_message)
     }
 
-    /// Judges a frame by its first bytes, the API key. `is_login_api` says whether an API may be used before the login.
+    /// Classifies a frame by the API key in its first two bytes. `is_login_api` returns whether an API is allowed
+    /// before authentication.
     pub fn judge(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
         if state.is_bare && state.exchange.is_some() {
@@ -136,10 +138,10 @@ impl SaslSession {
         }
     }
 
-    /// Chooses the mechanism of the next login. Version 0 of the request means messages without request headers.
+    /// Selects the mechanism for the next login. With version 0, the SASL messages follow without request headers.
     ///
     /// # Errors
-    /// The mechanism is refused.
+    /// If the mechanism is not supported, or the client may not reauthenticate with it.
     pub fn handshake(&self, name: &str, version: i16, now: Duration) -> Result<(), SaslHandshakeError> {
         let mut state = self.state.lock();
         let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
@@ -157,7 +159,7 @@ impl SaslSession {
         Ok(())
     }
 
-    /// Handles a message of the login. `wall` is the time by which tokens expire.
+    /// Processes one SASL message. `wall` is the current wall clock time, for checking token expiry.
     pub fn respond(
         &self,
         message: &[u8],
@@ -195,7 +197,7 @@ impl SaslSession {
     }
 }
 
-/// The users whose credentials the cluster stores.
+/// Looks up the SCRAM credentials and delegation tokens that the cluster stores.
 pub trait ScramCredentialLookup {
     /// Returns a user's credential for SCRAM.
     fn credential(&self, hash: ScramHashAlgorithm, user: &str) -> Option<StoredScramCredential>;
@@ -205,7 +207,7 @@ pub trait ScramCredentialLookup {
     -> Option<DelegationTokenCredential>;
 }
 
-/// The users of the listener and of the cluster.
+/// Combines the users in the listener's config with the users that the cluster stores.
 struct CombinedSaslCredentialStore<'a> {
     logins: &'a SaslSettings,
     users: &'a dyn ScramCredentialLookup,
@@ -258,7 +260,7 @@ mod tests {
         }
     }
 
-    /// Knows the delegation token `id` of `app`, which expires at 30,000 ms.
+    /// A lookup with one delegation token, `id`, which is owned by `app` and expires at 30,000 ms.
     struct Token;
 
     impl ScramCredentialLookup for Token {

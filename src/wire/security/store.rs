@@ -1,4 +1,4 @@
-//! Certificates and keys from files in PEM, DER, PKCS#12 and JKS. The content says which format it is.
+//! Loads certificates and keys from PEM, DER, PKCS#12 and JKS files. The format is detected from the content.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, number, value, whol
 use super::store_cache::KeystoreCache;
 use super::{Secret, SecurityConfigError, encrypted_key, files, identity, jks, pem};
 
-/// The content of a store, in its order.
+/// The certificates and keys in a keystore, in file order.
 #[derive(Debug, Default)]
 struct KeystoreContent {
     certificates: Vec<CertificateDer<'static>>,
@@ -54,7 +54,7 @@ impl KeystoreSource {
         }
     }
 
-    /// Returns how the source is named in an error: an inline text is not shown.
+    /// Creates an error that names this source. Inline PEM is never included in the message.
     fn fail(&self, problem: impl std::fmt::Display) -> SecurityConfigError {
         match self {
             KeystoreSource::File(key, path) => SecurityConfigError(format!("{key} is {path}: {problem}")),
@@ -66,12 +66,12 @@ impl KeystoreSource {
 /// Returns the certificates to trust.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// An error whose message names the offending config key.
 pub(crate) fn trusted(
     source: &KeystoreSource,
     password: Option<&Secret>,
 ) -> Result<Vec<CertificateDer<'static>>, SecurityConfigError> {
-    // A file that people made for both purposes also has a key, which does not matter here.
+    // A file that serves as both keystore and truststore also contains a key, which is ignored here.
     let KeystoreContent { certificates, .. } = read(source, (password, None), KeystorePurpose::Trust)?;
     if certificates.is_empty() {
         return Err(source.fail("it has no certificate"));
@@ -79,10 +79,11 @@ pub(crate) fn trusted(
     Ok(certificates)
 }
 
-/// Returns the key with its certificates, which may come from two sources.
+/// Loads a private key and its certificate chain from `store`. If `key_source` is set, the key comes from there
+/// instead.
 ///
 /// # Errors
-/// A sentence with the config key.
+/// An error whose message names the offending config key.
 pub(crate) fn identity(
     store: &KeystoreSource,
     key_source: Option<&KeystoreSource>,
@@ -101,12 +102,12 @@ pub(crate) fn identity(
     identity::certified(&keys, &certificates, provider).map(Arc::new).map_err(|problem| store.fail(problem))
 }
 
-/// What a store is read for.
+/// The purpose for which a keystore is loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum KeystorePurpose {
     /// The certificates to trust. Private keys are not decrypted.
     Trust,
-    /// An own key and its certificates.
+    /// The private key and certificate chain to present to peers.
     Identity,
 }
 
@@ -168,7 +169,7 @@ fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpo
     let mut others = Vec::new();
     for pem::PemBlock { label, cipher, bytes } in pem::blocks(text)? {
         match label.as_str() {
-            // After a trusted certificate its uses follow.
+            // A TRUSTED CERTIFICATE block has trust settings after the certificate, so keep only the first DER value.
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => {
                 let certificate = whole(&bytes).map(|(certificate, _)| certificate.to_vec());
                 content.certificates.push(certificate.ok_or("its CERTIFICATE is damaged")?.into());
@@ -187,7 +188,7 @@ fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpo
     }
 }
 
-/// Returns what to do with a file that has only blocks of another kind.
+/// Returns the error message, with advice, for a PEM file that contains only blocks of an unexpected type.
 fn unexpected_block_message(label: &str) -> String {
     let hint = match label {
         "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => "the CA returns a certificate for it",
@@ -218,7 +219,7 @@ fn private_key(
     })
 }
 
-/// Reads PKCS#12, or certificates and keys in DER one after another.
+/// Parses a PKCS#12 file, or concatenated DER certificates and keys.
 ///
 /// ```text
 /// SEQUENCE { INTEGER 3, SEQUENCE ... }             PKCS#12

@@ -1,4 +1,4 @@
-//! The settings of TLS, and the client's handshake.
+//! TLS settings and the client handshake.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use super::tls_errors::explain;
 use super::trust::ServerCertificateVerifier;
 use super::{Secret, SecurityConfigError};
 
-/// Cipher suites by Java's name, which is also rustls's, and by OpenSSL's.
+/// The supported cipher suites, as pairs of the Java (and rustls) name and the OpenSSL name.
 const SUITES: [(&str, &str); 9] = [
     ("TLS_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
     ("TLS_AES_128_GCM_SHA256", "TLS_AES_128_GCM_SHA256"),
@@ -34,7 +34,7 @@ const SUITES: [(&str, &str); 9] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-RSA-CHACHA20-POLY1305"),
 ];
 
-/// Where the own key is, and its passwords.
+/// Where to load the local private key and certificate chain from, and their passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsIdentitySource {
     store: KeystoreSource,
@@ -48,14 +48,14 @@ impl TlsIdentitySource {
     /// Reads the key and its certificates.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn load(&self, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, SecurityConfigError> {
         let passwords = (self.password.as_ref(), self.key_password.as_ref());
         store::identity(&self.store, self.key.as_ref(), passwords, provider)
     }
 }
 
-/// The path of a source that is a file.
+/// Returns the path of a file source, or `None` for inline PEM.
 fn file(source: &KeystoreSource) -> Option<&str> {
     match source {
         KeystoreSource::File(_, path) => Some(path),
@@ -63,14 +63,14 @@ fn file(source: &KeystoreSource) -> Option<&str> {
     }
 }
 
-/// The settings of TLS of a client or a listener (`ssl.*`).
+/// The TLS settings (`ssl.*`) of a client or a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The own key.
+    /// The private key and certificate chain to present to peers.
     pub identity: Option<TlsIdentitySource>,
-    /// The certificates to trust; `None`: the system's.
+    /// The certificates to trust and the truststore's password, or `None` to use the system's trusted certificates.
     pub trust: Option<(KeystoreSource, Option<Secret>)>,
-    /// Whether the name in the broker's certificate is compared with the name that was connected to.
+    /// Whether to verify that the broker's certificate matches the host name used to connect.
     pub checks_name: bool,
     versions: Vec<String>,
     suites: Vec<String>,
@@ -80,7 +80,7 @@ impl TlsSettings {
     /// Reads the settings from the configuration.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn of(keys: &SecurityConfigReader<'_>) -> Result<TlsSettings, SecurityConfigError> {
         let secret = |text: Option<String>| text.filter(|text| !text.is_empty()).map(Secret::new);
         let inline = |key: &'static str, text| secret(text).map(|text| KeystoreSource::Inline(key, text));
@@ -122,15 +122,15 @@ impl TlsSettings {
         own.flatten().chain(self.trust.iter().map(|(source, _)| source)).filter_map(file)
     }
 
-    /// Returns the same settings without an own key, for servers other than brokers.
+    /// Returns these settings without a client certificate, for connecting to servers other than brokers.
     pub fn without_identity(self) -> TlsSettings {
         TlsSettings { identity: None, ..self }
     }
 
-    /// Returns the cryptography, limited to the configured cipher suites.
+    /// Returns the crypto provider, restricted to the configured cipher suites.
     ///
     /// # Errors
-    /// A sentence if none of them is supported.
+    /// If none of the configured cipher suites is supported.
     pub fn provider(&self) -> Result<Arc<CryptoProvider>, SecurityConfigError> {
         // rustls prefers a provider with post-quantum algorithms, whose C library is far larger.
         #[allow(deprecated)]
@@ -143,7 +143,7 @@ impl TlsSettings {
                 .filter_map(|name| SUITES.iter().find(|(java, openssl)| *java == name || *openssl == name))
                 .map(|(java, _)| *java)
                 .collect();
-            // rustls calls the suites of TLS 1.3 TLS13_...
+            // rustls prefixes the TLS 1.3 suites with `TLS13_` instead of `TLS_`.
             let name = |suite: &dyn std::fmt::Debug| format!("{suite:?}").replace("TLS13_", "TLS_");
             provider.cipher_suites.retain(|suite| wanted.contains(&name(&suite.suite()).as_str()));
         }
@@ -157,7 +157,7 @@ impl TlsSettings {
         Ok(Arc::new(provider))
     }
 
-    /// Returns the check of servers' certificates. `verifies` is false if any certificate is accepted.
+    /// Builds the verifier for server certificates. If `verifies` is false, it accepts any certificate.
     fn trust(
         &self,
         provider: &Arc<CryptoProvider>,
@@ -171,8 +171,8 @@ impl TlsSettings {
         ServerCertificateVerifier::new(provider.clone(), trusted, self.checks_name)
     }
 
-    /// Returns why a client with these settings refuses the own certificate, if a server at `host` presents it; `None` if it
-    /// accepts it, or if the settings cannot be used at all.
+    /// Returns why a client with these settings would reject their own certificate if a server at `host` presented it.
+    /// Returns `None` if the certificate would be accepted, or if it cannot be loaded.
     pub fn refusal_of_itself(&self, host: &str, now: Timestamp) -> Option<String> {
         let provider = self.provider().ok()?;
         let own = self.identity.as_ref()?.load(&provider).ok()?;
@@ -187,10 +187,10 @@ impl TlsSettings {
         Some(explain(&io::Error::other(refused), host))
     }
 
-    /// Returns the versions of TLS that may be used.
+    /// Returns the enabled TLS versions.
     ///
     /// # Errors
-    /// A sentence if none of them is supported.
+    /// If none of the configured versions is supported.
     pub fn versions(&self) -> Result<Vec<&'static SupportedProtocolVersion>, SecurityConfigError> {
         let known = [("TLSv1.3", &version::TLS13), ("TLSv1.2", &version::TLS12)];
         let has = |name: &str| self.versions.iter().any(|wanted| wanted == name);
@@ -205,24 +205,26 @@ impl TlsSettings {
     }
 }
 
-/// Connects by TLS. Clones share the certificates and keys, which are read again when their files change.
+/// A TLS connector. Clones share the certificates and keys, which are reloaded when their files change.
 #[derive(Debug, Clone)]
 pub struct TlsClient {
     config: Arc<ReloadingTlsConfig<ClientConfig>>,
 }
 
 impl TlsClient {
-    /// Reads the certificates and keys that the settings name. `verifies` is false if any certificate is accepted.
+    /// Loads the certificates and keys that the settings refer to. If `verifies` is false, any server certificate is
+    /// accepted.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn new(settings: &TlsSettings, verifies: bool) -> Result<TlsClient, SecurityConfigError> {
         let client = TlsClient::unchecked(settings.clone(), verifies);
         client.check()?;
         Ok(client)
     }
 
-    /// Does the same for a node, whose settings may change before it connects ([`TlsClient::follow`]).
+    /// Like [`TlsClient::new`], but defers load errors, because a node's settings may change before it connects
+    /// ([`TlsClient::follow`]).
     pub(super) fn unchecked(settings: TlsSettings, verifies: bool) -> TlsClient {
         TlsClient { config: Arc::new(ReloadingTlsConfig::new(settings, move |settings| load(settings, verifies))) }
     }
@@ -230,15 +232,15 @@ impl TlsClient {
     /// Checks that the certificates and keys could be read.
     ///
     /// # Errors
-    /// A sentence with the config key.
+    /// An error whose message names the offending config key.
     pub fn check(&self) -> Result<(), SecurityConfigError> {
         self.config.get().map(drop)
     }
 
-    /// Uses the certificates and keys of other settings for new connections. Returns whether they differ.
+    /// Applies updated TLS settings to new connections. Returns whether the settings changed.
     ///
     /// # Errors
-    /// They cannot be read. The old ones stay in use.
+    /// If the new certificates or keys cannot be loaded. The old ones stay in use.
     pub fn follow(&self, settings: TlsSettings) -> Result<bool, SecurityConfigError> {
         self.config.set(settings)
     }
@@ -246,7 +248,7 @@ impl TlsClient {
     /// Performs the handshake with the server at `host`.
     ///
     /// # Errors
-    /// The system's errors, and those of TLS, which [`super::tls_errors::explain`] explains.
+    /// An I/O or TLS error. [`super::tls_errors::explain`] turns it into a message for users.
     pub async fn connect(&self, stream: BoxStream, host: &str) -> io::Result<BoxStream> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, format!("{host} is not a host name")))?;
@@ -285,7 +287,7 @@ pub(super) fn system() -> Result<&'static [CertificateDer<'static>], SecurityCon
     Ok(certificates)
 }
 
-/// Returns a store with these certificates. Those that cannot be read are left out.
+/// Builds a root store from `certificates`, skipping any that cannot be parsed.
 pub(super) fn roots(certificates: &[CertificateDer<'static>]) -> Arc<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates.iter().cloned());

@@ -1,7 +1,7 @@
-//! The end of a TLS stream.
+//! End-of-stream handling for TLS connections.
 //!
-//! Many clients and brokers close a connection without the last message of TLS. That is its end, as without TLS. Nothing
-//! can be cut off unnoticed, because each frame has its length.
+//! Many clients and brokers close a connection without sending the TLS `close_notify` alert. This is treated as a
+//! normal end of stream. Truncation cannot go unnoticed, because every frame is length-prefixed.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A TLS stream that ends when its connection does.
+/// A TLS stream that treats a close without `close_notify` as a normal end of stream.
 #[derive(Debug)]
 pub(super) struct EofTolerantStream<S>(pub(super) S);
 

@@ -1,4 +1,4 @@
-//! A failed TLS connection as a sentence that says what to change.
+//! Turns TLS failures into error messages that explain what to change.
 
 use std::fmt::Debug;
 use std::io;
@@ -7,12 +7,12 @@ use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError
 
 use super::trust::WeakCertificateError;
 
-/// Returns the error of TLS in an error of a stream.
+/// Extracts the rustls error from an I/O error, if there is one.
 fn as_tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns what went wrong in a client's handshake with `host`, as the end of a sentence about the broker.
+/// Describes why a client's handshake with `host` failed. The text is meant to follow a mention of the broker.
 pub fn explain(error: &io::Error, host: &str) -> String {
     let closed = matches!(
         error.kind(),
@@ -35,7 +35,7 @@ pub fn explain(error: &io::Error, host: &str) -> String {
     }
 }
 
-/// Returns what went wrong in a broker's handshake with a client, for its log.
+/// Describes why a broker's handshake with a client failed, for the broker's log.
 pub fn explain_client(error: &io::Error) -> String {
     match as_tls_error(error) {
         None => error.to_string(),
@@ -65,7 +65,7 @@ pub fn explain_client(error: &io::Error) -> String {
     }
 }
 
-/// Returns an error of the protocol itself.
+/// Describes a TLS protocol error.
 fn describe_protocol_error(error: &Error) -> String {
     match error {
         Error::PeerMisbehaved(problem) => format!("the peer violated the TLS protocol ({})", words(problem)),
@@ -73,7 +73,7 @@ fn describe_protocol_error(error: &Error) -> String {
     }
 }
 
-/// Returns what is wrong with a certificate, as the end of a sentence about it.
+/// Describes what is wrong with a certificate, as a phrase that follows "the certificate".
 fn fault(problem: &CertificateError) -> String {
     let known = match problem {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
@@ -105,7 +105,7 @@ fn fault(problem: &CertificateError) -> String {
     known.to_owned()
 }
 
-/// Returns the name of a value in the library for TLS as words: `UnknownCA` becomes `unknown CA`.
+/// Converts a rustls variant name into words: `UnknownCA` becomes `unknown CA`.
 fn words(value: &dyn Debug) -> String {
     let name = format!("{value:?}");
     let name = name.split(['(', ' ', '{']).next().unwrap_or_default();
@@ -129,7 +129,7 @@ fn words(value: &dyn Debug) -> String {
 fn certificate(problem: &CertificateError, host: &str) -> String {
     let advice = "connect with a matching hostname, or set ssl.endpoint.identification.algorithm to an empty string";
     match problem {
-        // A bad signature means another CA with the same name.
+        // A bad signature means that the issuer is a different CA with the same name as a trusted one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "its certificate was signed by a CA that is not trusted: specify the CA file in ssl.truststore.location \
              (ssl.ca.location)"
@@ -149,7 +149,7 @@ fn certificate(problem: &CertificateError, host: &str) -> String {
     }
 }
 
-/// Returns the name in `DnsName("localhost")`, as rustls writes it.
+/// Extracts the name from a rustls string such as `DnsName("localhost")`.
 fn plain(name: &str) -> &str {
     name.split_once('(').map_or(name, |(_, rest)| rest).trim_matches(['"', ')'])
 }
@@ -176,22 +176,23 @@ fn refusal(alert: AlertDescription) -> String {
     }
 }
 
-/// The first bytes of an alert in TLS. As the length of a response they would mean 352 MB.
+/// The first bytes of a TLS alert record. Read as a response's size prefix, they would mean 352 MB.
 pub const ALERT: [u8; 2] = [0x15, 0x03];
 
-/// The error of a client that sent a request without TLS, and got an answer in TLS.
+/// The broker responded to a plaintext request with TLS.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("it responded with TLS: set security.protocol to SSL or SASL_SSL")]
 pub struct UnexpectedTlsResponse;
 
-/// Returns whether a failed handshake will fail again, because something must be changed. A broker that stops also
-/// closes connections during their handshakes.
+/// Returns whether a handshake failure is permanent until a setting changes. A closed connection is not, because a
+/// broker that is shutting down also closes connections mid-handshake.
 pub fn is_lasting(error: &io::Error) -> bool {
     as_tls_error(error).is_some() || error.kind() == io::ErrorKind::InvalidInput
 }
 
-/// Returns the lasting problem with TLS in an error after the handshake. With TLS 1.3 the client completes its handshake
-/// before the broker has checked the client's certificate, so a refusal arrives with the first read.
+/// Describes an error that occurred after the handshake, if it indicates a permanent TLS problem. In TLS 1.3 the client
+/// completes its handshake before the broker verifies the client's certificate, so a rejection surfaces on the first
+/// read.
 pub fn after_handshake(error: &io::Error) -> Option<String> {
     if let Some(plain) = error.get_ref().and_then(|inner| inner.downcast_ref::<UnexpectedTlsResponse>()) {
         return Some(plain.to_string());
@@ -227,7 +228,7 @@ mod tests {
 
     #[test]
     fn error_messages_do_not_leak_rustls_variant_names() {
-        /// The error of the library for certificates, whose text is the name of its variant.
+        /// Mimics a webpki error, which displays as the name of its variant.
         #[derive(Debug, thiserror::Error)]
         #[error("{0}")]
         struct Named(&'static str);

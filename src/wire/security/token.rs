@@ -1,4 +1,4 @@
-//! Tokens for OAUTHBEARER: from the program, or from a token endpoint with client credentials.
+//! OAUTHBEARER tokens, supplied by the application or fetched from a token endpoint with client credentials.
 
 use std::fmt;
 use std::pin::Pin;
@@ -17,19 +17,20 @@ use super::Secret;
 use super::http::{self, HttpUrl, form_encoded};
 use super::tls::TlsClient;
 
-/// The part of its lifetime after which a token is replaced (`sasl.login.refresh.window.factor`).
+/// The fraction of its lifetime after which a token is refreshed (`sasl.login.refresh.window.factor`).
 const REFRESH_FACTOR: f64 = 0.8;
 
-/// A token.
+/// An OAuth bearer token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OAuthToken {
     /// The token itself.
     pub value: Secret,
-    /// When it expires; `None` if that is not known.
+    /// When the token expires, or `None` if that is unknown.
     pub expires: Option<Timestamp>,
 }
 
-/// The end of the year 9999, in seconds since 1970. Sums with it do not overflow.
+/// The end of the year 9999, in Unix seconds. Expiry times are clamped to it so that arithmetic on them cannot
+/// overflow.
 const LAST_SECOND: Timestamp = 253_402_300_799;
 
 impl OAuthToken {
@@ -50,24 +51,24 @@ pub(super) fn claims(token: &str) -> Option<Value> {
     serde_json::from_slice(&payload).ok()
 }
 
-/// Why there is no token.
+/// Why a token could not be obtained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{sentence}")]
 pub struct OAuthTokenError {
     /// The reason, without secrets.
     pub sentence: String,
-    /// Whether the next try may succeed.
+    /// Whether a retry may succeed.
     pub retriable: bool,
 }
 
 impl OAuthTokenError {
-    /// Creates an error after which no retry helps.
+    /// Creates a non-retriable error.
     pub fn lasting(sentence: impl Into<String>) -> OAuthTokenError {
         OAuthTokenError { sentence: sentence.into(), retriable: false }
     }
 }
 
-/// A pending token.
+/// A future that resolves to a token.
 pub type OAuthTokenFuture<'a> = Pin<Box<dyn Future<Output = Result<OAuthToken, OAuthTokenError>> + Send + 'a>>;
 
 /// Provides tokens.
@@ -76,16 +77,16 @@ pub trait OAuthTokenSource: Send + Sync + fmt::Debug {
     fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a>;
 }
 
-/// The tokens of a client: each is used for several connections, and replaced before it expires.
+/// Caches a client's token across connections, and refreshes it before it expires.
 #[derive(Debug)]
 pub struct OAuthTokenCache {
     source: Arc<dyn OAuthTokenSource>,
-    /// The last token, and when it is replaced.
+    /// The cached token, and when to refresh it.
     kept: tokio::sync::Mutex<Option<(OAuthToken, Timestamp)>>,
 }
 
 impl OAuthTokenCache {
-    /// Creates an empty store of tokens from `source`.
+    /// Creates an empty cache of tokens from `source`.
     pub fn new(source: Arc<dyn OAuthTokenSource>) -> OAuthTokenCache {
         OAuthTokenCache { source, kept: tokio::sync::Mutex::default() }
     }
@@ -93,7 +94,7 @@ impl OAuthTokenCache {
     /// Returns a valid token.
     ///
     /// # Errors
-    /// The error of the source, if the last token has expired.
+    /// The source's error, unless the cached token is still valid.
     pub fn current<'a>(
         &'a self,
         transport: &'a SharedTransport,
@@ -122,18 +123,18 @@ impl OAuthTokenCache {
     }
 }
 
-/// A token endpoint (`sasl.oauthbearer.token.endpoint.url`) that is asked with client credentials.
+/// A token endpoint (`sasl.oauthbearer.token.endpoint.url`) that issues tokens for client credentials.
 #[derive(Debug)]
 pub struct OAuthTokenEndpoint {
-    /// Its URL.
+    /// The endpoint's URL.
     pub url: HttpUrl,
-    /// For https.
+    /// The TLS client, for an `https` URL.
     pub tls: Option<TlsClient>,
     /// The client's id and secret.
     pub client: (String, Secret),
-    /// The scope to ask for.
+    /// The OAuth scope to request.
     pub scope: Option<String>,
-    /// Whether id and secret are encoded as in a URL (`sasl.oauthbearer.header.urlencode`).
+    /// Whether to URL-encode the client ID and secret (`sasl.oauthbearer.header.urlencode`).
     pub encodes: bool,
     /// How long a request may take.
     pub timeout: Duration,
@@ -165,7 +166,7 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
     }
 }
 
-/// Reads the answer of a token endpoint.
+/// Parses a token endpoint's response.
 pub fn token_of(
     host: &str,
     response: &http::HttpClientResponse,
@@ -185,8 +186,7 @@ pub fn token_of(
     Ok(OAuthToken::new(token, lifetime.map(|seconds| now + (seconds * 1000.0) as Timestamp)))
 }
 
-/// Returns whether a server with this status may answer the next request otherwise: it is busy or out of order, but can
-/// do what it was asked.
+/// Returns whether an HTTP status indicates a transient failure, such as an overloaded or unavailable server.
 fn is_temporary(status: u16) -> bool {
     match status {
         // Request Timeout, Misdirected Request, Locked, Too Early, Too Many Requests
@@ -223,7 +223,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the tokens `1`, `2`, ..., which live for 100 s; then fails.
+    /// A token source that returns the tokens `1` and `2`, each valid for 100 s, and then fails.
     #[derive(Debug, Default)]
     struct Counting(AtomicI64);
 
@@ -246,7 +246,7 @@ mod tests {
             seen.push(tokens.current(&transport, &clock).await.map(|token| token.value.reveal().to_owned()).ok());
             manual.advance(Duration::from_secs(45));
         }
-        // At 0, 45, 90, 135 and 180 s: the second was fetched at 90 s, and no third one exists.
+        // The calls are at 0, 45, 90, 135 and 180 s. The second token is fetched at 90 s, and refreshing it fails.
         let expected = ["1", "1", "2", "2", "2"].map(|token| Some(token.to_owned()));
         assert_eq!(seen, expected);
         assert!(tokens.current(&transport, &clock).await.is_err());

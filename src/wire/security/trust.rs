@@ -1,11 +1,11 @@
-//! Whether a certificate is accepted: a broker's by its clients, and a client's by a broker.
+//! Certificate verification: of broker certificates by clients, and of client certificates by brokers.
 //!
-//! The rules are those of rustls, with four exceptions for certificates that Java's and librdkafka's clients accept:
+//! Verification follows rustls, with four exceptions for certificates that the Java and librdkafka clients accept:
 //!
-//! - A certificate that is trusted itself needs no CA, even if it may sign others (`openssl req -x509`).
-//! - A certificate may be of version 1, and may be able to sign others ([`super::rewritten`]).
-//! - The common name counts if the certificate has no alternative names (`keytool -dname CN=...`).
-//! - `ssl.endpoint.identification.algorithm` can switch off the comparison of names.
+//! - A directly trusted certificate needs no CA, even if it is itself a CA certificate (`openssl req -x509`).
+//! - A peer's certificate may be version 1, or a CA certificate ([`super::rewritten`]).
+//! - The common name is used if there are no subject alternative names (`keytool -dname CN=...`).
+//! - `ssl.endpoint.identification.algorithm` can disable host name verification.
 
 use std::sync::Arc;
 
@@ -27,32 +27,33 @@ use super::identity::bits;
 use super::rewritten::{CertificateRewrittenAsV3, TlsPeerRole, in_version_3};
 use super::tls::roots;
 
-/// The algorithms of signatures that are not accepted, by their numbers.
+/// The rejected signature algorithms, as object identifiers and display names.
 const WEAK_SIGNATURES: [(&str, &str); 3] =
     [("1.2.840.113549.1.1.4", "MD5"), ("1.2.840.113549.1.1.5", "SHA-1"), ("1.2.840.10045.4.1", "SHA-1")];
-/// The curves that are accepted.
+/// The object identifiers of the accepted curves, prime256v1 and secp384r1.
 const CURVES: [&str; 2] = ["1.2.840.10045.3.1.7", "1.3.132.0.34"];
 
-/// Why a certificate is not accepted: the end of a sentence about a certificate.
+/// Why a certificate was rejected, as a phrase for the caller to append to its error message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct WeakCertificateError(String);
 
-/// Decides about the certificates of brokers.
+/// Verifies broker certificates.
 #[derive(Debug)]
 pub(crate) struct ServerCertificateVerifier {
     provider: Arc<CryptoProvider>,
-    /// `None`: any certificate is accepted.
+    /// The rustls verifier and its roots, or `None` to accept any certificate.
     authorities: Option<(Arc<WebPkiServerVerifier>, Arc<RootCertStore>)>,
     trusted: Vec<CertificateDer<'static>>,
     checks_name: bool,
 }
 
 impl ServerCertificateVerifier {
-    /// Trusts these certificates, and those that they signed; `None`: all.
+    /// Creates a verifier that accepts the `trusted` certificates and any that they signed. With `None`, it accepts
+    /// every certificate.
     ///
     /// # Errors
-    /// A sentence if none of the certificates can be read.
+    /// If none of the trusted certificates can be parsed.
     pub(crate) fn new(
         provider: Arc<CryptoProvider>,
         trusted: Option<Vec<CertificateDer<'static>>>,
@@ -68,8 +69,8 @@ impl ServerCertificateVerifier {
         Ok(ServerCertificateVerifier { provider, authorities, trusted: trusted.unwrap_or_default(), checks_name })
     }
 
-    /// Returns whether a certificate without alternative names has this host as its common name, and the CAs above it may
-    /// sign for the host. rustls holds only alternative names against their constraints.
+    /// Returns whether a certificate without subject alternative names has this host as its common name, and the name
+    /// constraints of its CAs permit the host. rustls applies name constraints only to subject alternative names.
     fn has_common_name(
         &self,
         der: &CertificateDer<'_>,
@@ -84,7 +85,7 @@ impl ServerCertificateVerifier {
                 .allow(&certificate, name)
     }
 
-    /// Checks a certificate that is trusted itself.
+    /// Checks a certificate that is directly trusted.
     fn check_pinned(&self, der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime) -> Result<(), Error> {
         let certificate = parse_if_valid(der, now)?;
         if self.checks_name && !is_for(&certificate, name) {
@@ -125,7 +126,7 @@ impl ServerCertVerifier for ServerCertificateVerifier {
             verified => verified,
         };
         match verified {
-            // The name is compared last: everything else is right.
+            // rustls checks the name last, so a name error means that all other checks passed.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.checks_name || self.has_common_name(end_entity, intermediates, server_name, now) => {
@@ -168,13 +169,14 @@ impl ServerCertVerifier for ServerCertificateVerifier {
     }
 }
 
-/// Returns the certificates that may have signed others. Those of version 1 may not, and rustls would refuse the chain for
-/// their version instead of its real problem.
+/// Filters out version 1 certificates, which cannot be issuers. Otherwise rustls would reject the chain because of
+/// their version, hiding its real problem.
 fn issuers<'a>(presented: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
     presented.iter().filter(|certificate| in_version_3(certificate).is_none()).cloned().collect()
 }
 
-/// Returns the error of a signature with the weak certificate that is its reason, if there is one.
+/// If a signature error is caused by a weak algorithm or key in the chain, replaces it with an error that names the
+/// weak certificate.
 fn with_reason(
     error: Error,
     end_entity: &CertificateDer<'_>,
@@ -201,7 +203,7 @@ fn with_reason(
     weak.map_or(error, |reason| CertificateError::Other(OtherError(Arc::new(WeakCertificateError(reason)))).into())
 }
 
-/// Returns the weak algorithm with which a certificate was signed.
+/// Returns an error message if the certificate was signed with a weak algorithm.
 fn weak_signature(certificate: &X509Certificate<'_>) -> Option<String> {
     let algorithm = certificate.signature_algorithm.algorithm.to_id_string();
     let (_, name) = WEAK_SIGNATURES.iter().find(|(number, _)| *number == algorithm)?;
@@ -209,7 +211,7 @@ fn weak_signature(certificate: &X509Certificate<'_>) -> Option<String> {
     Some(format!("the certificate of {subject} was signed with {name}: the CA must sign it with SHA-256"))
 }
 
-/// Returns the reason why signatures by the key of a certificate are not accepted.
+/// Returns an error message if the certificate's key is too short or uses an unsupported curve.
 fn weak_key(certificate: &X509Certificate<'_>) -> Option<String> {
     let key = certificate.public_key();
     let problem = match key.parsed().ok()? {
@@ -228,7 +230,7 @@ fn weak_key(certificate: &X509Certificate<'_>) -> Option<String> {
     Some(format!("the CA {} has {problem}", certificate.subject()))
 }
 
-/// Returns a certificate if it is valid now.
+/// Parses a certificate and checks that it is valid at `now`.
 fn parse_if_valid<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509Certificate<'a>, Error> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
@@ -241,7 +243,8 @@ fn parse_if_valid<'a>(der: &'a CertificateDer<'_>, now: UnixTime) -> Result<X509
     Ok(certificate)
 }
 
-/// Decides about the certificates of clients: as rustls does, except that a certificate may be trusted itself.
+/// Verifies client certificates. Extends the rustls checks to accept directly trusted and rewritten certificates, and
+/// to enforce key usages and name constraints.
 #[derive(Debug)]
 pub(crate) struct ClientCertificateVerifier {
     provider: Arc<CryptoProvider>,
@@ -251,10 +254,11 @@ pub(crate) struct ClientCertificateVerifier {
 }
 
 impl ClientCertificateVerifier {
-    /// Trusts these certificates, and those that they signed. `is_required` is false if clients may have none.
+    /// Creates a verifier that accepts the `trusted` certificates and any that they signed. Unless `is_required` is
+    /// set, clients may connect without a certificate.
     ///
     /// # Errors
-    /// A sentence if none of the certificates can be read.
+    /// If none of the trusted certificates can be parsed.
     pub(crate) fn new(
         provider: Arc<CryptoProvider>,
         trusted: Vec<CertificateDer<'static>>,
@@ -340,7 +344,8 @@ impl ClientCertVerifier for ClientCertificateVerifier {
     }
 }
 
-/// Returns whether a certificate is for this host: by its alternative names, or by its common name if it has none.
+/// Returns whether a certificate matches the host `name`, by its subject alternative names or, if it has none, by its
+/// common name.
 pub(super) fn is_for(certificate: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
     let host = name.to_str();
     let matches_host = |pattern: &str| match pattern.strip_prefix("*.") {
@@ -370,10 +375,10 @@ mod tests {
     use super::*;
     use crate::{pem, tls_errors};
 
-    /// A CA; a certificate of version 1 and one that may sign others, both signed by it for localhost; one that the
-    /// second signed; one that the CA signed with SHA-1; a CA with a short key, and what it signed.
+    /// Test certificates, by index: 0 is a CA. 1 (version 1) and 2 (a CA certificate) are signed by 0 for localhost. 3
+    /// is signed by 1. 4 is signed by 0 with SHA-1. 5 is a CA with a short key, and 6 is signed by 5.
     const CERTIFICATES: &str = include_str!("testdata/unusual_certificates.pem");
-    /// A time at which all of them are valid, in seconds since 1970.
+    /// A time at which all test certificates are valid, in Unix seconds.
     const NOW: u64 = 2_000_000_000;
 
     fn certificates() -> Vec<CertificateDer<'static>> {
@@ -407,7 +412,8 @@ mod tests {
         assert!(signed.contains("a CA that is not trusted"), "version 1 may not sign others: {signed}");
     }
 
-    /// Returns a root CA, a CA below it, and a certificate of that one with only a common name.
+    /// Builds a root CA, an intermediate CA, and a leaf certificate with only the common name `name`. `change` can
+    /// adjust their parameters before signing.
     fn chain(name: &str, change: impl Fn(&mut [rcgen::CertificateParams; 3])) -> [CertificateDer<'static>; 3] {
         let mut all = ["root", "intermediate", name].map(|name| {
             let mut params = rcgen::CertificateParams::default();

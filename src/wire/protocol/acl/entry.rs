@@ -9,22 +9,22 @@ use super::{ANY, Operation, PatternType, Permission, ResourceKind};
 /// Matches every name, every user (`User:*`) and every address.
 pub const WILDCARD: &str = "*";
 
-/// One entry.
+/// An ACL entry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Acl {
     /// The type of the resource.
     pub kind: ResourceKind,
-    /// The name of the resource, the start of it, or `*`.
+    /// The resource name, a name prefix, or `*`.
     pub name: String,
     /// How the name is compared.
     pub pattern: PatternType,
-    /// The principal that it applies to; `User:*` for all.
+    /// The principal that the entry applies to, or `User:*` for all.
     pub principal: Principal,
-    /// The address that it applies to; `*` for all.
+    /// The client address that the entry applies to, or `*` for all.
     pub host: String,
     /// The operation.
     pub operation: Operation,
-    /// Whether it allows or denies.
+    /// Whether the entry allows or denies the operation.
     pub permission: Permission,
 }
 
@@ -41,7 +41,7 @@ impl Acl {
     }
 }
 
-/// Returns whether the permission for `allowed` includes `wanted`.
+/// Returns whether permission for `allowed` implies permission for `wanted`.
 fn implies(allowed: Operation, wanted: Operation) -> bool {
     match wanted {
         Operation::Describe => {
@@ -52,7 +52,7 @@ fn implies(allowed: Operation, wanted: Operation) -> bool {
     }
 }
 
-/// Selects entries. `None` means any value.
+/// A filter for ACL entries. A field set to `None` matches any value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AclFilter {
     /// The type of the resource.
@@ -61,7 +61,7 @@ pub struct AclFilter {
     pub name: Option<String>,
     /// How names are compared.
     pub pattern: AclPatternFilter,
-    /// The principal in the entry. `User:alice` does not find entries for `User:*`.
+    /// The principal in the entry. `User:alice` does not match entries for `User:*`.
     pub principal: Option<String>,
     /// The address in the entry.
     pub host: Option<String>,
@@ -74,20 +74,20 @@ pub struct AclFilter {
 /// How a filter compares names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AclPatternFilter {
-    /// The name in the entry is equal.
+    /// Matches entries with exactly this name, of any pattern type.
     #[default]
     Any,
-    /// The entry applies to the resource of that name: `*` and prefixes are found too.
+    /// Matches entries that apply to the named resource, including wildcard and prefixed entries.
     Match,
-    /// The name is equal, and the entry has this pattern type.
+    /// Matches entries with exactly this name and this pattern type.
     Only(PatternType),
 }
 
 impl AclPatternFilter {
-    /// Kafka's number for [`AclPatternFilter::Match`].
+    /// Kafka's code for [`AclPatternFilter::Match`].
     pub const MATCH: i8 = 2;
 
-    /// Returns the filter with this number, if there is one.
+    /// Returns the filter with this code, if there is one.
     pub fn from_code(code: i8) -> Option<AclPatternFilter> {
         match code {
             ANY => Some(AclPatternFilter::Any),
@@ -96,7 +96,7 @@ impl AclPatternFilter {
         }
     }
 
-    /// Returns Kafka's number for it.
+    /// Returns Kafka's code for this filter.
     pub fn code(self) -> i8 {
         match self {
             AclPatternFilter::Any => ANY,

@@ -1,4 +1,4 @@
-//! Tests with an invented message that has one field of each kind, in each of its versions.
+//! Tests the `message!` macro with a synthetic message that has one field of each kind, in all of its versions.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ message! {
         shells: Vec<Moon>  [3+] tag 4 ignorable,
     }
 
-    /// A struct inside it.
+    /// A struct nested in `Tide`.
     Moon {
         phase: i8,
         full: bool [3+] = true,
@@ -120,14 +120,14 @@ fn an_unknown_tagged_field_is_skipped() {
 
 #[test]
 fn tagged_field_from_a_later_version_is_ignored() {
-    // Tag 4 (shells) begins with version 3.
+    // Tag 4 (`shells`) was added in version 3.
     let bytes = Bytes::from_static(b"\0\0\0\x01\0\xff\x01\x04\x02\x09\x09");
     assert_eq!(Tide::from_bytes(bytes, 2).unwrap(), Tide { height: 1, ..Tide::default() });
 }
 
 #[test]
 fn an_error_names_the_innermost_field_and_its_position() {
-    // Height, an empty name, lost, dropped, and a moon that ends after its phase.
+    // `height`, an empty `name`, `lost`, `dropped`, and a `moon` that is truncated after `phase`.
     let bytes = Bytes::from_static(b"\0\0\0\x01\x01\0\0\0\0\x01\x03");
     let error = Tide::from_bytes(bytes, 3).unwrap_err();
     assert_eq!(error.to_string(), "Moon.full at byte 11: needs 1 bytes, but only 0 are left");

@@ -10,7 +10,7 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The transaction and the group.
+    /// A request to add a group's offsets to a transaction.
     AddOffsetsToTxnRequest (request of AddOffsetsToTxn, answered by AddOffsetsToTxnResponse) {
         transactional_id: Str,
         producer_id: i64,

@@ -1,4 +1,4 @@
-//! AddRaftVoter (key 80): adds an observer of the metadata quorum to its voters (KIP-853).
+//! AddRaftVoter (key 80): promotes an observer of the metadata quorum to a voter (KIP-853).
 //!
 //! Versions 0-1.
 //!   1  whether to wait until the change is committed

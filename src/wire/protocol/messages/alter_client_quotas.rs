@@ -5,7 +5,7 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The changes.
+    /// The quota changes to apply.
     AlterClientQuotasRequest (request of AlterClientQuotas, answered by AlterClientQuotasResponse) {
         entries: Vec<EntryData>,
         validate_only: bool,
@@ -17,11 +17,11 @@ message! {
         ops: Vec<OpData>,
     }
 
-    /// One type of an entity.
+    /// One component of a quota entity: an entity type and a name.
     EntityData {
         /// `user`, `client-id` or `ip`.
         entity_type: Str,
-        /// Null for the default.
+        /// Null for the default entity of this type.
         entity_name: Option<Str>,
     }
 

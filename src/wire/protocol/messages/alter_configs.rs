@@ -1,6 +1,6 @@
-//! AlterConfigs (key 33): sets all configs of a resource at once. Keys that are left out get their defaults.
+//! AlterConfigs (key 33): replaces all configs of a resource. Omitted keys revert to their defaults.
 //!
-//! Versions 0-2; 1 changed nothing on the wire, 2 is flexible. IncrementalAlterConfigs is the better choice.
+//! Versions 0-2. Version 1 has no wire changes, and version 2 is flexible. Prefer IncrementalAlterConfigs.
 
 use crate::{ErrorCode, Str, message};
 
@@ -8,13 +8,13 @@ message! {
     /// The resources to change.
     AlterConfigsRequest (request of AlterConfigs, answered by AlterConfigsResponse) {
         resources: Vec<AlterConfigsResource>,
-        /// Only checks the request.
+        /// Whether to validate the request without applying it.
         validate_only: bool,
     }
 
     /// One resource and all its configs.
     AlterConfigsResource {
-        /// 2 a topic, 4 a broker, 8 a broker's loggers, 16 client metrics, 32 a group.
+        /// 2 = topic, 4 = broker, 8 = broker loggers, 16 = client metrics, 32 = group.
         resource_type: i8,
         resource_name: Str,
         configs: Vec<AlterableConfig>,

@@ -30,9 +30,9 @@ message! {
         leader_epoch: i32,
         new_isr: Vec<i32> [0-2],
         new_isr_with_epochs: Vec<BrokerState> [3+],
-        /// 1 while it recovers from an unclean election.
+        /// 1 while the partition is recovering from an unclean leader election.
         leader_recovery_state: i8,
-        /// The partition epoch that the leader knows.
+        /// The leader's current partition epoch.
         partition_epoch: i32,
     }
 

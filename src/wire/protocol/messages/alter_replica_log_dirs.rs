@@ -1,18 +1,18 @@
-//! AlterReplicaLogDirs (key 34): moves replicas to another log dir of their broker.
+//! AlterReplicaLogDirs (key 34): moves replicas to another log directory on the same broker.
 //!
 //! Versions 1-2; 2 is flexible.
 
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The new log dirs of replicas.
+    /// The target log directory of each replica to move.
     AlterReplicaLogDirsRequest (request of AlterReplicaLogDirs, answered by AlterReplicaLogDirsResponse) {
         dirs: Vec<AlterReplicaLogDir>,
     }
 
-    /// One log dir.
+    /// A target log directory and the partitions to move there.
     AlterReplicaLogDir {
-        /// Its absolute path.
+        /// The directory's absolute path.
         path: Str,
         topics: Vec<AlterReplicaLogDirTopic>,
     }

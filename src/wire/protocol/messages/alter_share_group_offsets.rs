@@ -1,4 +1,4 @@
-//! AlterShareGroupOffsets (key 91): sets the offsets at which a share group without members goes on (KIP-932).
+//! AlterShareGroupOffsets (key 91): sets the offsets at which an empty share group resumes (KIP-932).
 //!
 //! Version 0.
 

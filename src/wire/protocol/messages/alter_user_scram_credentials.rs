@@ -1,4 +1,4 @@
-//! AlterUserScramCredentials (key 51): sets and deletes the passwords of users for SCRAM (KIP-554).
+//! AlterUserScramCredentials (key 51): sets and deletes users' SCRAM credentials (KIP-554).
 //!
 //! Version 0, flexible. The client sends the salted password, never the password itself.
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The changes.
+    /// The credentials to delete and upsert.
     AlterUserScramCredentialsRequest (request of AlterUserScramCredentials, answered by AlterUserScramCredentialsResponse) {
         deletions: Vec<ScramCredentialDeletion>,
         upsertions: Vec<ScramCredentialUpsertion>,

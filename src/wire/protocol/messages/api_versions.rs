@@ -8,8 +8,8 @@
 //!                            5  the cluster and the node that the client means (KIP-1242)
 //! ```
 //!
-//! The response's header has no tagged fields in any version. A request in an unknown version gets a version 0 response
-//! with UNSUPPORTED_VERSION, because a client must be able to read it before it knows the broker's versions.
+//! The response header never has tagged fields. A request with an unknown version gets a version 0 response with
+//! UNSUPPORTED_VERSION, because the client must be able to parse it before knowing the broker's versions.
 
 use crate::{ErrorCode, Str, message};
 
@@ -19,7 +19,7 @@ message! {
         client_software_name: Str    [3+] ignorable,
         client_software_version: Str [3+] ignorable,
         cluster_id: Option<Str>      [5+] ignorable,
-        /// -1 if the client does not know it.
+        /// The node ID that the client expects to reach, or -1 if unknown.
         node_id: i32                 [5+] ignorable = -1,
     }
 

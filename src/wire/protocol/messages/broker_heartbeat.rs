@@ -11,20 +11,20 @@ message! {
     BrokerHeartbeatRequest (request of BrokerHeartbeat, answered by BrokerHeartbeatResponse) {
         broker_id: i32,
         broker_epoch: i64 = -1,
-        /// The offset up to which it has applied the metadata.
+        /// The metadata log offset up to which the broker has applied records.
         current_metadata_offset: i64,
         want_fence: bool,
         want_shut_down: bool,
         offline_log_dirs: Vec<Uuid> [1+] tag 0,
-        /// Not Kafka's: whether the broker reports `log_ends`. Earlier releases do not.
+        /// Strandline extension: whether the broker reports `log_ends`. Older releases do not.
         reports_log_ends: bool [0+] tag 10000,
-        /// Not Kafka's: its replicas of partitions without a leader.
+        /// Strandline extension: the log ends of the broker's replicas of leaderless partitions.
         log_ends: Vec<ReplicaLogEnd> [0+] tag 10001,
-        /// Not Kafka's: whether its disk has no room for records.
+        /// Strandline extension: whether the broker's disk is too full to accept records.
         is_full: bool [0+] tag 10002,
-        /// Not Kafka's: its wall clock time; 0 from earlier releases.
+        /// Strandline extension: the broker's wall clock time, or 0 from older releases.
         time_ms: i64 [0+] tag 10003,
-        /// Not Kafka's: its replicas that have corrupt or missing records.
+        /// Strandline extension: the broker's replicas that have corrupt or missing records.
         damaged_replicas: Vec<ReplicaDamage> [0+] tag 10004,
     }
 
@@ -32,7 +32,7 @@ message! {
     ReplicaDamage {
         topic_id: Uuid,
         partition_index: i32,
-        /// The replica does not fetch in later leader epochs until it has a decision.
+        /// The last leader epoch in which the replica fetches until the controller decides how to repair it.
         max_fetch_epoch: i32,
         can_replace: bool,
         /// The first surviving offset if only the oldest segments are missing, otherwise -1.
@@ -41,7 +41,7 @@ message! {
 
     /// What a broker must do with a damaged replica.
     ReplicaRepair {
-        /// The leader epoch in which to set the log aside; -1 to keep it.
+        /// The leader epoch in which to replace the log, or -1 to keep the log.
         replace_in_epoch: i32,
         accept_missing_start: bool,
     }
@@ -64,9 +64,9 @@ message! {
         is_caught_up: bool,
         is_fenced: bool = true,
         should_shut_down: bool,
-        /// Not Kafka's: the median wall clock time of the cluster's nodes; 0 if unknown.
+        /// Strandline extension: the median wall clock time of the cluster's nodes, or 0 if unknown.
         cluster_time_ms: i64 [0+] tag 10000,
-        /// Not Kafka's: a decision for each of the request's damaged replicas.
+        /// Strandline extension: the repair decision for each damaged replica in the request.
         repairs: Vec<ReplicaRepair> [0+] tag 10001,
     }
 }

@@ -1,4 +1,4 @@
-//! BrokerRegistration (key 62): registers a broker that has started with the controller.
+//! BrokerRegistration (key 62): registers a newly started broker with the controller.
 //!
 //! Versions 2-4 (KIP-631, KIP-858, KIP-966), flexible from the start; between brokers and controllers only.
 //!
@@ -11,22 +11,22 @@ use strandline_common::ids::Uuid;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// A broker that has started.
+    /// The registration of a newly started broker.
     BrokerRegistrationRequest (request of BrokerRegistration, answered by BrokerRegistrationResponse) {
         broker_id: i32,
         cluster_id: Str,
-        /// New with each start.
+        /// A new ID for each start of the broker.
         incarnation_id: Uuid,
         listeners: Vec<Listener>,
         features: Vec<Feature>,
         rack: Option<Str>,
         is_migrating_zk_broker: bool,
         log_dirs: Vec<Uuid>,
-        /// Its epoch before a clean stop; -1 if unknown.
+        /// The broker's epoch before its last clean shutdown, or -1 if unknown.
         previous_broker_epoch: i64 [3+] = -1,
-        /// Not Kafka's: whether its log dir is empty, or lacks logs that it had.
+        /// Strandline extension: whether the broker's log directory is empty or has lost logs.
         has_lost_logs: bool [0+] tag 10000,
-        /// Not Kafka's: whether its properties have `cordoned.log.dirs`.
+        /// Strandline extension: whether the broker's properties set `cordoned.log.dirs`.
         is_cordoned: bool [0+] tag 10001,
     }
 
@@ -39,7 +39,7 @@ message! {
         security_protocol: i16,
     }
 
-    /// A feature that it supports, and its levels.
+    /// A feature that the broker supports, and its supported levels.
     Feature {
         name: Str,
         min_supported_version: i16,

@@ -46,7 +46,7 @@ message! {
         client_host: Str,
         subscribed_topic_names: Vec<Str>,
         subscribed_topic_regex: Option<Str>,
-        /// The partitions that the member holds, including those that it must give up.
+        /// The partitions that the member currently owns, including any that are pending revocation.
         assignment: Assignment,
         target_assignment: Assignment,
         /// 0 for a classic member, 1 for a consumer member.

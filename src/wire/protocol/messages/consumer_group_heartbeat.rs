@@ -1,4 +1,5 @@
-//! ConsumerGroupHeartbeat (key 68): a member of a consumer group joins, reports, and is assigned partitions (KIP-848).
+//! ConsumerGroupHeartbeat (key 68): lets a consumer join its group, report its state and receive its assignment
+//! (KIP-848).
 //!
 //! Versions 0-1.
 //!
@@ -15,7 +16,7 @@ message! {
     ConsumerGroupHeartbeatRequest (request of ConsumerGroupHeartbeat, answered by ConsumerGroupHeartbeatResponse) {
         group_id: Str,
         member_id: Str,
-        /// 0 to join, -1 to leave, -2 to leave for a while as a static member.
+        /// 0 to join, -1 to leave, or -2 for a static member to leave temporarily.
         member_epoch: i32,
         instance_id: Option<Str>,
         rack_id: Option<Str>,

@@ -13,7 +13,7 @@ use crate::{ErrorCode, Str, message};
 message! {
     /// The token to create.
     CreateDelegationTokenRequest (request of CreateDelegationToken, answered by CreateDelegationTokenResponse) {
-        /// The owner; null or an empty name for the client itself.
+        /// The token's owner. A null or empty name means the requesting principal.
         owner_principal_type: Option<Str> [3+],
         owner_principal_name: Option<Str> [3+],
         renewers: Vec<CreatableRenewers>,

@@ -5,12 +5,12 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The topics that get more partitions.
+    /// The topics to add partitions to.
     CreatePartitionsRequest (request of CreatePartitions, answered by CreatePartitionsResponse) {
         topics: Vec<CreatePartitionsTopic>,
-        /// How long to wait until it is done, in milliseconds.
+        /// How long to wait for the partitions to be created, in milliseconds.
         timeout_ms: i32,
-        /// Only checks the request.
+        /// Whether to validate the request without applying it.
         validate_only: bool,
     }
 

@@ -17,18 +17,18 @@ message! {
     /// The topics to create.
     CreateTopicsRequest (request of CreateTopics, answered by CreateTopicsResponse) {
         topics: Vec<CreatableTopic>,
-        /// How long to wait until they are created, in milliseconds.
+        /// How long to wait for the topics to be created, in milliseconds.
         timeout_ms: i32 = 60000,
-        /// Only checks the request.
+        /// Whether to validate the request without applying it.
         validate_only: bool,
     }
 
     /// One topic to create.
     CreatableTopic {
         name: Str,
-        /// -1 for the broker's default, or with assignments.
+        /// -1 to use the broker's default, or when `assignments` is set.
         num_partitions: i32,
-        /// -1 for the broker's default, or with assignments.
+        /// -1 to use the broker's default, or when `assignments` is set.
         replication_factor: i16,
         /// The replicas of each partition; empty lets the controller choose.
         assignments: Vec<CreatableReplicaAssignment>,
@@ -59,7 +59,7 @@ message! {
         topic_id: Uuid                              [7+] ignorable,
         error_code: ErrorCode,
         error_message: Option<Str>,
-        /// The reason why the configs are missing, if they are.
+        /// The error that prevented the topic's configs from being returned, if any.
         topic_config_error_code: ErrorCode          [5+] tag 0 ignorable,
         num_partitions: i32                         [5+] ignorable = -1,
         replication_factor: i16                     [5+] ignorable = -1,

@@ -1,4 +1,4 @@
-//! DeleteAcls (key 31): deletes the ACLs that filters select.
+//! DeleteAcls (key 31): deletes the ACLs that match the given filters.
 //!
 //! Versions 1-3.
 //!
@@ -14,7 +14,7 @@ message! {
         filters: Vec<DeleteAclsFilter>,
     }
 
-    /// A filter. 1 means any type, pattern type, operation or permission.
+    /// An ACL filter. The value 1 matches any resource type, pattern type, operation or permission.
     DeleteAclsFilter {
         resource_type_filter: i8,
         /// Null for any name.

@@ -8,7 +8,7 @@ message! {
     /// The partitions and offsets.
     DeleteRecordsRequest (request of DeleteRecords, answered by DeleteRecordsResponse) {
         topics: Vec<DeleteRecordsTopic>,
-        /// How long to wait until it is done, in milliseconds.
+        /// How long to wait for the deletion to complete, in milliseconds.
         timeout_ms: i32,
     }
 
@@ -40,7 +40,7 @@ message! {
     /// The result for one partition.
     DeleteRecordsPartitionResult {
         partition_index: i32,
-        /// The lowest log start offset of its replicas after the deletion.
+        /// The lowest log start offset among the partition's replicas after the deletion.
         low_watermark: i64 = -1,
         error_code: ErrorCode,
     }

@@ -1,4 +1,4 @@
-//! DeleteShareGroupOffsets (key 92): makes a share group without members forget topics (KIP-932).
+//! DeleteShareGroupOffsets (key 92): deletes an empty share group's offsets for the given topics (KIP-932).
 //!
 //! Version 0.
 
@@ -7,7 +7,7 @@ use strandline_common::ids::Uuid;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The topics to forget.
+    /// The topics whose offsets to delete.
     DeleteShareGroupOffsetsRequest (request of DeleteShareGroupOffsets, answered by DeleteShareGroupOffsetsResponse) {
         group_id: Str,
         topics: Vec<DeleteShareGroupOffsetsRequestTopic>,

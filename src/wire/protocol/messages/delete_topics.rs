@@ -17,7 +17,7 @@ message! {
     DeleteTopicsRequest (request of DeleteTopics, answered by DeleteTopicsResponse) {
         topics: Vec<DeleteTopicState> [6+],
         topic_names: Vec<Str>         [0-5] ignorable,
-        /// How long to wait until they are deleted, in milliseconds.
+        /// How long to wait for the topics to be deleted, in milliseconds.
         timeout_ms: i32,
     }
 

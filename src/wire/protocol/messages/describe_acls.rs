@@ -1,4 +1,4 @@
-//! DescribeAcls (key 29): returns the ACLs that a filter selects.
+//! DescribeAcls (key 29): returns the ACLs that match a filter.
 //!
 //! Versions 1-3.
 //!
@@ -9,7 +9,7 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The filter. 1 means any type, pattern type, operation or permission.
+    /// An ACL filter. The value 1 matches any resource type, pattern type, operation or permission.
     DescribeAclsRequest (request of DescribeAcls, answered by DescribeAclsResponse) {
         resource_type_filter: i8,
         /// Null for any name.
@@ -31,7 +31,7 @@ message! {
         resources: Vec<DescribeAclsResource>,
     }
 
-    /// A resource that has entries.
+    /// A resource and its matching ACL entries.
     DescribeAclsResource {
         resource_type: i8,
         resource_name: Str,

@@ -1,4 +1,4 @@
-//! DescribeClientQuotas (key 48): returns the quotas of the entities that a filter selects (KIP-546).
+//! DescribeClientQuotas (key 48): returns the quotas of the entities that match a filter (KIP-546).
 //!
 //! Versions 0-1; 1 is flexible.
 
@@ -8,15 +8,15 @@ message! {
     /// The filter. An entity must match all components.
     DescribeClientQuotasRequest (request of DescribeClientQuotas, answered by DescribeClientQuotasResponse) {
         components: Vec<ComponentData>,
-        /// Whether an entity may have no other types than these.
+        /// Whether to exclude entities that also have entity types not listed in `components`.
         strict: bool,
     }
 
-    /// What an entity must have for one type.
+    /// The filter condition for one entity type.
     ComponentData {
         /// `user`, `client-id` or `ip`.
         entity_type: Str,
-        /// 0 the name in `match_name`, 1 the default, 2 either.
+        /// 0 matches the name in `match_name`, 1 matches the default entity, and 2 matches any name or the default.
         match_type: i8,
         match_name: Option<Str>,
     }
@@ -26,7 +26,7 @@ message! {
         throttle_time_ms: i32,
         error_code: ErrorCode,
         error_message: Option<Str>,
-        /// Null with an error.
+        /// Null if the request failed.
         entries: Option<Vec<EntryData>>,
     }
 
@@ -36,10 +36,10 @@ message! {
         values: Vec<ValueData>,
     }
 
-    /// One type of an entity.
+    /// One component of a quota entity: an entity type and a name.
     EntityData {
         entity_type: Str,
-        /// Null for the default.
+        /// Null for the default entity of this type.
         entity_name: Option<Str>,
     }
 

@@ -19,7 +19,7 @@ message! {
 
     /// One resource.
     DescribeConfigsResource {
-        /// 2 a topic, 4 a broker, 8 a broker's loggers, 16 client metrics, 32 a group.
+        /// 2 = topic, 4 = broker, 8 = broker loggers, 16 = client metrics, 32 = group.
         resource_type: i8,
         resource_name: Str,
         /// The keys to return; null for all.
@@ -44,11 +44,12 @@ message! {
     /// One config.
     DescribeConfigsResourceResult {
         name: Str,
-        /// Null if it is sensitive, or has no value.
+        /// Null if the config is sensitive or unset.
         value: Option<Str>,
         read_only: bool,
-        /// 1 the topic, 2 this broker's dynamic config, 3 the dynamic default of all brokers, 4 the broker's file, 5
-        /// the default, 6 a broker's logger, 7 client metrics, 8 the group; -1 unknown.
+        /// Where the value comes from: 1 = topic config, 2 = dynamic broker config, 3 = dynamic cluster-wide default, 4
+        /// = static broker config, 5 = built-in default, 6 = broker logger, 7 = client metrics, 8 = group config, -1 =
+        /// unknown.
         config_source: i8          = -1,
         is_sensitive: bool,
         synonyms: Vec<DescribeConfigsSynonym>,
@@ -57,7 +58,7 @@ message! {
         documentation: Option<Str> [3+] ignorable,
     }
 
-    /// A config from which this value may come, in order of precedence.
+    /// A config that can supply this value. Synonyms are listed in order of precedence.
     DescribeConfigsSynonym {
         name: Str,
         value: Option<Str>,

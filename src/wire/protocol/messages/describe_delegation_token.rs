@@ -1,4 +1,4 @@
-//! DescribeDelegationToken (key 41): the delegation tokens of some owners (KIP-48).
+//! DescribeDelegationToken (key 41): returns the delegation tokens of the given owners (KIP-48).
 //!
 //! Versions 1-3.
 //!

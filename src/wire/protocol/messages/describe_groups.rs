@@ -28,7 +28,7 @@ message! {
     /// One group.
     DescribedGroup {
         error_code: ErrorCode,
-        /// The reason why there is no description.
+        /// Why the group could not be described.
         error_message: Option<Str> [6+],
         group_id: Str,
         /// Kafka's name for the state: PreparingRebalance, CompletingRebalance, Stable, Dead, Empty.

@@ -1,4 +1,4 @@
-//! DescribeLogDirs (key 35): returns a broker's log dirs, and the sizes of the partitions in them.
+//! DescribeLogDirs (key 35): returns a broker's log directories and the sizes of the partitions in them.
 //!
 //! Versions 1-5.
 //!
@@ -22,21 +22,21 @@ message! {
         partitions: Vec<i32>,
     }
 
-    /// Each log dir.
+    /// The description of each log directory.
     DescribeLogDirsResponse (response of DescribeLogDirs) {
         throttle_time_ms: i32,
         error_code: ErrorCode [3+] ignorable,
         results: Vec<DescribeLogDirsResult>,
     }
 
-    /// One log dir.
+    /// One log directory.
     DescribeLogDirsResult {
         error_code: ErrorCode,
         log_dir: Str,
         topics: Vec<DescribeLogDirsTopic>,
-        /// The size of its disk; -1 if unknown.
+        /// The total size of the directory's volume, or -1 if unknown.
         total_bytes: i64  [4+] ignorable = -1,
-        /// The free space on its disk; -1 if unknown.
+        /// The free space on the directory's volume, or -1 if unknown.
         usable_bytes: i64 [4+] ignorable = -1,
         is_cordoned: bool [5+] ignorable,
     }
@@ -50,15 +50,18 @@ message! {
     /// One partition.
     DescribeLogDirsPartition {
         partition_index: i32,
-        /// The size of its segments in bytes.
+        /// The total size of the partition's segments, in bytes.
         partition_size: i64,
-        /// How far it is behind the high watermark, or behind the replica that it will replace.
+        /// How far the replica lags behind the high watermark or, for a future replica, behind the replica it will
+        /// replace.
         offset_lag: i64,
-        /// Whether it will replace the replica in another log dir.
+        /// Whether this is a future replica, which will replace the replica in another log directory.
         is_future_key: bool,
-        /// Only from Strandline's leaders: the size of the records that are only in the object store; -1 if unknown.
+        /// Strandline extension, set by the leader: the size of the records held only in the object store, or -1 if
+        /// unknown.
         remote_size: i64 [2+] tag 10000 ignorable,
-        /// Only from Strandline's leader of partition 0: how far the topic's Iceberg table is behind; -1 if there is none.
+        /// Strandline extension, set by the leader of partition 0: the lag of the topic's Iceberg table, or -1 if there
+        /// is no table.
         table_lag_ms: i64 [2+] tag 10001 ignorable = -1,
     }
 }

@@ -1,4 +1,4 @@
-//! DescribeProducers (key 61): returns the producers that a partition knows (KIP-664).
+//! DescribeProducers (key 61): returns the producer state tracked by each partition (KIP-664).
 //!
 //! Version 0.
 
@@ -16,7 +16,7 @@ message! {
         partition_indexes: Vec<i32>,
     }
 
-    /// Each partition.
+    /// The producers of each partition.
     DescribeProducersResponse (response of DescribeProducers) {
         throttle_time_ms: i32,
         topics: Vec<TopicResponse>,
@@ -40,13 +40,13 @@ message! {
     ProducerState {
         producer_id: i64,
         producer_epoch: i32,
-        /// The last sequence number that it wrote; -1 if none.
+        /// The last sequence number that the producer wrote, or -1 if none.
         last_sequence: i32            = -1,
-        /// The timestamp of its last batch; -1 if none.
+        /// The timestamp of the producer's last batch, or -1 if none.
         last_timestamp: i64           = -1,
-        /// The epoch of the coordinator that last ended one of its transactions.
+        /// The epoch of the coordinator that last completed a transaction for this producer.
         coordinator_epoch: i32,
-        /// The start offset of its open transaction; -1 if none is open.
+        /// The start offset of the producer's open transaction, or -1 if none is open.
         current_txn_start_offset: i64 = -1,
     }
 }

@@ -9,7 +9,7 @@ use strandline_common::ids::Uuid;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The partition to describe, which must be that of the metadata.
+    /// The partition to describe, which must be the metadata log's partition.
     DescribeQuorumRequest (request of DescribeQuorum, answered by DescribeQuorumResponse) {
         topics: Vec<TopicData>,
     }

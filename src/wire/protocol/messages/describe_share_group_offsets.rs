@@ -1,11 +1,11 @@
-//! DescribeShareGroupOffsets (key 90): returns how far share groups have read (KIP-932).
+//! DescribeShareGroupOffsets (key 90): returns the start offsets and lag of share groups (KIP-932).
 //!
 //! Versions 0-1.
 //!
 //! ```text
 //!  1  the lag (KIP-1226)
 //! ```
-//! Tags from 10000 on are Strandline's own. Other brokers skip them.
+//! Tags 10000 and above are Strandline extensions, which other brokers ignore.
 
 use strandline_common::ids::Uuid;
 
@@ -17,7 +17,7 @@ message! {
         groups: Vec<DescribeShareGroupOffsetsRequestGroup>,
     }
 
-    /// A group; without topics, all that it has read.
+    /// A group to describe. Null `topics` means all topics that the group has read.
     DescribeShareGroupOffsetsRequestGroup {
         group_id: Str,
         topics: Option<Vec<DescribeShareGroupOffsetsRequestTopic>>,
@@ -52,19 +52,19 @@ message! {
         partitions: Vec<DescribeShareGroupOffsetsResponsePartition>,
     }
 
-    /// How far the group has read one partition.
+    /// The group's progress in one partition.
     DescribeShareGroupOffsetsResponsePartition {
         partition_index: i32,
-        /// The first offset that is not done; -1 if the group never read the partition.
+        /// The offset of the first unfinished record, or -1 if the group has never read the partition.
         start_offset: i64,
         leader_epoch: i32,
-        /// The number of records that are not done; -1 if unknown.
+        /// The number of unfinished records, or -1 if unknown.
         lag: i64 [1+] ignorable = -1,
         error_code: ErrorCode,
         error_message: Option<Str>,
         /// The number of records that members have locked; -1 if unknown.
         locked: i64 [1+] tag 10000 ignorable = -1,
-        /// The number of records that the group has given up on this broker since it started; -1 if unknown.
+        /// The number of records that the group has given up on since this broker started, or -1 if unknown.
         given_up: i64 [1+] tag 10001 ignorable = -1,
     }
 }

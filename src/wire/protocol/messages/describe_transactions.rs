@@ -25,7 +25,8 @@ message! {
         transaction_start_time_ms: i64,
         producer_id: i64,
         producer_epoch: i16,
-        /// While markers are being written, only the partitions that still lack theirs.
+        /// The partitions in the transaction. While markers are being written, only the partitions still awaiting a
+        /// marker.
         topics: Vec<TopicData>,
     }
 

@@ -1,11 +1,11 @@
-//! DescribeUserScramCredentials (key 50): the mechanisms of SCRAM that users have passwords for (KIP-554).
+//! DescribeUserScramCredentials (key 50): returns the SCRAM mechanisms for which users have credentials (KIP-554).
 //!
 //! Version 0, flexible.
 
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The users to describe; null or none means all.
+    /// The users to describe. A null or empty list means all users.
     DescribeUserScramCredentialsRequest (request of DescribeUserScramCredentials, answered by DescribeUserScramCredentialsResponse) {
         users: Option<Vec<UserName>>,
     }

@@ -11,11 +11,11 @@ use crate::{ErrorCode, Str, message};
 message! {
     /// The partitions that need an election.
     ElectLeadersRequest (request of ElectLeaders, answered by ElectLeadersResponse) {
-        /// 0 preferred, 1 unclean.
+        /// 0 = preferred, 1 = unclean.
         election_type: i8 [1+],
         /// Null for all partitions.
         topic_partitions: Option<Vec<TopicPartitions>>,
-        /// How long to wait until it is done, in milliseconds.
+        /// How long to wait for the elections to complete, in milliseconds.
         timeout_ms: i32 = 60000,
     }
 

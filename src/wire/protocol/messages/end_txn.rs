@@ -20,7 +20,7 @@ message! {
         committed: bool,
     }
 
-    /// The result, with the producer for the next transaction.
+    /// The result, with the producer ID and epoch to use for the next transaction.
     EndTxnResponse (response of EndTxn) {
         throttle_time_ms: i32,
         error_code: ErrorCode,

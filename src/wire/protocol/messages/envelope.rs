@@ -1,4 +1,4 @@
-//! Envelope (key 58): a client's request that its broker forwards to the controller (KIP-590).
+//! Envelope (key 58): wraps a client request that a broker forwards to the controller (KIP-590).
 //!
 //! Version 0, flexible; between brokers and controllers only.
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The principal in an envelope, with its version in front.
+    /// The client principal in an envelope. It is encoded with a version prefix.
     PrincipalData (versions 0, flexible 0+) {
         /// The type, such as `User`.
         kind: Str,
@@ -18,7 +18,7 @@ message! {
 
     /// The original request.
     EnvelopeRequest (request of Envelope, answered by EnvelopeResponse) {
-        /// Its header and message.
+        /// The header and body of the client's request.
         request_data: Bytes,
         /// The principal of the client ([`PrincipalData`]); null for the anonymous one.
         request_principal: Option<Bytes>,
@@ -28,7 +28,7 @@ message! {
 
     /// The response for the client.
     EnvelopeResponse (response of Envelope) {
-        /// Its header and message; null if the envelope itself was refused.
+        /// The header and body of the response, or null if the envelope itself was rejected.
         response_data: Option<Bytes>,
         error_code: ErrorCode,
     }

@@ -1,4 +1,4 @@
-//! ExpireDelegationToken (key 40): lets a delegation token expire, or deletes it (KIP-48).
+//! ExpireDelegationToken (key 40): changes when a delegation token expires, or deletes it (KIP-48).
 //!
 //! Versions 1-2.
 //!
@@ -11,10 +11,10 @@ use bytes::Bytes;
 use crate::{ErrorCode, message};
 
 message! {
-    /// The token that expires.
+    /// The token to expire.
     ExpireDelegationTokenRequest (request of ExpireDelegationToken, answered by ExpireDelegationTokenResponse) {
         hmac: Bytes,
-        /// After how long the token expires; -1 deletes it at once.
+        /// The time until the token expires, or -1 to delete it immediately.
         expiry_time_period_ms: i64,
     }
 

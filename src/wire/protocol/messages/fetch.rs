@@ -40,7 +40,8 @@ message! {
         isolation_level: i8,
         /// The fetch session; 0 for none yet.
         session_id: i32                            [7+] ignorable,
-        /// 0 requests a new session, -1 requests none (or ends it), otherwise the number of the request in its session.
+        /// 0 creates a session, and -1 closes the session or fetches without one. Any other value is the request's
+        /// sequence number within the session.
         session_epoch: i32                         [7+] ignorable = -1,
         /// All partitions, or within a session only new or changed ones.
         topics: Vec<FetchTopic>,
@@ -70,7 +71,7 @@ message! {
         /// The client's leader epoch; -1 to skip the check.
         current_leader_epoch: i32  [9+] ignorable = -1,
         fetch_offset: i64,
-        /// The epoch of the client's last record; -1 to skip the check.
+        /// The leader epoch of the last record that the client fetched, or -1 to skip the check.
         last_fetched_epoch: i32    [12+] = -1,
         /// A follower's log start offset; -1 from a consumer.
         log_start_offset: i64      [5+] ignorable = -1,
@@ -114,14 +115,14 @@ message! {
         log_start_offset: i64            [5+] ignorable = -1,
         /// The point where the client's log diverges from the leader's, if `last_fetched_epoch` shows that it does.
         diverging_epoch: EpochEndOffset  [12+] tag 0,
-        /// The current leader, with NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
+        /// The current leader. Set when the error is NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
         current_leader: LeaderIdAndEpoch [12+] tag 1,
         snapshot_id: SnapshotId          [12+] tag 2,
-        /// Not Kafka's: for a corrupt log, the damaged file and how to recover.
+        /// Strandline extension: if the log is corrupt, names the damaged file and explains how to recover.
         error_message: Option<Str>       [12+] tag 10000 ignorable,
-        /// For read_committed: the producers whose records must be skipped, each with the first offset.
+        /// For `read_committed` consumers: the producer ID and first offset of each aborted transaction to skip.
         aborted_transactions: Option<Vec<AbortedTransaction>>,
-        /// The replica from which to read next; -1 for this one.
+        /// The replica that the consumer should fetch from next, or -1 to stay on this broker.
         preferred_read_replica: i32      [11+] = -1,
         /// Complete batches, except that the last one may be truncated. They are slices of the log.
         records: Option<Records>,

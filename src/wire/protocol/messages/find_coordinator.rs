@@ -12,15 +12,15 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// Requests the coordinator of one key, or from version 4 on of several.
+    /// Requests the coordinator of one key or, since version 4, of several keys.
     FindCoordinatorRequest (request of FindCoordinator, answered by FindCoordinatorResponse) {
         key: Str                   [0-3],
-        /// 0 a group, 1 a transactional id, 2 a share group's partition.
+        /// 0 = group, 1 = transactional ID, 2 = share partition.
         key_type: i8               [1+],
         coordinator_keys: Vec<Str> [4+],
     }
 
-    /// The coordinator of one key, or from version 4 of each.
+    /// The coordinator of the requested key or, since version 4, of each requested key.
     FindCoordinatorResponse (response of FindCoordinator) {
         throttle_time_ms: i32          [1+] ignorable,
         error_code: ErrorCode          [0-3],

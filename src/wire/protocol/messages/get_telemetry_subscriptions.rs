@@ -13,20 +13,20 @@ message! {
         client_instance_id: Uuid,
     }
 
-    /// What the client must push.
+    /// The metrics that the client must push, and how.
     GetTelemetrySubscriptionsResponse (response of GetTelemetrySubscriptions) {
         throttle_time_ms: i32,
         error_code: ErrorCode,
-        /// The client's own id, or the one that it gets.
+        /// The client's instance ID, which the broker assigns if the request had none.
         client_instance_id: Uuid,
         subscription_id: i32,
-        /// The codecs that the broker can read, by their ids in a batch.
+        /// The compression codecs that the broker accepts, as record batch codec IDs.
         accepted_compression_types: Vec<i8>,
         push_interval_ms: i32,
         telemetry_max_bytes: i32,
-        /// Whether counters are pushed as their change since the last push.
+        /// Whether counters are pushed as deltas since the last push.
         delta_temporality: bool,
-        /// The beginnings of the metrics' names; `*` for all.
+        /// The name prefixes of the requested metrics, or `*` for all metrics.
         requested_metrics: Vec<Str>,
     }
 }

@@ -1,4 +1,4 @@
-//! IncrementalAlterConfigs (key 44): changes single configs of a resource (KIP-339).
+//! IncrementalAlterConfigs (key 44): changes individual configs of a resource (KIP-339).
 //!
 //! Versions 0-1; 1 is flexible.
 
@@ -8,13 +8,13 @@ message! {
     /// The resources to change.
     IncrementalAlterConfigsRequest (request of IncrementalAlterConfigs, answered by IncrementalAlterConfigsResponse) {
         resources: Vec<AlterConfigsResource>,
-        /// Only checks the request.
+        /// Whether to validate the request without applying it.
         validate_only: bool,
     }
 
     /// One resource and the changes.
     AlterConfigsResource {
-        /// 2 a topic, 4 a broker, 8 a broker's loggers, 16 client metrics, 32 a group.
+        /// 2 = topic, 4 = broker, 8 = broker loggers, 16 = client metrics, 32 = group.
         resource_type: i8,
         resource_name: Str,
         configs: Vec<AlterableConfig>,

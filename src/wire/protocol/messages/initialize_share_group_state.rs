@@ -20,7 +20,7 @@ message! {
         partitions: Vec<PartitionData>,
     }
 
-    /// The first state of one partition.
+    /// The initial state of one partition.
     PartitionData {
         partition: i32,
         state_epoch: i32,

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// A member that joins.
+    /// A member's request to join a group.
     JoinGroupRequest (request of JoinGroup, answered by JoinGroupResponse) {
         group_id: Str,
         /// The time without a heartbeat after which the member is removed, in milliseconds.
@@ -54,7 +54,7 @@ message! {
         members: Vec<JoinGroupResponseMember>,
     }
 
-    /// A member with its metadata for the leader.
+    /// A member and its protocol metadata, as sent to the group leader.
     JoinGroupResponseMember {
         member_id: Str,
         group_instance_id: Option<Str> [5+] ignorable,

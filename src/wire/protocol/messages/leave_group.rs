@@ -1,4 +1,4 @@
-//! LeaveGroup (key 13): members leave a classic group.
+//! LeaveGroup (key 13): removes members from a classic group.
 //!
 //! Versions 0-5.
 //!
@@ -10,14 +10,14 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The members that leave: one, or from version 3 on any number.
+    /// The member that is leaving or, since version 3, a batch of members.
     LeaveGroupRequest (request of LeaveGroup, answered by LeaveGroupResponse) {
         group_id: Str,
         member_id: Str               [0-2],
         members: Vec<MemberIdentity> [3+],
     }
 
-    /// A member that leaves, by its id or by the `group.instance.id` of a static member.
+    /// A leaving member, identified by its member ID or, if it is static, by its `group.instance.id`.
     MemberIdentity {
         member_id: Str,
         group_instance_id: Option<Str>,

@@ -1,13 +1,13 @@
 //! ListConfigResources (key 74): the resources that have configs.
 //!
-//! Versions 0-1; 0 has client metrics only, 1 has every type (KIP-1142).
+//! Versions 0-1. Version 0 lists only client metrics resources, and version 1 supports all resource types (KIP-1142).
 
 use crate::{ErrorCode, Str, message};
 
 message! {
     /// The types of resources to list.
     ListConfigResourcesRequest (request of ListConfigResources, answered by ListConfigResourcesResponse) {
-        /// Empty for all; 2 a topic, 4 a broker, 8 a broker's loggers, 16 client metrics, 32 a group.
+        /// 2 = topic, 4 = broker, 8 = broker loggers, 16 = client metrics, 32 = group. An empty list means all types.
         resource_types: Vec<i8> [1+],
     }
 

@@ -6,11 +6,11 @@
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// The filters. An empty one accepts all ids.
+    /// Filters for the transactions to list. An empty filter matches everything.
     ListTransactionsRequest (request of ListTransactions, answered by ListTransactionsResponse) {
         state_filters: Vec<Str>,
         producer_id_filters: Vec<i64>,
-        /// Milliseconds; negative for any.
+        /// Lists only transactions that have been open longer than this, in milliseconds. Negative disables the filter.
         duration_filter: i64                  [1+] = -1,
         transactional_id_pattern: Option<Str> [2+],
     }

@@ -9,13 +9,13 @@ use crate::api::ApiKey;
 use crate::each_api;
 use crate::message::{AnyMessage, Request};
 
-/// Code that works for the request type of any API; see [`for_api`]. It is compiled for each of them: prefer
-/// [`AnyMessage`], except in tests.
+/// An operation that is generic over the request type; see [`for_api`]. It is compiled once per API, so prefer
+/// [`AnyMessage`] outside of tests.
 pub trait ForRequest {
-    /// What it returns.
+    /// The operation's result.
     type Output;
 
-    /// Runs the code for one request type.
+    /// Runs the operation for one request type.
     fn run<R: Request>(self) -> Self::Output;
 }
 

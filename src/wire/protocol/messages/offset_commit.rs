@@ -1,4 +1,4 @@
-//! OffsetCommit (key 8): stores the offsets up to which a group has read.
+//! OffsetCommit (key 8): commits a group's consumed offsets.
 //!
 //! Versions 2-10.
 //!
@@ -22,7 +22,7 @@ message! {
         generation_id_or_member_epoch: i32 = -1,
         member_id: Str,
         group_instance_id: Option<Str>     [7+],
-        /// Up to version 4; -1 for the broker's config.
+        /// How long to retain the offsets, or -1 for the broker's default. Removed in version 5.
         retention_time_ms: i64             [2-4] ignorable = -1,
         topics: Vec<OffsetCommitRequestTopic>,
     }

@@ -1,7 +1,7 @@
 //! OffsetDelete (key 47): deletes a group's committed offsets.
 //!
-//! Version 0, the only API here without a flexible version. Topics to which the group currently subscribes are refused
-//! with GROUP_SUBSCRIBED_TO_TOPIC.
+//! Version 0, which is not flexible. Topics that the group is currently subscribed to are rejected with
+//! GROUP_SUBSCRIBED_TO_TOPIC.
 
 use crate::{ErrorCode, Str, message};
 

@@ -11,8 +11,8 @@
 //!  5  the leader epoch
 //! ```
 //!
-//! Up to version 7 the request has the fields of one group. From 8 on it has any number of groups in `groups`. The same
-//! holds for the response.
+//! Up to version 7, the request and response describe a single group in their top-level fields. Since version 8, both
+//! list any number of groups in `groups`.
 
 use strandline_common::ids::Uuid;
 

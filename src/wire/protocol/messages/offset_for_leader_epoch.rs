@@ -51,7 +51,7 @@ message! {
         partition: i32,
         /// The highest epoch up to the requested one; -1 if there is none.
         leader_epoch: i32 = -1,
-        /// The offset after its last record; -1 if there is none.
+        /// The offset after that epoch's last record, or -1 if there is none.
         end_offset: i64   = -1,
     }
 }

@@ -42,16 +42,17 @@ message! {
         index: i32,
         /// A slice of the frame.
         records: Option<Records>,
-        /// Not Kafka's: makes this an append to a mirror topic, with any number of batches that have their offsets.
+        /// Strandline extension: marks an append to a mirror topic, which may contain any number of batches with
+        /// preassigned offsets.
         mirror: MirrorAppend [9+] tag 10000,
     }
 
     /// The conditions of an append to a mirror topic.
     MirrorAppend {
         is_set: bool,
-        /// The end that the log must have. Otherwise nothing is appended, and the error is OFFSET_OUT_OF_RANGE.
+        /// The expected log end offset. On a mismatch, nothing is appended and the error is OFFSET_OUT_OF_RANGE.
         expected_end: i64,
-        /// The log start offset of the source. If it is after the end, the log continues there.
+        /// The source's log start offset. If it is past the mirror's log end, the mirror's log skips ahead to it.
         log_start: i64,
     }
 
@@ -74,23 +75,25 @@ message! {
     PartitionProduceResponse {
         index: i32,
         error_code: ErrorCode,
-        /// The offset of the first record; -1 with an error.
+        /// The offset of the first record, or -1 on error.
         base_offset: i64                              = -1,
         /// The broker's time if the topic uses LogAppendTime, otherwise -1.
         log_append_time_ms: i64                       = -1,
         log_start_offset: i64                         [5+] ignorable = -1,
-        /// The records because of which the whole batch was refused.
+        /// The records that caused the whole batch to be rejected.
         record_errors: Vec<BatchIndexAndErrorMessage> [8+] ignorable,
         error_message: Option<Str>                    [8+] ignorable,
-        /// The current leader, with NOT_LEADER_OR_FOLLOWER.
+        /// The current leader. Set when the error is NOT_LEADER_OR_FOLLOWER.
         current_leader: LeaderIdAndEpoch              [10+] tag 0,
-        /// Not Kafka's: the end of the log after an append to a mirror topic, also one that expected another end.
+        /// Strandline extension: the log end offset after an append to a mirror topic, even if `expected_end` did not
+        /// match.
         mirror_end: i64                               [9+] tag 10000 ignorable = -1,
-        /// Not Kafka's: if the end was another, the source's leader epoch of the last batch; -1 if it is not known.
+        /// Strandline extension: if `expected_end` did not match, the source leader epoch of the log's last batch, or
+        /// -1 if unknown.
         mirror_epoch: i32                             [9+] tag 10001 ignorable = -1,
     }
 
-    /// A record because of which its batch was refused.
+    /// A record that caused its batch to be rejected.
     BatchIndexAndErrorMessage {
         /// The record's index in its batch, from 0.
         batch_index: i32,

@@ -14,12 +14,12 @@ message! {
         subscription_id: i32,
         /// Whether this is the client's last push.
         terminating: bool,
-        /// The codec, by its id in a batch.
+        /// The compression codec of `metrics`, as a record batch codec ID.
         compression_type: i8,
         metrics: Bytes,
     }
 
-    /// Whether they were accepted.
+    /// Whether the metrics were accepted.
     PushTelemetryResponse (response of PushTelemetry) {
         throttle_time_ms: i32,
         error_code: ErrorCode,

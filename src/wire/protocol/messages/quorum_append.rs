@@ -1,8 +1,7 @@
 //! QuorumAppend (key 10001): the active controller sends log entries, or a heartbeat without entries.
 //!
-//! Version 0. This API is not Kafka's. Only this implementation's controllers use it, and it is not advertised to
-//! clients. The entries are the unchanged batches of the metadata log, one batch per entry. Their numbers begin after
-//! `previous`.
+//! Version 0. This API is private to Strandline's controllers and is not advertised to clients. Each entry is one
+//! unmodified batch of the metadata log. Entry indexes continue from `previous`.
 
 use super::quorum_vote::{QuorumEntryId, QuorumTerm, QuorumWay};
 use crate::primitives::Records;
@@ -18,8 +17,9 @@ message! {
         entries: Records,
     }
 
-    /// The result: 0 all entries are stored; 1 the entries up to `matching` are stored; 2 the previous entry is a
-    /// different one here; 3 there is a higher term, `vote`.
+    /// The result of an append. `outcome` is 0 if all entries were stored, 1 if the entries up to `matching` were
+    /// stored, 2 if `previous` conflicts with the receiver's log, or 3 if the receiver has a higher term, given in
+    /// `vote`.
     QuorumAppendResponse (response of QuorumAppend) {
         error_code: ErrorCode,
         outcome: i8,

@@ -1,7 +1,7 @@
 //! QuorumFetch (key 10005): a node without a controller listener polls the active controller for metadata.
 //!
-//! Version 0. This API is not Kafka's, and it is not advertised to clients. Each response carries one *call*, which is a
-//! QuorumAppend or QuorumSnapshot request. The next fetch carries the reply to that call.
+//! Version 0. This API is private to Strandline and is not advertised to clients. Each response carries one *call*,
+//! which is a QuorumAppend or QuorumSnapshot request. The next fetch carries the reply to that call.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ message! {
     /// Replies to the previous call, and waits for the next one.
     QuorumFetchRequest (request of QuorumFetch, answered by QuorumFetchResponse) {
         way: QuorumWay,
-        /// The call that `reply` belongs to; -1 for none.
+        /// The ID of the call that `reply` responds to, or -1 if there is none.
         call_id: i64 = -1,
         reply: Bytes,
     }

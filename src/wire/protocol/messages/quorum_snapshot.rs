@@ -1,7 +1,7 @@
 //! QuorumSnapshot (key 10002): the active controller sends its snapshot in chunks to a node that is far behind.
 //!
-//! Version 0. This API is not Kafka's. Only this implementation's controllers use it, and it is not advertised to
-//! clients. The chunks together are the snapshot file in the metadata log's folder, with the same name.
+//! Version 0. This API is private to Strandline's controllers and is not advertised to clients. Concatenated, the
+//! chunks form the snapshot file called `name` in the metadata log directory.
 
 use bytes::Bytes;
 
@@ -10,14 +10,14 @@ use crate::primitives::Records;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// One chunk.
+    /// One chunk of a snapshot.
     QuorumSnapshotRequest (request of QuorumSnapshot, answered by QuorumSnapshotResponse) {
         way: QuorumWay,
         vote: QuorumTerm,
         name: Str,
         /// The last entry that the snapshot includes.
         last_entry: QuorumEntryId,
-        /// The batch with the voters, and its entry.
+        /// The batch that defines the voter set. `voters_entry` identifies its log entry.
         voters: Records,
         voters_entry: Option<QuorumEntryId>,
         position: i64,
@@ -25,7 +25,7 @@ message! {
         is_last: bool,
     }
 
-    /// Whether to continue, or to start again (`mismatch`).
+    /// The result for a chunk. If `mismatch` is set, the sender must restart the transfer.
     QuorumSnapshotResponse (response of QuorumSnapshot) {
         error_code: ErrorCode,
         vote: QuorumTerm,

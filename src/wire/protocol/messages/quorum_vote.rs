@@ -1,9 +1,10 @@
 //! QuorumVote (key 10000): a candidate requests the vote of another controller.
 //!
-//! Version 0. This API is not Kafka's. Only this implementation's controllers use it, and it is not advertised to
-//! clients. A term is Kafka's leader epoch. A node id of -1 means none.
+//! Version 0. This API is private to Strandline's controllers and is not advertised to clients. A Raft term corresponds
+//! to Kafka's leader epoch. A node ID of -1 means none.
 //!
-//! A request for no candidate is a pre-vote. It has term 0, so it changes nothing on a controller of any release.
+//! A request without a candidate is a pre-vote. Its term is 0, so it does not change a controller's state in any
+//! release.
 
 use strandline_common::ids::Uuid;
 
@@ -16,18 +17,20 @@ message! {
         way: QuorumWay,
         vote: QuorumTerm,
         last_entry: Option<QuorumEntryId>,
-        /// The generations that the sender knows. Earlier releases send none.
+        /// The voter generations known to the sender. Older releases send none.
         generations: Vec<QuorumGeneration> [0+] tag 0,
     }
 
-    /// In how many runs a voter has caught up with a leader. An old copy of its log dir has a lower number.
+    /// Counts the process runs in which a voter caught up with a leader. A stale copy of the voter's log directory has
+    /// a lower generation.
     QuorumGeneration {
         node_id: i32,
         directory_id: Uuid,
         generation: i64,
     }
 
-    /// The sender and the intended receiver, because another node may have taken over an address.
+    /// Identifies the sender and the intended receiver, because another node may have taken over the receiver's
+    /// address.
     QuorumWay {
         sender_id: i32 = -1,
         sender_directory_id: Uuid,
@@ -44,7 +47,7 @@ message! {
         leads: bool,
     }
 
-    /// An entry of the metadata log: the term of the leader that wrote it, and its number.
+    /// Identifies a metadata log entry by its index and the term of the leader that wrote it.
     QuorumEntryId {
         term: i32,
         index: i64,
@@ -58,7 +61,7 @@ message! {
         last_entry: Option<QuorumEntryId>,
         /// In the response to a pre-vote: whether the receiver has a leader, or an election is under way.
         has_leader: bool [0+] tag 0,
-        /// In the response to a pre-vote: the generations that the receiver knows.
+        /// In the response to a pre-vote: the voter generations known to the receiver.
         generations: Vec<QuorumGeneration> [0+] tag 1,
         /// Whether the receiver must not count towards a majority, because it may have lost entries.
         abstains: bool [0+] tag 2,

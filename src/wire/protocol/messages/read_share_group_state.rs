@@ -1,5 +1,5 @@
-//! ReadShareGroupState (key 84): returns the stored state of share partitions (KIP-932). The leader of a partition sends it
-//! to the share coordinator, which then refuses earlier leaders.
+//! ReadShareGroupState (key 84): returns the stored state of share partitions (KIP-932). A partition leader sends it to
+//! the share coordinator, which then fences earlier leaders.
 //!
 //! Version 0.
 
@@ -43,12 +43,12 @@ message! {
         error_code: ErrorCode,
         error_message: Option<Str>,
         state_epoch: i32,
-        /// The first offset that is not done; -1 if it is not decided.
+        /// The offset of the first unfinished record, or -1 if it has not been determined yet.
         start_offset: i64,
         state_batches: Vec<StateBatch>,
     }
 
-    /// Neighbouring records in the same state: 0 available, 2 acknowledged, 3 archiving, 4 archived.
+    /// A range of records in the same delivery state: 0 = available, 2 = acknowledged, 3 = archiving, 4 = archived.
     StateBatch {
         first_offset: i64,
         last_offset: i64,

@@ -1,5 +1,5 @@
-//! ReadShareGroupStateSummary (key 87): returns how far share partitions were read, without the states of single records
-//! (KIP-932). Brokers send it to the share coordinator.
+//! ReadShareGroupStateSummary (key 87): returns the progress of share partitions, without per-record states (KIP-932).
+//! Brokers send it to the share coordinator.
 //!
 //! Versions 0-1.
 //!
@@ -49,7 +49,7 @@ message! {
         state_epoch: i32,
         leader_epoch: i32,
         start_offset: i64,
-        /// The number of finished records from the start offset on; -1 if unknown.
+        /// The number of finished records at or after the start offset, or -1 if unknown.
         delivery_complete_count: i32 [1+] ignorable = -1,
     }
 }

@@ -14,7 +14,7 @@ message! {
     /// The token to renew.
     RenewDelegationTokenRequest (request of RenewDelegationToken, answered by RenewDelegationTokenResponse) {
         hmac: Bytes,
-        /// How long the token is valid from now on; -1 for the longest period that the broker allows.
+        /// The token's new validity period, counted from now, or -1 for the maximum that the broker allows.
         renew_period_ms: i64,
     }
 

@@ -1,4 +1,4 @@
-//! SaslAuthenticate (key 36): one message of a login (KIP-152).
+//! SaslAuthenticate (key 36): carries one message of a SASL exchange (KIP-152).
 //!
 //! Versions 0-2.
 //!
@@ -11,12 +11,12 @@ use bytes::Bytes;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// A message of the client's mechanism.
+    /// The client's next SASL message.
     SaslAuthenticateRequest (request of SaslAuthenticate, answered by SaslAuthenticateResponse) {
         auth_bytes: Bytes,
     }
 
-    /// The answer of the broker's mechanism. After `session_lifetime_ms` the client must log in again; 0 means never.
+    /// The broker's SASL message. The client must reauthenticate within `session_lifetime_ms`, unless that is 0.
     SaslAuthenticateResponse (response of SaslAuthenticate) {
         error_code: ErrorCode,
         error_message: Option<Str>,

@@ -1,4 +1,4 @@
-//! SaslHandshake (key 17): chooses the mechanism of a login.
+//! SaslHandshake (key 17): selects the SASL mechanism for authentication.
 //!
 //! Versions 0-1.
 //!
@@ -15,7 +15,7 @@ message! {
         mechanism: Str,
     }
 
-    /// The result, with the mechanisms of the listener.
+    /// The result, with the mechanisms that the listener supports.
     SaslHandshakeResponse (response of SaslHandshake) {
         error_code: ErrorCode,
         mechanisms: Vec<Str>,

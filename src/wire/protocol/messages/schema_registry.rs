@@ -1,4 +1,4 @@
-//! SchemaRegistry (key 10004): a request to the schema registry that a broker sends on to the leader of `_schemas`.
+//! SchemaRegistry (key 10004): a schema registry request that a broker forwards to the leader of `_schemas`.
 //!
 //! Version 0, flexible; between brokers only.
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{Str, message};
 
 message! {
-    /// An HTTP request whose client was authorized.
+    /// An HTTP request that has already been authorized.
     SchemaRegistryRequest (request of SchemaRegistry, answered by SchemaRegistryResponse) {
         method: Str,
         /// The path, as the client sent it.

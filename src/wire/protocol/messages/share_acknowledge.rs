@@ -1,11 +1,11 @@
-//! ShareAcknowledge (key 79): reports what became of records that a member of a share group has locked (KIP-932).
+//! ShareAcknowledge (key 79): acknowledges records that a share group member has acquired (KIP-932).
 //!
 //! Versions 1-2.
 //!
 //! ```text
 //!  2  renewal of locks (KIP-1222)
 //! ```
-//! Tags from 10000 on are Strandline's own. Other brokers skip them.
+//! Tags 10000 and above are Strandline extensions, which other brokers ignore.
 
 use strandline_common::ids::Uuid;
 
@@ -16,7 +16,7 @@ message! {
     ShareAcknowledgeRequest (request of ShareAcknowledge, answered by ShareAcknowledgeResponse) {
         group_id: Option<Str>,
         member_id: Option<Str>,
-        /// -1 closes the session, otherwise the number of the request in its session.
+        /// The request's sequence number within the share session, or -1 to close the session.
         share_session_epoch: i32,
         is_renew_ack: bool [2+],
         topics: Vec<AcknowledgeTopic>,
@@ -34,15 +34,16 @@ message! {
         acknowledgement_batches: Vec<AcknowledgementBatch>,
     }
 
-    /// Neighbouring records, and what became of them.
+    /// The acknowledgements for a contiguous range of offsets.
     AcknowledgementBatch {
         first_offset: i64,
         last_offset: i64,
-        /// One type for all records or one for each: 0 there is no record, 1 accept, 2 release, 3 reject, 4 renew.
+        /// One type for the whole range, or one per offset: 0 = gap, 1 = accept, 2 = release, 3 = reject, 4 = renew.
         acknowledge_types: Vec<i8>,
-        /// With a release: the member stops, or never began with these records, so the delivery does not count.
+        /// For a release: the member is shutting down or never started on these records, so the delivery attempt is not
+        /// counted.
         is_handed_back: bool [1+] tag 10000 ignorable,
-        /// With an accept: the member has written these records to a dead-letter topic, so they count as given up.
+        /// For an accept: the member wrote these records to a dead-letter topic, so they count as given up.
         is_dead_letter: bool [1+] tag 10001 ignorable,
     }
 
@@ -51,7 +52,7 @@ message! {
         throttle_time_ms: i32,
         error_code: ErrorCode,
         error_message: Option<Str>,
-        /// How long a renewed lock holds.
+        /// How long a renewed lock lasts.
         acquisition_lock_timeout_ms: i32 [2+] ignorable,
         responses: Vec<ShareAcknowledgeTopicResponse>,
         node_endpoints: Vec<NodeEndpoint>,
@@ -71,7 +72,7 @@ message! {
         current_leader: LeaderIdAndEpoch,
     }
 
-    /// A partition's leader, with NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
+    /// A partition's current leader. Set when the error is NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
     LeaderIdAndEpoch {
         leader_id: i32,
         leader_epoch: i32,

@@ -1,5 +1,5 @@
-//! ShareFetch (key 78): locks records for a member of a share group and returns them, and acknowledges earlier ones
-//! (KIP-932).
+//! ShareFetch (key 78): acquires and returns records for a share group member, and acknowledges previously acquired
+//! records (KIP-932).
 //!
 //! Versions 1-2.
 //!
@@ -16,22 +16,24 @@ message! {
     ShareFetchRequest (request of ShareFetch, answered by ShareFetchResponse) {
         group_id: Option<Str>,
         member_id: Option<Str>,
-        /// 0 opens a session, -1 closes it, otherwise the number of the request in its session.
+        /// 0 opens a share session and -1 closes it. Any other value is the request's sequence number within the
+        /// session.
         share_session_epoch: i32,
         max_wait_ms: i32,
         min_bytes: i32,
         max_bytes: i32 = i32::MAX,
-        /// The most records to lock. In mode 0 whole batches are locked, so there may be more.
+        /// The maximum number of records to acquire. Mode 0 acquires whole batches, so it may exceed this limit.
         max_records: i32,
-        /// The number of records in a range of `acquired_records`, if the batches of the log allow it.
+        /// The preferred number of records per range in `acquired_records`, subject to the log's batch boundaries.
         batch_size: i32,
-        /// 0 locks whole batches, 1 never more than `max_records`.
+        /// 0 acquires whole batches. 1 never acquires more than `max_records`.
         share_acquire_mode: i8 [2+] ignorable,
         /// Whether an acknowledgement renews locks.
         is_renew_ack: bool [2+],
         topics: Vec<FetchTopic>,
         forgotten_topics_data: Vec<ForgottenTopic>,
-        /// From this delivery on, the member writes a record to its own dead-letter topic without processing it. 0 is never.
+        /// The delivery count at which the member writes a record to its own dead-letter topic instead of processing
+        /// it, or 0 for never.
         dead_letter_delivery: i16 [1+] tag 10000 ignorable,
     }
 
@@ -47,11 +49,11 @@ message! {
         acknowledgement_batches: Vec<AcknowledgementBatch>,
     }
 
-    /// Neighbouring records, and what became of them.
+    /// The acknowledgements for a contiguous range of offsets.
     AcknowledgementBatch {
         first_offset: i64,
         last_offset: i64,
-        /// One type for all records or one for each: 0 there is no record, 1 accept, 2 release, 3 reject, 4 renew.
+        /// One type for the whole range, or one per offset: 0 = gap, 1 = accept, 2 = release, 3 = reject, 4 = renew.
         acknowledge_types: Vec<i8>,
     }
 
@@ -91,13 +93,13 @@ message! {
         acquired_records: Vec<AcquiredRecords>,
     }
 
-    /// A partition's leader, with NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
+    /// A partition's current leader. Set when the error is NOT_LEADER_OR_FOLLOWER or FENCED_LEADER_EPOCH.
     LeaderIdAndEpoch {
         leader_id: i32,
         leader_epoch: i32,
     }
 
-    /// Neighbouring records that are locked for the member.
+    /// A contiguous range of records that the member has acquired.
     AcquiredRecords {
         first_offset: i64,
         last_offset: i64,

@@ -1,4 +1,5 @@
-//! ShareGroupHeartbeat (key 76): a member of a share group joins, reports, and is assigned partitions (KIP-932).
+//! ShareGroupHeartbeat (key 76): lets a member join a share group, report its state and receive its assignment
+//! (KIP-932).
 //!
 //! Version 1.
 

@@ -1,4 +1,4 @@
-//! StreamsGroupDescribe (key 89): returns the state, the program and the members of streams groups (KIP-1071).
+//! StreamsGroupDescribe (key 89): returns the state, topology and members of streams groups (KIP-1071).
 //!
 //! Versions 0-1.
 //!
@@ -35,19 +35,19 @@ message! {
         members: Vec<Member>,
         authorized_operations: i32 = i32::MIN,
         topology_description: Option<TopologyDescription> [1+],
-        /// 0 if the request did not ask for it, 1 if there is none.
+        /// 0 if the topology description was not requested, or 1 if none is available.
         topology_description_status: i8 [1+] ignorable,
         assignor_name: Option<Str> [1+] ignorable,
     }
 
-    /// The program of the group.
+    /// The group's topology.
     DescribedTopology {
         epoch: i32,
-        /// Null while topics are missing or do not fit.
+        /// Null while required topics are missing or do not match the topology.
         subtopologies: Option<Vec<DescribedSubtopology>>,
     }
 
-    /// A part of the program.
+    /// A subtopology and its topics.
     DescribedSubtopology {
         subtopology_id: Str,
         source_topics: Vec<Str>,
@@ -56,7 +56,7 @@ message! {
         repartition_source_topics: Vec<TopicInfo>,
     }
 
-    /// A thread of the application.
+    /// A group member: one stream thread of the application.
     Member {
         member_id: Str,
         member_epoch: i32,
@@ -82,13 +82,13 @@ message! {
         warmup_tasks: Vec<TaskIds>,
     }
 
-    /// The nodes of the program.
+    /// The processor graph of the topology.
     TopologyDescription {
         subtopologies: Vec<TopologyDescriptionSubtopology>,
         global_stores: Vec<TopologyDescriptionGlobalStore>,
     }
 
-    /// The nodes of one part.
+    /// The nodes of one subtopology.
     TopologyDescriptionSubtopology {
         subtopology_id: Str,
         nodes: Vec<TopologyDescriptionNode>,
@@ -104,7 +104,7 @@ message! {
         successors: Vec<Str>,
     }
 
-    /// A store that every process has as a whole.
+    /// A global store, which is fully replicated to every process.
     TopologyDescriptionGlobalStore {
         source: TopologyDescriptionNode,
         processor: TopologyDescriptionNode,

@@ -1,4 +1,4 @@
-//! StreamsGroupHeartbeat (key 88): a thread of a Kafka Streams application joins its group, reports, and gets its tasks
+//! StreamsGroupHeartbeat (key 88): lets a Kafka Streams thread join its group, report its state and receive its tasks
 //! (KIP-1071).
 //!
 //! Versions 0-1.
@@ -14,7 +14,7 @@ message! {
     StreamsGroupHeartbeatRequest (request of StreamsGroupHeartbeat, answered by StreamsGroupHeartbeatResponse) {
         group_id: Str,
         member_id: Str,
-        /// 0 to join, -1 to leave, -2 if a static member leaves for a while.
+        /// 0 to join, -1 to leave, or -2 for a static member to leave temporarily.
         member_epoch: i32,
         endpoint_information_epoch: i32,
         instance_id: Option<Str>,
@@ -24,7 +24,7 @@ message! {
         active_tasks: Option<Vec<TaskIds>>,
         standby_tasks: Option<Vec<TaskIds>>,
         warmup_tasks: Option<Vec<TaskIds>>,
-        /// The threads of one process have the same.
+        /// Identifies the member's process. All threads of a process share this ID.
         process_id: Option<Str>,
         user_endpoint: Option<Endpoint>,
         client_tags: Option<Vec<KeyValue>>,
@@ -34,13 +34,13 @@ message! {
         shutdown_application: bool,
     }
 
-    /// The program: its parts, and the topics between them.
+    /// The application's topology, which consists of subtopologies connected by topics.
     Topology {
         epoch: i32,
         subtopologies: Vec<Subtopology>,
     }
 
-    /// A part of the program that shares no topic with the others.
+    /// An independently executed part of the topology, and the topics that it uses.
     Subtopology {
         subtopology_id: Str,
         source_topics: Vec<Str>,
@@ -61,7 +61,7 @@ message! {
         topic_configs: Vec<KeyValue>,
     }
 
-    /// Topics with the same number of partitions, by their position in the lists of the subtopology.
+    /// Topics that must have the same number of partitions, as indexes into the subtopology's topic lists.
     CopartitionGroup {
         source_topics: Vec<i16>,
         source_topic_regex: Vec<i16>,
@@ -74,7 +74,7 @@ message! {
         value: Str,
     }
 
-    /// Where the application answers queries about its state.
+    /// The endpoint where the application serves interactive queries.
     Endpoint {
         host: Str,
         port: u16,
@@ -104,7 +104,7 @@ message! {
         acceptable_recovery_lag_legacy: i32 [0] ignorable,
         task_offset_interval_ms: i32,
         acceptable_recovery_lag: i64 [1+] ignorable = -1,
-        /// Conditions that hold now.
+        /// The status conditions that currently apply.
         status: Option<Vec<Status>>,
         active_tasks: Option<Vec<TaskIds>>,
         standby_tasks: Option<Vec<TaskIds>>,

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::{ErrorCode, Str, message};
 
 message! {
-    /// A member that waits for its assignment.
+    /// A member's request for its assignment.
     SyncGroupRequest (request of SyncGroup, answered by SyncGroupResponse) {
         group_id: Str,
         generation_id: i32,

@@ -1,4 +1,4 @@
-//! Tests for each API in each version: encoded messages can be decoded, and hostile bytes cause an error and no panic.
+//! Tests every version of every API: messages round-trip, and malformed input causes errors rather than panics.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use crate::api::ApiKey;
 use crate::message::{Message, Request};
 use crate::primitives::{Encoder, SeededRng};
 
-/// A check of any message.
+/// A check that is generic over the message type.
 trait Check {
     fn check<T: Message>(&self);
 }
@@ -99,7 +99,7 @@ fn message_truncated_at_any_byte_is_rejected() {
     each_message(&Cut);
 }
 
-/// Checks that decoding any bytes ends, and that a decoded message can be encoded.
+/// Checks that decoding arbitrary bytes terminates, and that any message decoded from them can be re-encoded.
 struct DecodeArbitrary(Bytes);
 
 impl Check for DecodeArbitrary {
@@ -112,7 +112,7 @@ impl Check for DecodeArbitrary {
     }
 }
 
-/// Checks a sample with one replaced byte.
+/// Checks that a sample message with one corrupted byte either fails to decode or can be re-encoded.
 struct DecodeCorrupted {
     seed: u64,
     position: usize,

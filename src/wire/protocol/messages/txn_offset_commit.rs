@@ -1,4 +1,4 @@
-//! TxnOffsetCommit (key 28): stores the offsets up to which a group has read, as part of a transaction.
+//! TxnOffsetCommit (key 28): commits a group's consumed offsets as part of a transaction.
 //!
 //! Versions 0-6.
 //!

@@ -11,7 +11,7 @@ use crate::{ErrorCode, Str, message};
 message! {
     /// The features and their new levels. Either all of them change, or none.
     UpdateFeaturesRequest (request of UpdateFeatures, answered by UpdateFeaturesResponse) {
-        /// How long to wait until it is done, in milliseconds.
+        /// How long to wait for the update to complete, in milliseconds.
         timeout_ms: i32 [0+] = 60_000,
         feature_updates: Vec<FeatureUpdateKey>,
         validate_only: bool [1+],
@@ -23,7 +23,7 @@ message! {
         /// The new level; 0 disables the feature.
         max_version_level: i16,
         allow_downgrade: bool [0],
-        /// 1 only upgrades, 2 also downgrades without loss, 3 also downgrades with loss.
+        /// 1 = upgrade only, 2 = also allow lossless downgrades, 3 = also allow lossy downgrades.
         upgrade_type: i8 [1+] = 1,
     }
 

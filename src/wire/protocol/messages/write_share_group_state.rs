@@ -29,14 +29,14 @@ message! {
         partition: i32,
         state_epoch: i32,
         leader_epoch: i32,
-        /// The first offset that is not done; -1 if it is unchanged.
+        /// The offset of the first unfinished record, or -1 if it is unchanged.
         start_offset: i64,
-        /// The number of finished records from the start offset on.
+        /// The number of finished records at or after the start offset.
         delivery_complete_count: i32 [1+] ignorable = -1,
         state_batches: Vec<StateBatch>,
     }
 
-    /// Neighbouring records in the same state: 0 available, 2 acknowledged, 3 archiving, 4 archived.
+    /// A range of records in the same delivery state: 0 = available, 2 = acknowledged, 3 = archiving, 4 = archived.
     StateBatch {
         first_offset: i64,
         last_offset: i64,

@@ -1,5 +1,5 @@
-//! WriteTxnMarkers (key 27): writes the ends of transactions to partitions. The coordinators of transactions send it to
-//! the partitions' leaders.
+//! WriteTxnMarkers (key 27): writes commit or abort markers to partitions. Transaction coordinators send it to the
+//! partition leaders.
 //!
 //! Versions 1-2.
 //!   2  the version of the protocol that the epochs follow (KIP-1228)
@@ -12,7 +12,7 @@ message! {
         markers: Vec<WritableTxnMarker>,
     }
 
-    /// The end of one transaction.
+    /// The commit or abort marker for one transaction.
     WritableTxnMarker {
         producer_id: i64,
         producer_epoch: i16,

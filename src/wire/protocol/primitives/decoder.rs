@@ -7,17 +7,17 @@ use super::{ApiVersionRange, FieldPath, MessageVersion, Str};
 
 /// The maximum memory for decoded arrays, per byte of the frame.
 ///
-/// Measured over all messages, a normal item grows about sixfold (a short topic name becomes a struct that contains a
-/// slice). An array of empty strings would grow thirtyfold, which this limit prevents.
+/// Measured across all messages, a typical item grows about sixfold when decoded (a short topic name becomes a struct
+/// that holds a slice). An array of empty strings would grow thirtyfold, which this limit prevents.
 const MEMORY_PER_BYTE: usize = 16;
-/// The memory that decoded arrays may always use.
+/// The memory that decoded arrays may use regardless of the frame's size.
 const MEMORY_BASE: usize = 1 << 20;
-/// The maximum that is allocated only because of an array's count.
+/// The most memory to preallocate based on an array's declared count alone.
 const TRUSTED_BYTES: usize = 1 << 20;
-/// The maximum length of a string, in both formats.
+/// The maximum length of a string, in both the classic and the compact encoding.
 const MAX_STRING: usize = i16::MAX as usize;
 
-/// The error for invalid bytes: where and why.
+/// A decoding error and the position where it occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{place} at byte {position}: {problem}")]
 pub struct DecodeError {
@@ -37,7 +37,7 @@ pub enum DecodeErrorKind {
     Truncated {
         /// How many bytes the value needs.
         needed: usize,
-        /// How many there are.
+        /// How many bytes remain in the frame.
         remaining: usize,
     },
     /// A null that is not allowed.
@@ -53,7 +53,7 @@ pub enum DecodeErrorKind {
         count: usize,
         /// How many bytes are left.
         remaining: usize,
-        /// How many items fit in them.
+        /// The maximum number of items that the remaining bytes could hold.
         most: usize,
     },
     /// Arrays that would take far more memory than the frame.
@@ -75,7 +75,7 @@ pub enum DecodeErrorKind {
         /// How many bytes are left over.
         left: usize,
     },
-    /// A version that the message does not have.
+    /// The message does not support the requested version.
     #[error("version {version} is not one of {supported}")]
     UnsupportedVersion {
         /// The requested version.
@@ -93,8 +93,8 @@ pub enum DecodeErrorKind {
 
 /// Reads one frame from start to end.
 ///
-/// The strings, bytes and records that it returns are slices of the frame, which stays in memory as long as any of
-/// them.
+/// The strings, bytes and records that it returns are slices of the frame, so any one of them keeps the whole frame in
+/// memory.
 #[derive(Debug)]
 pub struct Decoder {
     frame: Bytes,
@@ -128,7 +128,7 @@ impl Decoder {
         self.place = place;
     }
 
-    /// Returns the error `problem` at the current position.
+    /// Creates an error of kind `problem` at the current position.
     #[cold]
     pub fn error(&self, problem: DecodeErrorKind) -> DecodeError {
         DecodeError { place: self.place, position: self.position, problem }
@@ -269,8 +269,9 @@ impl Decoder {
         self.slice(len).map(Some)
     }
 
-    /// Reads an array's count or null. Checks it against the remaining bytes (an item takes at least `min_len`) and
-    /// against the memory limit of the frame (it becomes `item_size` bytes). Returns the count and how many items to allocate at once.
+    /// Reads an array's length, or `None` for a null array. The length is checked against the remaining bytes (each
+    /// item takes at least `min_len` on the wire) and against the frame's memory budget (each item takes `item_size`
+    /// once decoded). Returns the length and the number of items to preallocate.
     pub(super) fn nullable_count(
         &mut self,
         flexible: bool,
@@ -296,8 +297,8 @@ impl Decoder {
         self.error(DecodeErrorKind::UnexpectedNull(version.number))
     }
 
-    /// Reads the tagged fields at the end of a struct. `known` is called with each tag. It reads the value if it knows
-    /// the tag, and returns whether it did. Unknown fields are skipped.
+    /// Reads the tagged fields at the end of a struct. `known` is called with each tag, reads the value if it
+    /// recognizes the tag, and returns whether it did. Unknown fields are skipped.
     pub fn tagged_fields(
         &mut self,
         known: &mut dyn FnMut(&mut Decoder, u32) -> Result<bool, DecodeError>,

@@ -8,12 +8,12 @@ use strandline_common::ids::Uuid;
 
 use super::{ApiVersionRange, FieldPath, MessageVersion, WireCodec};
 
-/// Bytes of at least this length are spliced in and not copied. Below it, a copy costs less than writing one more
+/// Buffers of at least this length are spliced in by reference. Below it, copying is cheaper than writing an extra
 /// chunk.
 const MIN_SPLICE_LEN: usize = 4096;
 /// The capacity for the bytes after a splice: about the size of the fields between the records of two partitions.
 const CAPACITY_AFTER_SPLICE: usize = 128;
-/// The maximum length of a string, in both formats.
+/// The maximum length of a string, in both the classic and the compact encoding.
 const MAX_STRING: usize = i16::MAX as usize;
 
 /// The reason why a message cannot be encoded in a version.
@@ -41,7 +41,7 @@ pub enum EncodeErrorKind {
     /// More bytes or items than a length field allows.
     #[error("the length is {0}: it must be at most 2147483646")]
     TooLong(usize),
-    /// A version that the message does not have.
+    /// The message does not support the requested version.
     #[error("version {version} is not one of {supported}")]
     UnsupportedVersion {
         /// The requested version.
@@ -56,7 +56,7 @@ pub enum EncodeErrorKind {
 /// ```text
 /// first: [ size?, small values ]   done: [ spliced records ] [ small values ] [ spliced ] ...   head: [ growing ]
 /// ```
-/// `first` contains the bytes before the first splice. It stays open, so that the size can be filled in.
+/// `first` holds the bytes before the first splice. It stays mutable so that the size prefix can be filled in last.
 #[derive(Debug)]
 pub struct Encoder {
     first: Vec<u8>,
@@ -78,15 +78,14 @@ impl Encoder {
         Encoder::default()
     }
 
-    /// Begins a frame for a connection, with four bytes reserved for its size. Complete it with
-    /// [`Encoder::finish_frame`].
+    /// Starts a frame, reserving four bytes for its size prefix. Complete it with [`Encoder::finish_frame`].
     pub(crate) fn begin_frame(capacity: usize) -> Encoder {
         let mut head = Vec::with_capacity(capacity);
         head.extend_from_slice(&[0; 4]);
         Encoder { head, ..Encoder::default() }
     }
 
-    /// Completes a frame that began with [`Encoder::begin_frame`]: fills in the number of bytes after the size field.
+    /// Completes a frame started with [`Encoder::begin_frame`] by filling in its size prefix.
     pub(crate) fn finish_frame(mut self) -> Result<Frame, EncodeError> {
         let len = self.len() - 4;
         let Ok(size) = i32::try_from(len) else { return Err(self.error(EncodeErrorKind::TooLong(len))) };
@@ -111,7 +110,7 @@ impl Encoder {
         self.place = place;
     }
 
-    /// Returns the error `problem` at the current field.
+    /// Creates an error of kind `problem` at the current field.
     #[cold]
     pub fn error(&self, problem: EncodeErrorKind) -> EncodeError {
         EncodeError { place: self.place, problem }
@@ -133,7 +132,7 @@ impl Encoder {
         self.head.extend_from_slice(bytes);
     }
 
-    /// Writes the bytes without a length. Short ones are copied, and long ones are spliced in.
+    /// Writes `bytes` without a length prefix. Short buffers are copied, and long buffers are spliced in by reference.
     pub fn splice(&mut self, bytes: &Bytes) {
         if bytes.len() < MIN_SPLICE_LEN {
             return self.put(bytes);
@@ -292,7 +291,7 @@ impl TaggedFieldsEncoder {
     }
 }
 
-/// Bytes to send, in a few chunks for one vectored write (it is a [`Buf`]).
+/// An encoded frame, held as a few chunks so that it can be sent with one vectored write. Implements [`Buf`].
 #[derive(Debug, Clone, Default)]
 pub struct Frame {
     chunks: VecDeque<Bytes>,
@@ -300,10 +299,10 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// Creates a frame from the bytes after its size field, such as a response that was received from another node.
+    /// Creates a frame by prefixing `content`, such as a response received from another node, with its size.
     ///
     /// # Panics
-    /// If there are 2 GiB or more. No frame that was read is that large.
+    /// If `content` is 2 GiB or larger, which is impossible for a frame that was read from a connection.
     pub fn sized(content: Bytes) -> Frame {
         #[allow(clippy::expect_used)]
         let size = i32::try_from(content.len()).expect("a frame is smaller than 2 GiB");
@@ -326,7 +325,7 @@ impl Frame {
         self.chunks.iter()
     }
 
-    /// Returns the bytes in one piece. Copies them if there is more than one chunk.
+    /// Returns the bytes as one contiguous buffer, copying them if there is more than one chunk.
     pub fn into_bytes(mut self) -> Bytes {
         match self.chunks.len() {
             1 => self.chunks.pop_front().unwrap_or_default(),

@@ -44,7 +44,7 @@ pub struct MessageVersion {
 pub struct ApiVersionRange {
     /// The lowest version.
     pub min: i16,
-    /// The highest version; [`i16::MAX`] if there is no upper end.
+    /// The highest version, or [`i16::MAX`] if the range is unbounded.
     pub max: i16,
 }
 
@@ -91,7 +91,7 @@ impl fmt::Debug for ApiVersionRange {
 /// The field that is being read or written, for errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FieldPath {
-    /// The struct, under Kafka's name.
+    /// Kafka's name for the struct that contains the field.
     pub message: &'static str,
     /// The field.
     pub field: &'static str,
@@ -122,33 +122,33 @@ pub trait WireCodec: Sized + Default + 'static {
     /// Creates a sample value for `version`, for tests, fuzzing corpora and benchmarks.
     fn sample<E: RandomSource>(entropy: &mut E, version: MessageVersion) -> Self;
 
-    /// Returns the value for code that treats all messages alike.
+    /// Returns a type-erased view of the value, for code that is generic over all messages.
     fn value(&mut self) -> FieldValueMut<'_> {
         FieldValueMut::Other
     }
 
-    /// Does the same as [`WireCodec::read`] for a field, which may be null in this version only if `nullable`.
+    /// Like [`WireCodec::read`], for a struct field. Null is accepted only if `nullable` is set for this version.
     fn read_field(decoder: &mut Decoder, version: MessageVersion, _nullable: bool) -> Result<Self, DecodeError> {
         Self::read(decoder, version)
     }
 
-    /// Does the same as [`WireCodec::write`] for a field, which may be null in this version only if `nullable`.
+    /// Like [`WireCodec::write`], for a struct field. Null is accepted only if `nullable` is set for this version.
     fn write_field(&self, encoder: &mut Encoder, version: MessageVersion, _nullable: bool) -> Result<(), EncodeError> {
         self.write(encoder, version)
     }
 
-    /// Does the same as [`WireCodec::sample`] for a field, which may be null in this version only if `nullable`.
+    /// Like [`WireCodec::sample`], for a struct field. Null is generated only if `nullable` is set for this version.
     fn sample_field<E: RandomSource>(entropy: &mut E, version: MessageVersion, _nullable: bool) -> Self {
         Self::sample(entropy, version)
     }
 }
 
-/// A value that may be null, as the content of an [`Option`].
+/// A type that can be nullable on the wire, represented as an [`Option`].
 ///
-/// The provided methods are for structs, which have a byte for null in front. Strings, bytes and arrays use their
-/// length for null, and override the methods.
+/// The default methods suit structs, which are prefixed with a null marker byte. Strings, bytes and arrays encode null
+/// in their length instead, and override them.
 pub trait NullableWireCodec: WireCodec {
-    /// The minimum size of null or a value.
+    /// The minimum encoded size of a nullable value.
     const MIN_NULLABLE_LEN: usize = 1;
 
     /// Reads null or a value.
@@ -156,7 +156,7 @@ pub trait NullableWireCodec: WireCodec {
         if decoder.i8()? < 0 { Ok(None) } else { Self::read(decoder, version).map(Some) }
     }
 
-    /// Returns null or a value for code that treats all messages alike.
+    /// Returns a type-erased view of a nullable value, for code that is generic over all messages.
     fn value_of(value: &mut Option<Self>) -> FieldValueMut<'_> {
         value.as_mut().map_or(FieldValueMut::Other, WireCodec::value)
     }

@@ -1,4 +1,4 @@
-//! Sample values from a seed, for round trips, fuzzing corpora and benchmarks.
+//! Seeded random sampling of values, for round-trip tests, fuzzing corpora and benchmarks.
 
 /// A source of pseudorandom numbers.
 pub trait RandomSource {
@@ -11,7 +11,7 @@ pub trait RandomSource {
     }
 }
 
-/// Numbers from a seed (splitmix64). The same seed always gives the same values.
+/// A SplitMix64 generator. The same seed always produces the same sequence.
 #[derive(Debug, Clone)]
 pub struct SeededRng(pub u64);
 

@@ -1,7 +1,6 @@
-//! [`Str`]: text that is a slice of its frame.
+//! [`Str`], a string that can be a zero-copy slice of its frame.
 
-// The only unsafe line of this module: the text was checked when the value was created, and is not checked again at
-// each access.
+// The one unsafe line here avoids revalidating UTF-8 on every access. The bytes are validated on construction.
 #![allow(unsafe_code)]
 
 use std::borrow::{Borrow, Cow};
@@ -12,22 +11,22 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// UTF-8 text in shared bytes. Clones share the bytes, and a clone of text from a frame keeps that frame in memory.
-/// Copy text that must live long to a [`String`].
+/// A UTF-8 string backed by reference-counted bytes. A `Str` decoded from a frame, and every clone of it, keeps the
+/// whole frame in memory, so copy long-lived strings into a [`String`].
 #[derive(Clone, Default)]
 pub struct Str(Bytes);
 
 impl Str {
-    /// The empty text.
+    /// The empty string.
     pub const EMPTY: Str = Str::from_static("");
 
-    /// Creates a value from static text without a copy.
+    /// Wraps a static string without copying it.
     pub const fn from_static(text: &'static str) -> Str {
         Str(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Creates a value from `bytes`. If they are valid UTF-8, they are not copied. Otherwise the copy has U+FFFD for
-    /// each invalid part, and is at most three times as long.
+    /// Converts `bytes` to a string, without copying if they are valid UTF-8. Otherwise each invalid sequence is
+    /// replaced with U+FFFD, which at most triples the length.
     pub fn from_utf8_lossy(bytes: Bytes) -> Str {
         match String::from_utf8_lossy(&bytes) {
             Cow::Borrowed(_) => Str(bytes),
@@ -35,14 +34,14 @@ impl Str {
         }
     }
 
-    /// Returns the text.
+    /// Returns the string slice.
     #[inline]
     pub fn as_str(&self) -> &str {
         // SAFETY: every constructor takes a `str` or checks the bytes, and bytes behind a `Bytes` do not change.
         unsafe { std::str::from_utf8_unchecked(&self.0) }
     }
 
-    /// Returns the bytes of the text.
+    /// Returns the string's UTF-8 bytes.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
@@ -70,7 +69,7 @@ impl Borrow<str> for Str {
 }
 
 impl From<&str> for Str {
-    /// Copies the text. [`Str::from_static`] needs no copy.
+    /// Copies the string. Use [`Str::from_static`] to avoid the copy.
     fn from(text: &str) -> Str {
         Str(Bytes::copy_from_slice(text.as_bytes()))
     }
@@ -139,7 +138,7 @@ impl Ord for Str {
 }
 
 impl Hash for Str {
-    /// Returns the same hash as `str`, so that a map with [`Str`] keys accepts a `&str` for look-ups.
+    /// Hashes like `str`, so that a map with [`Str`] keys can be queried with a `&str`.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_str().hash(state);
     }

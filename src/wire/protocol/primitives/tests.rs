@@ -1,4 +1,4 @@
-//! Tests of the formats in [the module](super) and of the limits.
+//! Tests the encodings described in [the parent module](super) and their limits.
 
 use bytes::{Buf, Bytes};
 use proptest::prelude::*;
@@ -60,7 +60,7 @@ fn any_negative_length_is_null() {
 #[test]
 fn invalid_utf_8_in_a_string_is_replaced() {
     assert_eq!(read::<Str>(&[0, 3, b'a', 0xff, 0xfe][..], OLD), Ok(Str::from("a\u{fffd}\u{fffd}")));
-    // The text is cut in the middle of a character of four bytes. The incomplete character becomes one replacement.
+    // A four-byte character is missing its last byte, and becomes a single replacement character.
     assert_eq!(read::<Str>(&[0, 4, 0xf0, 0x9f, 0x8c, b'z'][..], OLD), Ok(Str::from("\u{fffd}z")));
 }
 

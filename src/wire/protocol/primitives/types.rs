@@ -52,7 +52,7 @@ fixed! {
     Uuid, uuid, 16, |value| FieldValueMut::Id(value), |random| Uuid((u128::from(random) << 64 | u128::from(!random)).to_be_bytes());
 }
 
-/// Record batches in the format of the network and the disk. This module does not read them.
+/// Record batches in their wire and on-disk format. This crate treats them as opaque bytes.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Records(pub Bytes);
 
@@ -82,8 +82,8 @@ impl fmt::Debug for Records {
     }
 }
 
-/// Implements types that use their length for null. `read_nullable` and `write_nullable` have the whole format. The
-/// other methods use them and refuse null.
+/// Implements the codec traits for types that encode null in their length prefix. `read_nullable` and `write_nullable`
+/// define the encoding, and the non-nullable methods delegate to them and reject null.
 macro_rules! null_in_length {
     ($(($($generic:tt)*) $type:ty, $min:literal, $sample:expr;
         $read:expr;
@@ -176,13 +176,13 @@ null_in_length! {
 
 fn sample_text<E: RandomSource>(entropy: &mut E) -> Str {
     const LETTERS: [&str; 8] = ["a", "-", "Z", "0", ".", "é", "潮", "🌊"];
-    // Some strings are longer than 126 bytes, because the compact length then takes a second byte.
+    // Occasionally exceed 126 bytes, so that the compact length needs a second byte.
     let len = if entropy.below(16) == 0 { 130 } else { entropy.below(9) };
     Str::from((0..len).map(|_| LETTERS[entropy.below(8) as usize]).collect::<String>())
 }
 
 fn sample_bytes<E: RandomSource>(entropy: &mut E) -> Bytes {
-    // Some are long enough to be spliced in.
+    // Occasionally generate a buffer long enough to be spliced.
     let len = if entropy.below(8) == 0 { 5000 } else { entropy.below(24) };
     (0..len).map(|_| entropy.next() as u8).collect::<Vec<u8>>().into()
 }

@@ -14,11 +14,11 @@ use std::ops::Range;
 
 const MIN_MATCH: usize = 4;
 const LENGTH_CONTINUES: usize = 15;
-/// Covers the literals of a sequence whose lengths fit in its token.
+/// The fixed copy size for literals, which covers any sequence whose lengths fit in its token.
 const LITERAL_CHUNK: usize = 16;
-/// Covers the match of such a sequence.
+/// The fixed copy size for a match whose length fits in its token.
 const MATCH_CHUNK: usize = 18;
-/// Covers most other matches.
+/// The fixed copy size that covers most longer matches.
 const LONG_MATCH_CHUNK: usize = 64;
 
 /// Why a block could not be decompressed.
@@ -86,7 +86,7 @@ fn copy_short_sequences<'a>(mut input: &'a [u8], output: &mut [u8], mut position
     (input, position)
 }
 
-/// Completes a length from a token. It cannot overflow, because a block has at most 4 MiB.
+/// Adds any continuation bytes to a length from a token. This cannot overflow, because a block is at most 4 MiB.
 #[inline]
 fn read_length(mut length: usize, input: &mut &[u8]) -> Result<usize, BlockError> {
     let mut continues = length == LENGTH_CONTINUES;

@@ -16,7 +16,7 @@ use crate::tls::TlsClient;
 
 /// The maximum number of idle connections.
 const MAX_IDLE: usize = 8;
-/// An older connection is not reused, because a NAT may have dropped it silently.
+/// Connections that have been idle for longer are not reused, because a NAT may have silently dropped them.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
 
 struct IdleConnection {
@@ -44,7 +44,7 @@ impl HttpPool {
     /// The request must be safe to repeat: if a reused connection fails, it is sent again on a new one.
     ///
     /// # Errors
-    /// A sentence about the server; the response may still have any status.
+    /// A message that names the server and the failure. An HTTP error status is not an error here.
     pub fn exchange<'a>(
         &'a self,
         proxy: Option<&'a HttpProxy>,

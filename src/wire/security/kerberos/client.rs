@@ -1,8 +1,8 @@
-//! The client's side of Kerberos: tickets from a keytab or a ticket cache, and its messages.
+//! The client side of Kerberos authentication, with tickets from a keytab or a ticket cache.
 //!
-//! Each login looks for tickets again, so a `kinit` takes effect at once. With a keytab the library gets tickets itself,
-//! and replaces them after half of their lifetime. They are kept in memory, apart from those of other clients. If a
-//! broker refuses one, as after a rotation of its key, the next login gets new tickets.
+//! Every login looks up its tickets again, so `kinit` takes effect immediately. With a keytab, the library obtains
+//! tickets itself and replaces them after half of their lifetime. Each client keeps these tickets in its own in-memory
+//! cache. If a broker rejects a ticket, for example after its key was rotated, the next login obtains new tickets.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString};
@@ -27,11 +27,12 @@ const SERVICE: &str = "kafka";
 #[derive(Debug)]
 pub(crate) struct KerberosInitiator {
     service: String,
-    /// The host in the principal of all brokers, instead of each broker's own.
+    /// If set, the host name to use in every broker's service principal instead of the broker's own host name.
     host: Option<String>,
     principal: Option<String>,
     tickets: KerberosTicketSource,
-    /// By host. Locked while tickets are fetched, so that many new connections cause one request to the KDC.
+    /// Ticket status by host. The lock is held while fetching tickets, so that concurrent connections cause only one
+    /// KDC request.
     outcomes: Mutex<HashMap<String, Arc<KerberosTicketStatus>>>,
 }
 
@@ -52,7 +53,7 @@ enum KerberosTicketSource {
 }
 
 impl KerberosInitiator {
-    /// Reads the settings of librdkafka, and the options of Java's `Krb5LoginModule`.
+    /// Reads librdkafka-style config keys and the options of Java's `Krb5LoginModule`.
     pub(crate) fn of(
         keys: &SecurityConfigReader<'_>,
         module: Option<&JaasLoginModule>,
@@ -89,10 +90,10 @@ impl KerberosInitiator {
         self.principal.as_deref()
     }
 
-    /// Begins a login at the broker on `host`, and returns its first message.
+    /// Starts a login to the broker on `host`. Returns the client state and its first message.
     pub(crate) async fn begin(self: &Arc<Self>, host: &str) -> Result<(KerberosSaslClient, Vec<u8>), OAuthTokenError> {
         let (initiator, host) = (self.clone(), self.host.as_deref().unwrap_or(host).to_owned());
-        // The library waits for DNS and the KDC.
+        // The library blocks on DNS and the KDC.
         let beginning = tokio::task::spawn_blocking(move || {
             let mut outcomes = initiator.outcomes.lock();
             let _login = super::exit::login();
@@ -103,7 +104,7 @@ impl KerberosInitiator {
             }
             let outcome = outcomes.entry(host.clone()).or_default();
             let begun = match (initiator.first(&host, outcome), &initiator.tickets) {
-                // The library tries to replace tickets only every half minute.
+                // The library tries to replace expired tickets only every 30 seconds, so clear the cache and retry.
                 (
                     Err(KerberosError { reason: KerberosErrorKind::Expired, .. }),
                     KerberosTicketSource::Keytab { cache, .. },
@@ -141,7 +142,7 @@ impl KerberosInitiator {
         Ok((KerberosSaslClient { context, own, service, target, stage, has_keytab, outcome: outcome.clone() }, token))
     }
 
-    /// Returns a sentence that names a problem, and what to change.
+    /// Returns an error message that describes the problem and how to fix it.
     fn explain(&self, KerberosError { reason, text }: &KerberosError, host: &str) -> String {
         let principal = self.principal.as_deref().unwrap_or("the client's principal");
         let (what, advice) = match (reason, &self.tickets) {
@@ -189,7 +190,8 @@ impl KerberosInitiator {
     }
 }
 
-/// Refuses options that request a keytab or exclude the ticket cache, because the cache may have another user's ticket.
+/// Checks that the JAAS options allow falling back to the ticket cache, which may hold another user's ticket. Rejects
+/// misspelled options, and options that request a keytab or disable the cache.
 fn check_ticket_cache_allowed(module: Option<&JaasLoginModule>) -> Result<(), SecurityConfigError> {
     let reject = |problem: &str| Err(SecurityConfigError(format!("sasl.jaas.config has {problem}")));
     for (name, _) in module.into_iter().flat_map(|module| module.options("")) {
@@ -226,7 +228,7 @@ enum KerberosClientStage {
     End,
 }
 
-/// The client's side of one login.
+/// The client side of one Kerberos login.
 #[derive(Debug)]
 pub struct KerberosSaslClient {
     context: Context,
@@ -240,7 +242,7 @@ pub struct KerberosSaslClient {
 }
 
 impl KerberosSaslClient {
-    /// Returns the answer to the broker's message; `None` if the login is complete.
+    /// Returns the response to the broker's message, or `None` if the login is complete.
     pub(crate) fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         let answer = self.answer(message);
         answer.map_err(|problem| SaslError(format!("the response of {} is refused: {}", self.target, problem.text)))
@@ -267,8 +269,8 @@ impl KerberosSaslClient {
         }
     }
 
-    /// Records that the broker has refused the login. Returns whether the next login may succeed: the ticket was valid
-    /// before, and will be replaced.
+    /// Records that the broker rejected the login. Returns whether a retry may succeed, which is the case if the ticket
+    /// was accepted earlier and will be replaced from the keytab.
     pub(crate) fn note_refusal(&self) -> bool {
         if !self.has_keytab || !matches!(self.stage, KerberosClientStage::Proof) {
             return false;
@@ -277,7 +279,8 @@ impl KerberosSaslClient {
         self.outcome.was_accepted.load(Ordering::Relaxed)
     }
 
-    /// Returns the broker's reason for a refusal, with the usual causes if it concerns the ticket. Apache Kafka sends none.
+    /// Returns the broker's reason for a rejection. If the ticket was rejected, appends the usual causes, because
+    /// Apache Kafka sends no details.
     pub(crate) fn explain(&self, reason: &str) -> String {
         if reason.contains(NO_RULE) || !matches!(self.stage, KerberosClientStage::Proof) {
             return reason.to_owned();

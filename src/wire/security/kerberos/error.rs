@@ -1,6 +1,6 @@
-//! The errors of the Kerberos library, by what a user can do about them.
+//! Kerberos library errors, classified by how a user can fix them.
 
-/// The number of the first error in `krb5.h`.
+/// The first error code in `krb5.h`. The other codes are offsets from it.
 const KRB5_ERROR_BASE: i32 = -1_765_328_384;
 /// The major statuses for missing and for expired credentials.
 const NO_CREDENTIAL: u32 = 7 << 16;
@@ -21,21 +21,21 @@ pub(super) enum KerberosErrorKind {
     Locked,
     /// The KDC does not know the service.
     UnknownService,
-    /// A keytab lacks the key that is needed, or has an outdated one.
+    /// The keytab is missing the required key, or its key is outdated.
     WrongKey,
     /// No KDC responds.
     Unreachable,
-    /// `krb5.conf` lacks the realm.
+    /// The realm is missing from `krb5.conf`.
     UnknownRealm,
-    /// The text has all that is known.
+    /// Any other error, described only by its text.
     Other,
 }
 
-/// A failed call of the library.
+/// A failed call to the Kerberos library.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KerberosError {
     pub(super) reason: KerberosErrorKind,
-    /// The library's own words.
+    /// The error message, usually from the library.
     pub(super) text: String,
 }
 
@@ -62,7 +62,7 @@ impl KerberosError {
         KerberosError { reason, text }
     }
 
-    /// Creates a problem whose text says everything.
+    /// Creates an unclassified error from a message.
     pub(super) fn other(text: impl Into<String>) -> KerberosError {
         KerberosError { reason: KerberosErrorKind::Other, text: text.into() }
     }

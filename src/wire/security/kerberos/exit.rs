@@ -1,7 +1,7 @@
 //! Keeps logins out of the Kerberos library while the process exits.
 //!
-//! `exit` runs the library's destructors while other threads go on. A login that wakes in the library after them fails an
-//! assertion, and the process aborts.
+//! `exit` runs the library's destructors while other threads keep running. A login that resumes inside the library
+//! afterwards fails an assertion and aborts the process.
 #![allow(unsafe_code)]
 
 #[cfg(unix)]
@@ -13,22 +13,22 @@ use std::{
 
 use parking_lot::{RwLock, RwLockReadGuard};
 
-/// How long an exit waits for logins.
+/// How long process exit waits for logins in progress.
 #[cfg(unix)]
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 static LOGINS: RwLock<()> = RwLock::new(());
 
-/// Returns what a thread holds while it may wait in the library.
+/// Returns a guard that a thread must hold for as long as it may block inside the library.
 pub(super) fn login() -> RwLockReadGuard<'static, ()> {
     LOGINS.read()
 }
 
-/// Lets [`before_destructors`] run at the exit, if the C library has `on_exit`, as glibc does.
+/// Registers [`before_destructors`] to run at process exit, if the C library provides `on_exit` (glibc does).
 #[cfg(unix)]
 pub(super) fn guard() {
     type OnExit = extern "C" fn(extern "C" fn(c_int, *mut c_void), *mut c_void) -> c_int;
-    // SAFETY: the name ends with a zero. The function with this name has this signature, and null becomes `None`.
+    // SAFETY: the name is null-terminated, `on_exit` has this signature, and a null pointer transmutes to `None`.
     let on_exit = unsafe {
         std::mem::transmute::<*mut c_void, Option<OnExit>>(libc::dlsym(libc::RTLD_DEFAULT, c"on_exit".as_ptr()))
     };
@@ -37,12 +37,13 @@ pub(super) fn guard() {
     }
 }
 
-/// Blocks all later logins. If one waits for its KDC, which can take 20 s, the process ends without destructors.
+/// Blocks all further logins. If a login is still waiting for its KDC, which can take 20 s, exits without running
+/// destructors.
 #[cfg(unix)]
 extern "C" fn before_destructors(status: c_int, _: *mut c_void) {
     match LOGINS.try_write_for(EXIT_TIMEOUT) {
         Some(lock) => std::mem::forget(lock),
-        // SAFETY: null means all streams, and the process is ending already.
+        // SAFETY: `fflush(NULL)` flushes all streams, and the process is already exiting.
         None => unsafe {
             libc::fflush(null_mut());
             libc::_exit(status)

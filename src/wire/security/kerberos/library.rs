@@ -1,6 +1,7 @@
 //! The system's Kerberos library (GSS-API, RFC 2744), loaded at the first login.
 //!
-//! Each handle of the library has an owner here that releases it. The library stays loaded until the process ends.
+//! Every library handle is wrapped in a type that releases it on drop. The library stays loaded until the process
+//! exits.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -10,20 +11,20 @@ use std::sync::OnceLock;
 use super::error::KerberosError;
 use super::loader::{load, symbol};
 
-/// The file of MIT Kerberos.
+/// The file name of the MIT Kerberos GSS-API library.
 const FILE: &str = "libgssapi_krb5.so.2";
-/// The environment variable that names another file.
+/// The environment variable that overrides the library's file name.
 const VARIABLE: &str = "STRANDLINE_GSSAPI_LIBRARY";
 
-/// The object ids of Kerberos 5, and of the two forms of names (RFC 1964).
+/// The object identifiers of the Kerberos 5 mechanism and of two name types (RFC 1964).
 const KERBEROS: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02";
 const PRINCIPAL: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x02\x01";
 const SERVICE: &[u8] = b"\x2a\x86\x48\x86\xf7\x12\x01\x02\x01\x04";
 
-/// The flag for mutual authentication, and those for ordered messages with checksums.
+/// The context flags for mutual authentication, and for message sequencing and integrity.
 const MUTUAL: u32 = 2;
 const CHECKED: u32 = 8 | 32;
-/// The bits of a major status that mean an error, and the bit that requests another token.
+/// The error bits of a major status, and the bit that indicates that another token is needed.
 const ERROR: u32 = 0xffff_0000;
 const CONTINUE: u32 = 1;
 
@@ -81,7 +82,7 @@ macro_rules! functions {
         /// The loaded library.
         #[derive(Debug)]
         pub(super) struct GssApiLibrary {
-            // SAFETY: each call has its own line.
+            // SAFETY: each call site documents why its call is sound.
             $($name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)+
         }
 
@@ -132,7 +133,7 @@ fn open(name: &str) -> Result<GssApiLibrary, String> {
 
 static LOADED: OnceLock<GssApiLibrary> = OnceLock::new();
 
-/// The side of a login.
+/// Whether a credential is used to initiate logins (client) or to accept them (server).
 #[derive(Debug, Clone, Copy)]
 pub(super) enum GssCredentialUsage {
     Initiate = 1,
@@ -140,7 +141,8 @@ pub(super) enum GssCredentialUsage {
 }
 
 impl GssApiLibrary {
-    /// Returns the library. After a failure the next call tries again, because it may have been installed meanwhile.
+    /// Returns the library, loading it on first use. Failures are not cached, because the library may be installed
+    /// later.
     pub(super) fn get() -> Result<&'static GssApiLibrary, KerberosError> {
         if let Some(library) = LOADED.get() {
             return Ok(library);
@@ -176,7 +178,7 @@ impl GssApiLibrary {
         }
     }
 
-    /// Returns whether another token must follow, or the problem of a call that has failed on this thread.
+    /// Checks the status of a call made on this thread. Returns whether another token is needed.
     fn check(&self, major: u32, minor: u32) -> Result<bool, KerberosError> {
         if major & ERROR == 0 {
             return Ok(major & CONTINUE != 0);
@@ -187,18 +189,19 @@ impl GssApiLibrary {
             unsafe { (self.gss_display_status)(&mut 0, status, kind, null(), &mut 0, &mut buffer) };
             String::from_utf8_lossy(&self.take(buffer)).trim_end_matches('\0').to_owned()
         };
-        // The text of the minor status is the exact one. The library has "Success" or "Unknown code 0" if there is none.
+        // Prefer the minor status's text, which is more specific. The library returns "Success" or "Unknown code 0" if
+        // it has no such text.
         let exact = Some(minor).filter(|minor| *minor != 0).map(|minor| text(minor, 2));
         let exact = exact.filter(|text| !["", "Success", "Unknown code 0"].contains(&text.as_str()));
         Err(KerberosError::of(major & ERROR, minor as i32, exact.unwrap_or_else(|| text(major, 1))))
     }
 
-    /// Returns the name of a principal: `alice@REALM`.
+    /// Imports a principal name such as `alice@REALM`.
     pub(super) fn principal(&'static self, text: &str) -> Result<Name, KerberosError> {
         self.name(text, PRINCIPAL)
     }
 
-    /// Returns the name of a service on a host. The library finds its realm.
+    /// Imports the name of a service on a host. The library determines its realm.
     pub(super) fn service(&'static self, service: &str, host: &str) -> Result<Name, KerberosError> {
         self.name(&format!("{service}@{host}"), SERVICE)
     }
@@ -211,8 +214,8 @@ impl GssApiLibrary {
         self.check(major, minor).map(|_| name)
     }
 
-    /// Returns the credential of a principal, or the default one. `store` names keytabs and ticket caches. This may wait
-    /// for the KDC.
+    /// Acquires the credential of a principal, or the default credential. `store` specifies keytabs and ticket caches.
+    /// May block on the KDC.
     pub(super) fn credential(
         &'static self,
         name: Option<&Name>,
@@ -237,7 +240,7 @@ impl GssApiLibrary {
     pub(super) fn default_realm(&self) -> Option<String> {
         self.with_context(|context| {
             let mut text = null_mut();
-            // SAFETY: the context is valid. After a success `text` ends with a zero, and is copied before it is freed.
+            // SAFETY: the context is valid. On success, `text` is null-terminated and is copied before it is freed.
             unsafe {
                 ((self.krb5_get_default_realm)(context, &mut text) == 0).then(|| {
                     let realm = CStr::from_ptr(text).to_string_lossy().into_owned();
@@ -275,7 +278,7 @@ impl GssApiLibrary {
     }
 }
 
-/// Declares the owner of a handle, which may be null.
+/// Declares a type that owns a possibly null handle and releases it on drop.
 macro_rules! owner {
     ($(#[$meta:meta])* $name:ident, $release:ident $(, $more:expr)?) => {
         $(#[$meta])*
@@ -314,8 +317,8 @@ impl Context {
         Context(library, null_mut())
     }
 
-    /// Takes the server's token, which is empty at first. Returns the client's next token, and whether the server has
-    /// proved its identity. The first call may wait for the KDC.
+    /// Processes the server's token, which is empty on the first call. Returns the client's next token, and whether the
+    /// server has proved its identity. The first call may block on the KDC.
     pub(super) fn initiate(
         &mut self,
         own: &Credential,
@@ -324,7 +327,8 @@ impl Context {
     ) -> Result<(Vec<u8>, bool), KerberosError> {
         let (library, mechanism, input) = (self.0, GssOid::of(KERBEROS), GssBuffer::of(token));
         let (mut minor, mut flags, mut output) = (0, 0, GssBuffer::empty());
-        // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
+        // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
+        // arguments are null.
         let major = unsafe {
             (library.gss_init_sec_context)(
                 &mut minor,
@@ -350,7 +354,7 @@ impl Context {
         Ok((output, !continues))
     }
 
-    /// Takes the client's token. Returns the server's token, and the client's principal once that is proved.
+    /// Processes the client's token. Returns the server's token, and the client's principal once it is authenticated.
     pub(super) fn accept(
         &mut self,
         own: &Credential,
@@ -358,7 +362,8 @@ impl Context {
     ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
         let (library, input) = (self.0, GssBuffer::of(token));
         let (mut minor, mut client, mut output) = (0, Name(library, null_mut()), GssBuffer::empty());
-        // SAFETY: the handles have owners, all pointers are valid during the call, and the null ones are optional.
+        // SAFETY: the owners of the handles outlive the call, all pointers are valid during it, and only optional
+        // arguments are null.
         let major = unsafe {
             (library.gss_accept_sec_context)(
                 &mut minor,
@@ -379,7 +384,8 @@ impl Context {
             return Ok((output, None));
         }
         let mut text = GssBuffer::empty();
-        // SAFETY: the name has an owner, all pointers are valid during the call, and the null one is optional.
+        // SAFETY: `client` owns the name, all pointers are valid during the call, and only an optional argument is
+        // null.
         let major = unsafe { (library.gss_display_name)(&mut minor, client.1, &mut text, null_mut()) };
         let text = library.take(text);
         library.check(major, minor)?;
@@ -388,19 +394,21 @@ impl Context {
         Ok((output, Some(principal)))
     }
 
-    /// Returns a message with a checksum, not encrypted.
+    /// Wraps a message with an integrity checksum, without encrypting it.
     pub(super) fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, KerberosError> {
         let (mut minor, input, mut output) = (0, GssBuffer::of(message), GssBuffer::empty());
-        // SAFETY: the library checks the handle, all pointers are valid during the call, and the null one is optional.
+        // SAFETY: the library validates the handle, all pointers are valid during the call, and only an optional
+        // argument is null.
         let major = unsafe { (self.0.gss_wrap)(&mut minor, self.1, 0, 0, &input, null_mut(), &mut output) };
         let output = self.0.take(output);
         self.0.check(major, minor).map(|_| output)
     }
 
-    /// Checks a wrapped message, and returns its content.
+    /// Verifies a wrapped message and returns its content.
     pub(super) fn open(&mut self, wrapped: &[u8]) -> Result<Vec<u8>, KerberosError> {
         let (mut minor, input, mut output) = (0, GssBuffer::of(wrapped), GssBuffer::empty());
-        // SAFETY: the library checks the handle, all pointers are valid during the call, and the null ones are optional.
+        // SAFETY: the library validates the handle, all pointers are valid during the call, and only optional arguments
+        // are null.
         let major = unsafe { (self.0.gss_unwrap)(&mut minor, self.1, &input, &mut output, null_mut(), null_mut()) };
         let output = self.0.take(output);
         self.0.check(major, minor).map(|_| output)

@@ -1,20 +1,20 @@
-//! Loads a shared library, and finds its functions. Windows has no library that this could load.
+//! Loads a shared library and looks up its symbols. On Windows, which has no suitable library, both operations fail.
 #![allow(unsafe_code)]
 
 use std::ffi::c_void;
 #[cfg(unix)]
 use std::ffi::{CStr, CString};
 
-/// Returns the handle of a library, or why it cannot be loaded.
+/// Loads a shared library. Returns its handle, or the loader's error message.
 #[cfg(unix)]
 pub(super) fn load(name: &str) -> Result<*mut c_void, String> {
     let text = CString::new(name).map_err(|error| error.to_string())?;
-    // SAFETY: `text` ends with a zero.
+    // SAFETY: `text` is null-terminated.
     let file = unsafe { libc::dlopen(text.as_ptr(), libc::RTLD_NOW | libc::RTLD_LOCAL) };
     if !file.is_null() {
         return Ok(file);
     }
-    // SAFETY: the result is null, or a text that is valid until this thread's next call.
+    // SAFETY: `dlerror` returns null, or a string that is valid until this thread calls it again.
     let cause = unsafe { libc::dlerror().as_ref().map(|first| CStr::from_ptr(first).to_string_lossy().into_owned()) };
     Err(cause.unwrap_or_default())
 }
@@ -23,7 +23,7 @@ pub(super) fn load(name: &str) -> Result<*mut c_void, String> {
 #[cfg(unix)]
 pub(super) fn symbol(file: *mut c_void, name: &str) -> Result<*mut c_void, String> {
     let text = CString::new(name).map_err(|error| error.to_string())?;
-    // SAFETY: `file` is an open library, and `text` ends with a zero.
+    // SAFETY: `file` is an open library, and `text` is null-terminated.
     let address = unsafe { libc::dlsym(file, text.as_ptr()) };
     if address.is_null() { Err(format!("it lacks the function {name}")) } else { Ok(address) }
 }

@@ -1,4 +1,4 @@
-//! Kerberos: the SASL mechanism GSSAPI (RFC 4752), by the system's library.
+//! Kerberos authentication through the GSSAPI SASL mechanism (RFC 4752), using the system's GSS-API library.
 //!
 //! ```text
 //! client                                  broker
@@ -15,10 +15,10 @@
 //! | `library` | the library's functions and handles |
 //! | `loader` | loads the library |
 //! | `exit` | keeps logins out of the library while the process exits |
-//! | `error` | its errors |
+//! | `error` | classifies the library's errors |
 //! | `client` | tickets from a keytab or a ticket cache, and the client's messages |
 //! | `server` | the keytab of a listener, and the broker's messages |
-//! | `rules` | the user of a principal |
+//! | `rules` | maps a principal to a user name |
 
 mod client;
 mod error;
@@ -36,13 +36,13 @@ pub(crate) use server::{KerberosAcceptor, KerberosSaslServer};
 use crate::jaas::JaasLoginModule;
 use crate::{SecurityConfigError, files};
 
-/// The bit for "no security layer" in the first byte of the offer and of the choice.
+/// The "no security layer" bit in the first byte of the broker's offer and of the client's choice.
 const NO_LAYER: u8 = 1;
 
-/// How our broker's refusal of a principal without a user begins.
+/// The start of the reason that a Strandline broker reports when no rule maps a principal to a user.
 const NO_RULE: &str = "no rule of sasl.kerberos.principal.to.local.rules";
 
-/// Returns whether an offer or a choice allows a connection without a security layer.
+/// Returns whether the broker's offer or the client's choice permits a connection without a security layer.
 fn has_no_layer(message: &[u8]) -> bool {
     matches!(message, [layers, _, _, _, ..] if layers & NO_LAYER != 0)
 }
@@ -52,13 +52,13 @@ fn option(module: Option<&JaasLoginModule>, name: &str) -> Option<String> {
     Some(module?.option(name)?.reveal().to_owned())
 }
 
-/// Returns the keytab of `Krb5LoginModule`, unless it is switched off.
+/// Returns the `keyTab` option of `Krb5LoginModule`, unless `useKeyTab` is false.
 fn keytab_of(module: Option<&JaasLoginModule>) -> Option<String> {
     let is_off = option(module, "useKeyTab").is_some_and(|value| value.eq_ignore_ascii_case("false"));
     option(module, "keyTab").filter(|_| !is_off)
 }
 
-/// Checks that the keytab in the config `key` can be read, and returns its name for the library.
+/// Checks that `path`, the value of config `key`, is a readable keytab. Returns its name in the library's `FILE:` form.
 fn keytab(key: &str, path: &str) -> Result<CString, SecurityConfigError> {
     let path = path.strip_prefix("FILE:").or_else(|| path.strip_prefix("file:")).unwrap_or(path);
     if files::read(key, path)?.first() != Some(&5) {
@@ -66,7 +66,7 @@ fn keytab(key: &str, path: &str) -> Result<CString, SecurityConfigError> {
             "{key} is {path}: the file is not a keytab, as kadmin and ktutil write them"
         )));
     }
-    // The library opens the file at each login, and the working directory may change until then.
+    // The library reopens the file at each login, by which time the working directory may have changed.
     let path = std::path::absolute(path).map_err(|error| SecurityConfigError(format!("{key} is {path}: {error}")))?;
     for_library(key, format!("FILE:{}", path.display()))
 }

@@ -1,4 +1,5 @@
-//! The user of a Kerberos principal, by `sasl.kerberos.principal.to.local.rules`. The first rule that matches decides.
+//! Maps a Kerberos principal to a user name with `sasl.kerberos.principal.to.local.rules`. The first matching rule
+//! wins.
 //!
 //! ```text
 //! DEFAULT                                 etl/host@REALM is etl, in the default realm only
@@ -17,22 +18,22 @@ const RULE: &str = r"^RULE:\[(\d+):([^\]]*)\](?:\(([^)]*)\))?(?:s/([^/]*)/([^/]*
 pub(super) struct KerberosPrincipal<'a>(Vec<&'a str>);
 
 impl<'a> KerberosPrincipal<'a> {
-    /// Splits a principal. Returns `None` for an anonymous one, and for forms that Kafka refuses too.
+    /// Parses a principal. Returns `None` for the anonymous principal, and for forms that Kafka also rejects.
     pub(super) fn parse(text: &'a str) -> Option<KerberosPrincipal<'a>> {
         let (name, realm) = text.split_once('@')?;
         let parts: Vec<&str> = std::iter::once(realm).chain(name.split('/')).collect();
-        // A backslash would hide a separator.
+        // Reject backslashes, which could escape a separator.
         let is_plain = parts.iter().all(|part| !part.is_empty() && !part.contains(['@', '/', '\\']));
         (is_plain && parts.len() <= 3 && name != "WELLKNOWN/ANONYMOUS").then_some(KerberosPrincipal(parts))
     }
 }
 
-/// The rules of a listener.
+/// A listener's rules for mapping principals to user names.
 #[derive(Debug)]
 pub(super) struct KerberosPrincipalRules {
-    /// `None` is `DEFAULT`.
+    /// The rules in order, where `None` stands for `DEFAULT`.
     rules: Vec<Option<KerberosPrincipalRule>>,
-    /// Finds `$1` and the like.
+    /// Matches placeholders such as `$1`.
     numbers: Regex,
 }
 
@@ -41,7 +42,7 @@ struct KerberosPrincipalRule {
     components: usize,
     format: String,
     filter: Option<Regex>,
-    /// The pattern, its replacement, and how many matches are replaced; 0 for all.
+    /// The pattern, its replacement, and the maximum number of matches to replace (0 for all).
     substitution: Option<(Regex, String, usize)>,
     case: Option<char>,
 }
@@ -68,7 +69,7 @@ impl KerberosPrincipalRules {
         Ok(KerberosPrincipalRules { rules, numbers })
     }
 
-    /// Returns the user of a principal; `None` if no rule matches, or if the result is not a simple name.
+    /// Maps a principal to a user name. Returns `None` if no rule matches, or if the result is not a simple name.
     pub(super) fn apply(
         &self,
         KerberosPrincipal(parts): &KerberosPrincipal<'_>,
@@ -83,7 +84,8 @@ impl KerberosPrincipalRules {
     }
 }
 
-/// Converts a replacement of Java, in which a backslash escapes, for the regex crate, which reads `$1_` as a longer name.
+/// Converts a Java replacement string to the syntax of the `regex` crate. Resolves backslash escapes, and rewrites `$1`
+/// as `${1}` so that `$1_` is not read as a group name.
 fn convert_java_replacement(replacement: &str) -> Option<String> {
     let converted =
         Regex::new(r"\\(.)|\$(\d+)").ok()?.replace_all(replacement, |found: &Captures<'_>| match found.get(1) {
@@ -158,7 +160,7 @@ mod tests {
             ("RULE:[1:$1]s/a/o/g", "banana@AWAY", Some("bonono")),
             ("RULE:[1:$1](app-.*)s/app-(.*)/$1_app/", "app-x@AWAY", Some("x_app")),
             (r"RULE:[1:$1]s/o/\.\$1/", "bob@AWAY", Some("b.$1b")),
-            // A result that is not a simple name is refused, and later rules are not tried.
+            // A result that is not a simple name is rejected, without trying later rules.
             ("RULE:[1:$1@$0],DEFAULT", "alice@HOME", None),
         ] {
             assert_eq!(user(rules, principal).as_deref(), expected, "{rules} {principal}");

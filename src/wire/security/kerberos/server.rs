@@ -1,4 +1,4 @@
-//! The broker's side of Kerberos: the keytab of a listener, and its messages.
+//! The broker side of Kerberos authentication, using a listener's keytab.
 //!
 //! The keytab is read at each login, so a new key needs no restart. A broker never contacts the KDC to accept a login.
 
@@ -13,20 +13,20 @@ use super::{NO_LAYER, NO_RULE, has_no_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;
 use crate::{SecurityConfigError, jaas};
 
-/// The offer: no security layer, and Kafka's size of 64 KiB.
+/// The security layer offer: no security layer, and a maximum buffer size of 64 KiB, as in Kafka.
 const OFFER: [u8; 4] = [NO_LAYER, 1, 0, 0];
 
 /// The Kerberos settings of a listener.
 #[derive(Debug)]
 pub struct KerberosAcceptor {
     keytab: CString,
-    /// `None` for every principal in the keytab.
+    /// The service principal, or `None` to accept any principal in the keytab.
     principal: Option<String>,
     rules: KerberosPrincipalRules,
 }
 
 impl KerberosAcceptor {
-    /// Reads the options of `Krb5LoginModule` in the listener's JAAS text.
+    /// Reads the `Krb5LoginModule` options in the listener's JAAS config.
     pub(crate) fn of(keys: &SecurityConfigReader<'_>) -> Result<KerberosAcceptor, SecurityConfigError> {
         let name = keys.name_of(key::SASL_JAAS_CONFIG);
         let module = keys.own(key::SASL_JAAS_CONFIG).flatten().map(|text| jaas::parse(&text)).transpose();
@@ -43,7 +43,7 @@ impl KerberosAcceptor {
             principal: option(module.as_ref(), "principal").filter(|principal| principal != "*"),
             rules: KerberosPrincipalRules::parse(&keys.get(key::SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES))?,
         };
-        // The keytab may get the key later, and the listener's other mechanisms work without it.
+        // Only warn: the key may be added to the keytab later, and the listener's other mechanisms work without it.
         if let Err(KerberosError { text, .. }) = acceptor.begin() {
             let principal = acceptor.principal.as_deref().unwrap_or("any principal");
             tracing::warn!("Kerberos authentication will fail: keyTab in {name} has no key for {principal}: {text}");
@@ -70,11 +70,11 @@ impl KerberosAcceptor {
     }
 }
 
-/// The broker's side of one login.
+/// The broker side of one Kerberos login.
 #[derive(Debug, Default)]
 pub(crate) struct KerberosSaslServer(KerberosServerStage);
 
-/// The message that a broker expects next. The later stages have the user.
+/// The message that the broker expects next. The later stages carry the authenticated user name.
 #[derive(Debug, Default)]
 enum KerberosServerStage {
     #[default]
@@ -85,7 +85,7 @@ enum KerberosServerStage {
 }
 
 impl KerberosSaslServer {
-    /// Returns the answer to a client's message.
+    /// Returns the response to a client's message.
     pub(crate) fn respond(&mut self, message: &[u8], acceptor: &KerberosAcceptor) -> SaslResponse {
         self.answer(message, acceptor).unwrap_or_else(|refusal| refusal)
     }
@@ -99,7 +99,8 @@ impl KerberosSaslServer {
             KerberosServerStage::Ticket(context, own) => (context, own),
             KerberosServerStage::Nothing(context, user) => return self.offer(context, user),
             KerberosServerStage::Choice(mut context, user) => {
-                // The choice may end with a name. As in Kafka, only the ticket decides who the client is.
+                // The client's choice may end with an authorization ID. As in Kafka, only the ticket determines the
+                // client's identity.
                 if !has_no_layer(&context.open(message).map_err(refused)?) {
                     return Err(refused(KerberosError::other(
                         "the client chose a security layer that was not offered",
@@ -127,7 +128,8 @@ impl KerberosSaslServer {
     }
 }
 
-/// Returns the refusal for a problem. Only the log gets the library's text, which may have paths of this machine.
+/// Converts an error into a rejection. The library's message may contain local paths, so it is logged but not sent to
+/// the client.
 fn refused(KerberosError { reason, text }: KerberosError) -> SaslResponse {
     let what = match reason {
         KerberosErrorKind::Skew => "the clocks of the client and the broker differ too much",

@@ -1,4 +1,5 @@
-//! SASL mechanisms as state machines, both sides: bytes in, bytes out.
+//! Client and server state machines for the SASL mechanisms. They consume and produce bytes, and leave I/O to the
+//! caller.
 //!
 //! ```text
 //! client                     server
@@ -6,7 +7,7 @@
 //! next           <---------- challenge      (SCRAM: twice, PLAIN: an empty one)
 //!                 ...
 //! ```
-//! The functions that need chance or the time take them as arguments.
+//! Nonces and the current time are passed in as arguments.
 
 pub mod oauthbearer;
 pub mod plain;
@@ -20,13 +21,13 @@ use crate::kerberos;
 /// A mechanism that clients and brokers support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum SaslMechanism {
-    /// User and password as they are (RFC 4616).
+    /// Sends the user name and password in clear text (RFC 4616).
     Plain,
-    /// A password that neither side sends (RFC 7677).
+    /// Proves knowledge of a password without sending it, using SHA-256 (RFC 7677).
     ScramSha256,
-    /// The same with SHA-512.
+    /// SCRAM with SHA-512.
     ScramSha512,
-    /// A token (RFC 7628).
+    /// Sends an OAuth 2.0 bearer token (RFC 7628).
     OauthBearer,
     /// A Kerberos ticket (RFC 4752).
     Gssapi,
@@ -42,7 +43,7 @@ impl SaslMechanism {
         SaslMechanism::Gssapi,
     ];
 
-    /// Returns its registered name.
+    /// Returns the mechanism's registered SASL name.
     pub fn name(self) -> &'static str {
         match self {
             SaslMechanism::Plain => "PLAIN",
@@ -65,7 +66,7 @@ impl fmt::Display for SaslMechanism {
     }
 }
 
-/// Why an exchange failed. It has neither passwords nor tokens.
+/// Why a SASL exchange failed. The message never contains passwords or tokens.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SaslError(pub String);
@@ -76,7 +77,7 @@ impl From<&str> for SaslError {
     }
 }
 
-/// The client's side of one login.
+/// The client side of one SASL exchange.
 #[derive(Debug)]
 pub enum SaslClientExchange {
     /// PLAIN has no second message.
@@ -90,10 +91,10 @@ pub enum SaslClientExchange {
 }
 
 impl SaslClientExchange {
-    /// Returns the answer to the server's message; `None` if the exchange is complete.
+    /// Returns the response to the server's message, or `None` if the exchange is complete.
     ///
     /// # Errors
-    /// The message is invalid, or does not prove that the server knows the password.
+    /// If the message is invalid, or does not prove that the server knows the password.
     pub fn next(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, SaslError> {
         match self {
             SaslClientExchange::Plain => Ok(None),
@@ -103,12 +104,12 @@ impl SaslClientExchange {
         }
     }
 
-    /// Records that the server has refused the login. Returns whether the next login has new credentials that may succeed.
+    /// Records that the server rejected the login. Returns whether a retry will use new credentials and may succeed.
     pub fn note_refusal(&self) -> bool {
         matches!(self, SaslClientExchange::Kerberos(client) if client.note_refusal())
     }
 
-    /// Returns the server's reason for a refusal, with what to check if the mechanism has usual causes.
+    /// Returns the server's reason for a rejection, with troubleshooting advice appended for Kerberos.
     pub fn explain(&self, reason: Option<&str>) -> Option<String> {
         match (self, reason) {
             (SaslClientExchange::Kerberos(client), Some(reason)) => Some(client.explain(reason)),

@@ -3,16 +3,16 @@
 //! ```text
 //! n,, 01 auth=Bearer TOKEN 01 key=value 01 ... 01 01
 //! ```
-//! A server refuses a token in two steps: it sends a JSON object with the reason, and the client must answer with the
-//! single byte 1. Only then the login fails.
+//! A server rejects a token in two steps: it sends a JSON object with the reason, and the client must respond with the
+//! single byte 0x01. Only then does the login fail.
 
 use super::SaslError;
 use crate::Secret;
 
-/// The separator, which is also the client's answer to a refusal.
+/// The field separator. On its own, it is also the client's acknowledgement of a rejection.
 const SEPARATOR: &str = "\u{1}";
 
-/// The client's side.
+/// The client side of an OAUTHBEARER exchange.
 #[derive(Debug, Default)]
 pub struct OAuthBearerClient {}
 
@@ -27,13 +27,13 @@ impl OAuthBearerClient {
         message.into_bytes()
     }
 
-    /// Returns the answer to a refusal; `None` if the server has accepted the token.
+    /// Returns the acknowledgement of a rejection, or `None` if the server accepted the token.
     pub fn next(&self, message: &[u8]) -> Option<Vec<u8>> {
         (!message.is_empty()).then(|| SEPARATOR.as_bytes().to_vec())
     }
 }
 
-/// A client's message.
+/// The client's initial OAUTHBEARER message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct OAuthInitialResponse {
     /// The token.
@@ -70,7 +70,7 @@ pub fn read(message: &[u8]) -> Result<OAuthInitialResponse, SaslError> {
     Ok(OAuthInitialResponse { token, extensions })
 }
 
-/// Returns the server's first answer to a token that it refuses.
+/// Returns the server's error challenge for a rejected token.
 pub fn refusal() -> Vec<u8> {
     br#"{"status":"invalid_token"}"#.to_vec()
 }

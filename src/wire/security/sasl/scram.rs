@@ -7,7 +7,7 @@
 //! c=biws,r=NONCE..,p=PROOF      ----------> checks the proof
 //! checks the signature          <---------- v=SIGNATURE
 //! ```
-//! The server stores neither the password nor what would replace it at a login ([`StoredScramCredential`]).
+//! The server stores only a [`StoredScramCredential`], which is neither the password nor sufficient to log in.
 
 use std::num::NonZeroU32;
 
@@ -18,9 +18,9 @@ use ring::{digest, hmac, pbkdf2};
 use super::SaslError;
 use crate::Secret;
 
-/// The fewest iterations that Kafka allows.
+/// The minimum iteration count that Kafka allows.
 pub const LEAST_ITERATIONS: u32 = 4096;
-/// The most iterations that a client accepts from a server: half a second of work.
+/// The maximum iteration count that a client accepts from a server. This many take about half a second.
 const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// The hash function of a mechanism.
@@ -64,16 +64,16 @@ impl ScramHashAlgorithm {
     }
 }
 
-/// What a server stores of a user's password.
+/// The values derived from a user's password that a server stores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredScramCredential {
     /// The salt.
     pub salt: Vec<u8>,
     /// The number of iterations.
     pub iterations: u32,
-    /// The digest of the key that the client proves to have.
+    /// The hash of the client key, used to verify the client's proof.
     pub stored_key: Vec<u8>,
-    /// The key with which the server signs.
+    /// The key that the server uses to compute its signature.
     pub server_key: Vec<u8>,
 }
 
@@ -85,20 +85,20 @@ impl StoredScramCredential {
     }
 }
 
-/// The client's side.
+/// The client side of a SCRAM exchange.
 #[derive(Debug)]
 pub struct ScramClient {
     hash: ScramHashAlgorithm,
     password: Secret,
     nonce: String,
     first_bare: String,
-    /// The signature that the server must send, once the proof was sent.
+    /// The expected server signature. Set once the client has sent its proof.
     signature: Option<Vec<u8>>,
 }
 
 impl ScramClient {
-    /// Returns the client's side and its first message. `nonce` must be random, printable and without commas.
-    /// `extensions` are those of Kafka, such as `tokenauth=true`.
+    /// Starts an exchange, and returns the client and its first message. `nonce` must be random, printable and free of
+    /// commas. `extensions` are Kafka's SCRAM extensions, such as `tokenauth=true`.
     pub fn first(
         hash: ScramHashAlgorithm,
         user: &str,
@@ -113,7 +113,7 @@ impl ScramClient {
         (ScramClient { hash, password, nonce, first_bare, signature: None }, message)
     }
 
-    /// Returns the answer to the server's message; `None` after its last one.
+    /// Returns the response to the server's message, or `None` once the server's final message is verified.
     ///
     /// # Errors
     /// The message is invalid, or the server does not know the password.
@@ -130,7 +130,7 @@ impl ScramClient {
         }
     }
 
-    /// Returns the message with the proof.
+    /// Builds the client's final message, which contains the proof.
     fn prove(&mut self, challenge: &str) -> Result<Vec<u8>, SaslError> {
         let invalid = "the broker's first SCRAM message is invalid";
         let nonce = field(challenge, "r").filter(|nonce| nonce.len() > self.nonce.len()).ok_or(invalid)?;
@@ -195,19 +195,19 @@ impl ScramClientFirstMessage {
     }
 }
 
-/// The server's side, after the client's first message.
+/// The server side of a SCRAM exchange, after the client's first message.
 #[derive(Debug)]
 pub struct ScramServer {
     hash: ScramHashAlgorithm,
     credential: StoredScramCredential,
     nonce: String,
     header: String,
-    /// The two messages so far.
+    /// The client's and the server's first messages, which form the start of the signed `AuthMessage`.
     authenticated: String,
 }
 
 impl ScramServer {
-    /// Returns the server's side and its first message. `nonce` must be random, printable and without commas.
+    /// Returns the server state and its challenge. `nonce` must be random, printable and free of commas.
     pub fn challenge(
         hash: ScramHashAlgorithm,
         hello: &ScramClientFirstMessage,
@@ -241,7 +241,7 @@ impl ScramServer {
             return Ok(None);
         }
         let key = self.hash.digest(&xor(&proof, &signature));
-        // The comparison of digests under a key takes the same time for every wrong password.
+        // Compare through an HMAC, so that the comparison runs in constant time.
         let comparison_key = hmac::Key::new(self.hash.hmac(), self.nonce.as_bytes());
         if hmac::verify(&comparison_key, &key, hmac::sign(&comparison_key, &self.credential.stored_key).as_ref())
             .is_err()

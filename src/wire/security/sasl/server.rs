@@ -1,6 +1,6 @@
-//! The broker's side of one login: a message comes in, and the answer goes out.
+//! The broker side of a SASL exchange, which turns each client message into a response.
 //!
-//! A refusal never reveals whether the user exists. An unknown user of SCRAM gets a challenge like any other.
+//! A rejection never reveals whether the user exists. With SCRAM, an unknown user gets a challenge like any other user.
 
 use std::num::NonZeroU32;
 
@@ -12,7 +12,7 @@ use crate::Secret;
 use crate::delegation::DelegationTokenCredential;
 use crate::kerberos::{self, KerberosAcceptor};
 
-/// The users that a listener knows.
+/// The credentials that a listener authenticates clients against.
 pub trait SaslCredentialStore {
     /// Returns whether this is the user's password, for PLAIN.
     fn is_password(&self, user: &str, password: &str) -> bool;
@@ -28,10 +28,10 @@ pub trait SaslCredentialStore {
         now: Timestamp,
     ) -> Option<DelegationTokenCredential>;
 
-    /// Returns the user of a token and when it expires.
+    /// Validates an OAUTHBEARER token, and returns its user and expiry time.
     ///
     /// # Errors
-    /// Why the token is refused, for the broker's log.
+    /// The reason that the token was rejected, for the broker's log.
     fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String>;
 
     /// Returns the keytab and the rules for GSSAPI.
@@ -40,20 +40,20 @@ pub trait SaslCredentialStore {
     }
 }
 
-/// Returns whether two passwords are equal. The time does not depend on where they differ.
+/// Compares two passwords in constant time.
 pub fn is_same(left: &str, right: &str) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, b"comparison");
     hmac::verify(&key, left.as_bytes(), hmac::sign(&key, right.as_bytes()).as_ref()).is_ok()
 }
 
-/// The answer to a message.
+/// The broker's response to a client's SASL message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SaslResponse {
     /// The login continues.
     Continue(Vec<u8>),
     /// The login is complete.
     Accepted {
-        /// The last message.
+        /// The final message to send to the client.
         message: Vec<u8>,
         /// The user.
         user: String,
@@ -64,7 +64,7 @@ pub enum SaslResponse {
     },
     /// The login has failed.
     Refused {
-        /// The reason for the client.
+        /// The error message to send to the client.
         sentence: String,
         /// The reason for the broker's log.
         cause: String,
@@ -83,7 +83,7 @@ impl SaslResponse {
     }
 }
 
-/// The state of a login.
+/// The broker side of one SASL exchange.
 #[derive(Debug)]
 pub struct SaslServerExchange {
     mechanism: SaslMechanism,
@@ -93,15 +93,16 @@ pub struct SaslServerExchange {
 #[derive(Debug)]
 enum SaslExchangeState {
     Start,
-    /// SCRAM: the name that the client sent, the user, unless it does not exist, and the challenge.
+    /// SCRAM, after the challenge: the name that the client sent, its identity if that name is known, and the server
+    /// state.
     Challenged(String, Option<ClaimedScramIdentity>, Box<scram::ScramServer>),
-    /// OAUTHBEARER: why the token was refused; the client must confirm that it has read the refusal.
+    /// OAUTHBEARER, waiting for the client to acknowledge a rejection. Holds the reason for the rejection.
     TokenRefused(String),
     /// GSSAPI, after the first message.
     Kerberos(kerberos::KerberosSaslServer),
 }
 
-/// The user that a client of SCRAM claims to be.
+/// The identity that a SCRAM client claims.
 #[derive(Debug)]
 struct ClaimedScramIdentity {
     user: String,
@@ -110,12 +111,12 @@ struct ClaimedScramIdentity {
 }
 
 impl SaslServerExchange {
-    /// Begins a login.
+    /// Starts an exchange for `mechanism`.
     pub fn new(mechanism: SaslMechanism) -> SaslServerExchange {
         SaslServerExchange { mechanism, state: SaslExchangeState::Start }
     }
 
-    /// Returns the answer to a client's message. `nonce` is random text without commas.
+    /// Returns the response to a client's message. `nonce` must be a random string without commas.
     pub fn respond(
         &mut self,
         message: &[u8],
@@ -202,7 +203,7 @@ impl SaslServerExchange {
     }
 }
 
-/// Returns the name of a user, or the id of a delegation token, as a log may show it.
+/// Quotes and truncates a user name or delegation token ID for logging.
 fn quoted(name: &str) -> String {
     format!("user {:?}", name.chars().take(64).collect::<String>())
 }
@@ -220,14 +221,15 @@ fn answer_plain(message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslRespo
     }
 }
 
-/// Returns a salt for a user without a stored credential: the same at each login, as for other users.
+/// Derives a salt for a user without a stored credential. Like a stored salt, it stays the same across logins to this
+/// process.
 fn salt(user: &str) -> Vec<u8> {
     static KEY: std::sync::OnceLock<[u8; 32]> = std::sync::OnceLock::new();
     let key = hmac::Key::new(hmac::HMAC_SHA256, KEY.get_or_init(rand::random));
     hmac::sign(&key, user.as_bytes()).as_ref()[..20].to_vec()
 }
 
-/// Returns the credential for a password that the broker knows.
+/// Derives a SCRAM credential from a cleartext password.
 pub fn credential(
     hash: scram::ScramHashAlgorithm,
     user: &str,
@@ -238,13 +240,13 @@ pub fn credential(
     Some(scram::StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
 }
 
-/// Returns a credential for a user that does not exist.
+/// Returns a dummy credential for an unknown user, so that the challenge does not reveal whether the user exists.
 fn dummy_credential(user: &str) -> scram::StoredScramCredential {
     let (iterations, no_key) = (scram::LEAST_ITERATIONS, vec![0; 32]);
     scram::StoredScramCredential { salt: salt(user), iterations, stored_key: no_key.clone(), server_key: no_key }
 }
 
-/// The users of a listener for PLAIN: `user_NAME="PASSWORD"` in its JAAS text.
+/// The users that a listener's JAAS config defines as `user_NAME="PASSWORD"`.
 #[derive(Debug, Clone, Default)]
 pub struct SaslPlainPasswords(Vec<(String, Secret)>);
 
@@ -256,7 +258,7 @@ impl SaslPlainPasswords {
         )
     }
 
-    /// Returns the credential of a user for SCRAM.
+    /// Derives a user's SCRAM credential.
     pub fn credential(&self, hash: scram::ScramHashAlgorithm, user: &str) -> Option<scram::StoredScramCredential> {
         let (_, password) = self.0.iter().find(|(known, _)| known == user)?;
         credential(hash, user, password)
@@ -265,7 +267,7 @@ impl SaslPlainPasswords {
     /// Returns whether this is the user's password.
     pub fn is(&self, user: &str, password: &str) -> bool {
         let known = self.0.iter().find(|(known, _)| known == user);
-        // The comparison also runs for an unknown user.
+        // Compare even for an unknown user, so that timing does not reveal whether the user exists.
         let expected = known.map_or("", |(_, expected)| expected.reveal());
         is_same(password, expected) && known.is_some()
     }
@@ -276,8 +278,8 @@ mod tests {
     use super::*;
     use crate::sasl::{self, SaslError};
 
-    /// Knows the user `app` with the password `secret`, its token `good`, and its delegation token `id`, which has the
-    /// password `secret` until 9.
+    /// A credential store with one user, `app`, whose password is `secret` and whose OAuth token is `good`. Its
+    /// delegation token `id` has the same password and expires at time 9.
     struct App;
 
     impl SaslCredentialStore for App {
@@ -309,7 +311,7 @@ mod tests {
         }
     }
 
-    /// Plays a whole login, and returns the last answer, or the client's error.
+    /// Runs a complete exchange, and returns the server's final response or the client's error.
     fn log_in(mechanism: SaslMechanism, user: &str, secret: &str) -> Result<SaslResponse, SaslError> {
         log_in_at(0, mechanism, user, secret, &[])
     }
@@ -353,7 +355,7 @@ mod tests {
 
     #[test]
     fn every_mechanism_accepts_only_the_correct_secret() {
-        // Kerberos needs a realm, which the tests in Python have.
+        // Kerberos needs a realm, so the Python tests cover it instead.
         for mechanism in SaslMechanism::ALL.into_iter().filter(|mechanism| *mechanism != SaslMechanism::Gssapi) {
             let (right, expires) =
                 if mechanism == SaslMechanism::OauthBearer { ("good", Some(7)) } else { ("secret", None) };
