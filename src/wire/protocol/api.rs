@@ -9,13 +9,13 @@
 //! the API's key, Kafka's name, and the name of its files in protocol/messages/ and broker/handlers/; then in brackets
 //!   2-7                 the versions that are fully served
 //!   flexible 5          the first flexible version; `none` if there is none
-//!   advertised from 0   ApiVersions reports lower versions than are served, because old clients must find them
-//!   on controller       only the active controller can answer it: other brokers forward it
-//!   between nodes       only brokers and controllers use it: it is served only on a controller's listener, and needs
+//!   advertised from 0   ApiVersions also reports unserved lower versions, because old clients look for them
+//!   on controller       handled only by the active controller; other brokers forward the request
+//!   between nodes       internal to brokers and controllers: served only on controller listeners, and requires
 //!                       ClusterAction on the cluster
-//!   needs (Read Group, Read Topic)      the permissions for a request: an operation, and the resource that it names.
+//!   needs (Read Group, Read Topic)      the required permissions, each as an operation and a resource type.
 //!                                       They are checked before the handler is called
-//!   needs (Create Topic or Create)      or instead that operation on the cluster
+//!   needs (Create Topic or Create)      the operation after `or` is accepted instead if granted on the cluster
 //!   checked by handler                  the permissions depend on more than the names in the request
 //! ```
 

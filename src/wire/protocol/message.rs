@@ -20,18 +20,18 @@
 //!     }
 //! }
 //!
-//! in brackets after a name           the kind of struct
+//! in parentheses after a name        the kind of struct
 //!   (request of API, answered by R)    a request; the API table has its versions and flexibility
 //!   (response of API)                  a response, likewise
 //!   (versions 0-3, flexible 2+)        a message without an API: a record's key or value, a protocol's metadata
 //!   nothing                            part of another message, which determines its version
 //!
 //! after a field's type, in this order
-//!   [3+]  [0-12]  [7]     the versions with this field; without it, all (and then only a default may follow)
-//!   null [9+]             an Option that may be null in these versions only; without it, in all versions of the field
+//!   [3+]  [0-12]  [7]     the versions that include the field; if omitted, all (and only a default may follow)
+//!   null [9+]             an Option that is nullable only in these versions; if omitted, in all of its versions
 //!   tag 0                 a tagged field (KIP-482) with this tag; the tags of a struct increase from line to line
 //!   ignorable             silently dropped in a version without this field
-//!   = -1                  the default value; without it, the default of the type
+//!   = -1                  the default value; if omitted, the type's default
 //! ```
 //!
 //! Encoding a version that does not include a field fails unless the field is ignorable or has its default value, so no

@@ -158,9 +158,9 @@ impl<'a> Batch<'a> {
                 // Serialize large batches, so that concurrent decompression bombs cannot add up in memory.
                 let _guard = LARGE_BATCH_LOCK.lock();
                 *scratch = Vec::new();
-                let survey = self.decompress_into(limit, scratch).and_then(|()| self.validate_records(scratch));
+                let summary = self.decompress_into(limit, scratch).and_then(|()| self.validate_records(scratch));
                 *scratch = Vec::new();
-                survey
+                summary
             }
             decompressed => decompressed.and_then(|()| self.validate_records(scratch)),
         }

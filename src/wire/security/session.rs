@@ -6,7 +6,7 @@
 //!  new -------------------> exchange -------------------> logged in ---------------------> exchange ...
 //!   only ApiVersions, SaslHandshake and SaslAuthenticate     every request, until the session ends
 //! ```
-//! Times are on the monotonic clock, except where a token's expiry is compared.
+//! Times are on the monotonic clock, except for token expiry, which uses the wall clock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -304,7 +304,7 @@ mod tests {
         }))
     }
 
-    fn judge(session: &SaslSession, frame: &[u8], now: u64) -> SaslFrameKind {
+    fn classify(session: &SaslSession, frame: &[u8], now: u64) -> SaslFrameKind {
         session.judge(frame, |key| matches!(key, 17 | 18 | 36), Duration::from_secs(now))
     }
 
@@ -316,16 +316,16 @@ mod tests {
     fn only_login_requests_are_allowed_before_authentication() {
         let session = session(None);
         let now = Duration::ZERO;
-        assert!(matches!(judge(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
-        assert_eq!(judge(&session, &HANDSHAKE, 0), SaslFrameKind::Request);
+        assert!(matches!(classify(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
+        assert_eq!(classify(&session, &HANDSHAKE, 0), SaslFrameKind::Request);
         assert_eq!(log_in(&session, "app", 0), SaslLoginProgress::NoHandshake);
         assert_eq!(session.handshake("SCRAM-SHA-256", 1, now), Err(SaslHandshakeError::Unsupported));
         session.handshake("PLAIN", 1, now).unwrap();
-        assert!(matches!(judge(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
+        assert!(matches!(classify(&session, &METADATA, 0), SaslFrameKind::Forbidden(_)));
         assert_eq!(session.largest_frame(), Some(100));
         assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { lifetime: Duration::ZERO, .. }));
         assert_eq!(session.largest_frame(), None);
-        assert_eq!(judge(&session, &METADATA, 1_000_000), SaslFrameKind::Request);
+        assert_eq!(classify(&session, &METADATA, 1_000_000), SaslFrameKind::Request);
         assert_eq!(session.handshake("PLAIN", 1, now), Err(SaslHandshakeError::AlreadyLoggedIn));
     }
 
@@ -335,11 +335,11 @@ mod tests {
         let handshake = |now| session.handshake("PLAIN", 1, Duration::from_secs(now));
         handshake(0).unwrap();
         assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 60), SaslFrameKind::Request);
-        assert!(matches!(judge(&session, &METADATA, 61), SaslFrameKind::Forbidden(_)));
+        assert_eq!(classify(&session, &METADATA, 60), SaslFrameKind::Request);
+        assert!(matches!(classify(&session, &METADATA, 61), SaslFrameKind::Forbidden(_)));
         handshake(50).unwrap();
         assert!(matches!(log_in(&session, "app", 50), SaslLoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 110), SaslFrameKind::Request);
+        assert_eq!(classify(&session, &METADATA, 110), SaslFrameKind::Request);
         handshake(100).unwrap();
         assert!(matches!(log_in(&session, "other", 100), SaslLoginProgress::Refused { .. }));
     }
@@ -359,8 +359,8 @@ mod tests {
                 panic!("refused")
             };
             assert_eq!((user.as_str(), is_delegated, lifetime), ("app", true, Duration::from_secs(expected)));
-            assert_eq!(judge(&session, &METADATA, expected), SaslFrameKind::Request);
-            assert!(matches!(judge(&session, &METADATA, expected + 1), SaslFrameKind::Forbidden(_)));
+            assert_eq!(classify(&session, &METADATA, expected), SaslFrameKind::Request);
+            assert!(matches!(classify(&session, &METADATA, expected + 1), SaslFrameKind::Forbidden(_)));
         }
     }
 
@@ -368,8 +368,8 @@ mod tests {
     fn handshake_v0_accepts_messages_without_request_headers() {
         let session = session(None);
         session.handshake("PLAIN", 0, Duration::ZERO).unwrap();
-        assert_eq!(judge(&session, b"\0app\0secret", 0), SaslFrameKind::Message);
+        assert_eq!(classify(&session, b"\0app\0secret", 0), SaslFrameKind::Message);
         assert!(matches!(log_in(&session, "app", 0), SaslLoginProgress::LoggedIn { .. }));
-        assert_eq!(judge(&session, &METADATA, 0), SaslFrameKind::Request);
+        assert_eq!(classify(&session, &METADATA, 0), SaslFrameKind::Request);
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! ```text
 //!  1  throttle time          3  flexible; the client's name and version (KIP-511), features (KIP-584)
-//!  2  no change on the wire  4  supported features may begin at version 0
-//!                            5  the cluster and the node that the client means (KIP-1242)
+//!  2  no change on the wire  4  supported features may start at version 0
+//!                            5  the cluster ID and node ID that the client expects (KIP-1242)
 //! ```
 //!
 //! The response header never has tagged fields. A request with an unknown version gets a version 0 response with

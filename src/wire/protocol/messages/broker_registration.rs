@@ -3,7 +3,7 @@
 //! Versions 2-4 (KIP-631, KIP-858, KIP-966), flexible from the start; between brokers and controllers only.
 //!
 //! ```text
-//!  2  log dirs     3  the epoch before a clean stop     4  features that begin at level 0
+//!  2  log directories     3  the epoch before a clean shutdown     4  features with minimum level 0
 //! ```
 
 use strandline_common::ids::Uuid;

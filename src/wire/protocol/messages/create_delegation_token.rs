@@ -3,7 +3,7 @@
 //! Versions 1-3.
 //!
 //! ```text
-//!  1  (the oldest supported)     2  flexible     3  another owner than the client (KIP-373)
+//!  1  (the oldest supported)     2  flexible     3  an owner other than the requester (KIP-373)
 //! ```
 
 use bytes::Bytes;

@@ -5,8 +5,8 @@
 //! ```text
 //!  2  (the oldest supported)              5  flexible; returns the created topic (KIP-525)
 //!  3  no change on the wire               6  no change on the wire (quotas, KIP-599)
-//!  4  -1 leaves partitions and            7  the topic's id (KIP-516)
-//!     replication factor to the broker
+//!  4  -1 selects default partitions and   7  the topic's id (KIP-516)
+//!     default replication factor
 //! ```
 
 use strandline_common::ids::Uuid;

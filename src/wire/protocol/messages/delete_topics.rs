@@ -3,7 +3,7 @@
 //! Versions 1-6.
 //!
 //! ```text
-//!  2  no change on the wire                            5  an error's text (KIP-599)
+//!  2  no change on the wire                            5  error messages (KIP-599)
 //!  3  the response may be TOPIC_DELETION_DISABLED      6  by id as well as by name (KIP-516)
 //!  4  flexible
 //! ```

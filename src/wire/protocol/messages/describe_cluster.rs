@@ -3,7 +3,7 @@
 //! Versions 0-2, flexible from the start.
 //!
 //! ```text
-//!  1  brokers or controllers (KIP-919)     2  fenced brokers too (KIP-1073)
+//!  1  brokers or controllers (KIP-919)     2  can include fenced brokers (KIP-1073)
 //! ```
 
 use crate::{ErrorCode, Str, message};

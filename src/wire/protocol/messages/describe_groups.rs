@@ -5,7 +5,7 @@
 //! ```text
 //!  1  throttle time                             4  static members (KIP-345)
 //!  2  no change on the wire                     5  flexible
-//!  3  authorized operations (KIP-430)           6  an error's text; GROUP_ID_NOT_FOUND (KIP-1043)
+//!  3  authorized operations (KIP-430)           6  error messages; GROUP_ID_NOT_FOUND (KIP-1043)
 //! ```
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  2  flexible                                       4  the size and free space of the disk (KIP-827)
-//!  3  an error for the whole response                5  whether a dir takes no new replicas (KIP-1066)
+//!  3  an error for the whole response                5  whether a directory is cordoned (KIP-1066)
 //! ```
 
 use crate::{ErrorCode, Str, message};

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  1  no change on the wire       4  TRANSACTION_ABORTABLE (KIP-890)
-//!  2  PRODUCER_FENCED             5  the epoch is raised with each transaction, and returned (KIP-890)
+//!  2  PRODUCER_FENCED             5  bumps and returns the epoch on each transaction (KIP-890)
 //!  3  flexible
 //! ```
 

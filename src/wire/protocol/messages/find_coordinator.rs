@@ -3,7 +3,7 @@
 //! Versions 0-6.
 //!
 //! ```text
-//!  0  groups only                         4  several keys at once (KIP-699)
+//!  0  groups only                         4  batched keys (KIP-699)
 //!  1  transactional ids too               5  the response may be TRANSACTION_ABORTABLE (KIP-890)
 //!  2  no change on the wire               6  share groups (KIP-932)
 //!  3  flexible

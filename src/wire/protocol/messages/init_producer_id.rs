@@ -3,7 +3,7 @@
 //! Versions 0-5.
 //!
 //! ```text
-//!  1  no change on the wire       3  the current id and epoch of the producer, to be increased (KIP-360)
+//!  1  no change on the wire       3  the producer's current id and epoch, for an epoch bump (KIP-360)
 //!  2  flexible                    4  the response may be PRODUCER_FENCED      5  TRANSACTION_ABORTABLE (KIP-890)
 //! ```
 

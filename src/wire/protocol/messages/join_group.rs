@@ -3,7 +3,7 @@
 //! Versions 0-9.
 //!
 //! ```text
-//!  1  a rebalance timeout of its own      6  flexible
+//!  1  a separate rebalance timeout        6  flexible
 //!  2  throttle time                       7  protocol type and name in the response
 //!  3  no change on the wire               8  the reason for joining (KIP-800)
 //!  4  MEMBER_ID_REQUIRED (KIP-394)        9  the leader may skip the assignment (KIP-814)

@@ -3,7 +3,7 @@
 //! Versions 0-5.
 //!
 //! ```text
-//!  1  throttle time           3  several members at once, static ones too (KIP-345)
+//!  1  throttle time           3  batched members, including static members (KIP-345)
 //!  2  no change on the wire   4  flexible                  5  the reason for leaving (KIP-800)
 //! ```
 

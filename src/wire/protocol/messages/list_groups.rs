@@ -3,8 +3,8 @@
 //! Versions 0-5.
 //!
 //! ```text
-//!  1  throttle time           3  flexible                        5  by type, with the type (KIP-848)
-//!  2  no change on the wire   4  by state, with the state (KIP-518)
+//!  1  throttle time           3  flexible                        5  filter by group type (KIP-848)
+//!  2  no change on the wire   4  filter by group state (KIP-518)
 //! ```
 
 use crate::{ErrorCode, Str, message};

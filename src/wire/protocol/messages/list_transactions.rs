@@ -1,7 +1,7 @@
 //! ListTransactions (key 66): returns the transactional ids that a broker coordinates (KIP-664).
 //!
 //! Versions 0-2.
-//!   1  only transactions that are open for longer (KIP-994)     2  a pattern for the id (KIP-1152)
+//!   1  filter by transaction duration (KIP-994)     2  filter by transactional ID pattern (KIP-1152)
 
 use crate::{ErrorCode, Str, message};
 

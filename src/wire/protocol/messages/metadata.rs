@@ -6,10 +6,10 @@
 //!  0  an empty list of topics means all               8  authorized operations (KIP-430)
 //!  1  null means all, an empty list means none;       9  flexible
 //!     the controller, racks, internal topics         10  topic ids in the response; ids in the request
-//!  2  the cluster's id                               11  cluster operations are removed: DescribeCluster has them
-//!  3  throttle time                                  12  requests by topic id work (KIP-516)
+//!  2  the cluster's id                               11  cluster operations move to DescribeCluster
+//!  3  throttle time                                  12  lookup by topic id (KIP-516)
 //!  4  whether to create missing topics               13  an error for the whole response (KIP-1102)
-//!  5  replicas whose log dir failed
+//!  5  offline replicas
 //!  6  no change on the wire
 //!  7  the leader epoch
 //! ```

@@ -5,7 +5,7 @@
 //! ```text
 //!  1  offsets come from the coordinator    6  flexible
 //!  2  null means all partitions;           7  whether to wait for open transactions (KIP-447)
-//!     an error for the whole response      8  several groups at once (KIP-709)
+//!     an error for the whole response      8  batched groups (KIP-709)
 //!  3  throttle time                        9  consumer groups' member epochs (KIP-848)
 //!  4  no change on the wire               10  topic ids in place of names (KIP-848)
 //!  5  the leader epoch

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  2  the client's leader epoch                      4  flexible
-//!  3  a consumer identifies itself as one
+//!  3  the replica id (-1 for a consumer)
 //! ```
 
 use crate::{ErrorCode, Str, message};

@@ -8,7 +8,7 @@
 //!  4  the response may be KAFKA_STORAGE_ERROR         11  the response may be TRANSACTION_ABORTABLE (KIP-890)
 //!  5  the log start offset in the response            12  implicitly joins the transaction (KIP-890)
 //!  7  batches may use zstd (KIP-110)                  13  topic ids in place of names (KIP-516)
-//!  8  which records were refused, and why (KIP-467)
+//!  8  per-record errors (KIP-467)
 //!  9  flexible
 //! ```
 //!

@@ -3,8 +3,8 @@
 //! Versions 0-1.
 //!
 //! ```text
-//!  0  the login's messages follow as bare frames: a length, then the bytes
-//!  1  they are sent in SaslAuthenticate requests
+//!  0  SASL messages follow as length-prefixed frames, without request headers
+//!  1  SASL messages are wrapped in SaslAuthenticate requests
 //! ```
 
 use crate::{ErrorCode, Str, message};

@@ -3,7 +3,7 @@
 //! Versions 1-2.
 //!
 //! ```text
-//!  2  renewal of locks (KIP-1222)
+//!  2  lock renewal (KIP-1222)
 //! ```
 //! Tags 10000 and above are Strandline extensions, which other brokers ignore.
 

@@ -4,7 +4,7 @@
 //! Versions 1-2.
 //!
 //! ```text
-//!  2  a strict limit of records (KIP-1206), renewal of locks (KIP-1222)
+//!  2  a strict record limit (KIP-1206), lock renewal (KIP-1222)
 //! ```
 
 use strandline_common::ids::Uuid;

@@ -4,7 +4,7 @@
 //! Versions 0-1.
 //!
 //! ```text
-//!  1  a lag of 64 bits, whether the coordinator wants a description of the topology (KIP-1331)
+//!  1  a 64-bit recovery lag; the coordinator can request a topology description (KIP-1331)
 //! ```
 
 use crate::{ErrorCode, Str, message};

@@ -4,8 +4,8 @@
 //!
 //! ```text
 //!  1  no change on the wire                 4  TRANSACTION_ABORTABLE (KIP-890)
-//!  2  the leader epoch of the last record   5  adds the offsets to the transaction by itself (KIP-890)
-//!  3  flexible; the member (KIP-447)        6  topic ids in place of names (KIP-1319)
+//!  2  the leader epoch of the last record   5  implicitly adds the group to the transaction (KIP-890)
+//!  3  flexible; member identity (KIP-447)   6  topic ids in place of names (KIP-1319)
 //! ```
 
 use strandline_common::ids::Uuid;

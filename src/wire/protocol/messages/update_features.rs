@@ -3,7 +3,7 @@
 //! Versions 0-2.
 //!
 //! ```text
-//!  1  safe and unsafe downgrades; validate only        2  no result for each feature
+//!  1  safe and unsafe downgrades; validate only        2  removes per-feature results
 //! ```
 
 use crate::{ErrorCode, Str, message};

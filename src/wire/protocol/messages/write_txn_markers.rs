@@ -2,7 +2,7 @@
 //! partition leaders.
 //!
 //! Versions 1-2.
-//!   2  the version of the protocol that the epochs follow (KIP-1228)
+//!   2  the transaction version, which determines how epochs are checked (KIP-1228)
 
 use crate::{ErrorCode, Str, message};
 

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //! client                                  broker
-//! its ticket for SERVICE/HOST  ---------> checks it with its keytab
-//!                              <--------- its proof            only with mutual authentication, which Java does not request
-//! nothing                      --------->
+//! ticket for SERVICE/HOST      ---------> verifies the ticket with its keytab
+//!                              <--------- proof of identity    only with mutual authentication (not requested by Java)
+//! empty message                --------->
 //!                              <--------- the wrapped offer    no security layer: later requests are not wrapped
-//! its wrapped choice           --------->
-//!                              <--------- nothing
+//! wrapped choice               --------->
+//!                              <--------- empty message
 //! ```
 //!
 //! | file | content |
