@@ -58,7 +58,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Reads `retry.backoff.ms` and `retry.backoff.max.ms`.
-    fn of_retries(values: &ConfigValues) -> Backoff {
+    fn from_retry_config(values: &ConfigValues) -> Backoff {
         let (first, longest) = (values.get(client::RETRY_BACKOFF_MS), values.get(client::RETRY_BACKOFF_MAX_MS));
         Backoff { first: ms(first), longest: ms(longest) }
     }
@@ -125,7 +125,7 @@ impl NetworkConfig {
             bootstrap,
             client_id: if client_id.is_empty() { CLIENT_ID.to_owned() } else { client_id },
             request_timeout: ms(values.get(client::REQUEST_TIMEOUT_MS)),
-            retry: Backoff::of_retries(values),
+            retry: Backoff::from_retry_config(values),
             reconnect: Backoff {
                 first: ms(values.get(client::RECONNECT_BACKOFF_MS)),
                 longest: ms(values.get(client::RECONNECT_BACKOFF_MAX_MS)),
@@ -273,7 +273,7 @@ impl ProducerConfig {
             } else {
                 Partitioner::new(values)
             },
-            retry: Backoff::of_retries(values),
+            retry: Backoff::from_retry_config(values),
             transactional: values
                 .get(producer::TRANSACTIONAL_ID)
                 .map(|id| (id, i32::try_from(values.get(producer::TRANSACTION_TIMEOUT_MS)).unwrap_or(i32::MAX))),
@@ -370,7 +370,11 @@ impl ConsumerConfig {
         Ok(ConsumerConfig {
             group_id: values.get(consumer::GROUP_ID).filter(|group| !group.is_empty()),
             group_instance_id: values.get(consumer::GROUP_INSTANCE_ID),
-            assignors: values.get(consumer::PARTITION_ASSIGNMENT_STRATEGY).iter().map(|name| short(name)).collect(),
+            assignors: values
+                .get(consumer::PARTITION_ASSIGNMENT_STRATEGY)
+                .iter()
+                .map(|name| assignor_short_name(name))
+                .collect(),
             follows_coordinator: values.get(consumer::GROUP_PROTOCOL).eq_ignore_ascii_case("consumer"),
             remote_assignor: values.get(consumer::GROUP_REMOTE_ASSIGNOR),
             offset_reset,
@@ -390,14 +394,14 @@ impl ConsumerConfig {
             allow_auto_create: values.get(consumer::ALLOW_AUTO_CREATE_TOPICS),
             exclude_internal: values.get(consumer::EXCLUDE_INTERNAL_TOPICS),
             api_timeout: ms(values.get(consumer::DEFAULT_API_TIMEOUT_MS)),
-            retry: Backoff::of_retries(values),
+            retry: Backoff::from_retry_config(values),
         })
     }
 }
 
 /// Returns the short name of an assignor. The names of classes are accepted too: Java's are in existing config files, and
 /// those of kafka-python in existing programs.
-fn short(name: &str) -> String {
+fn assignor_short_name(name: &str) -> String {
     match name.rsplit('.').next() {
         Some("RangeAssignor" | "RangePartitionAssignor") => "range".to_owned(),
         Some("RoundRobinAssignor" | "RoundRobinPartitionAssignor") => "roundrobin".to_owned(),
@@ -424,7 +428,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_host_and_port() {
+    fn parse_server_requires_host_and_port() {
         assert_eq!(parse_server("a:9092"), Some(("a".to_owned(), 9092)));
         assert_eq!(parse_server(" PLAINTEXT://[::1]:9092"), Some(("::1".to_owned(), 9092)));
         for wrong in ["a", "a:", ":1", "a:0", "a:99999"] {
@@ -437,8 +441,8 @@ mod tests {
         let backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_millis(1000) };
         assert_eq!(backoff.after(0), Duration::ZERO);
         for (failures, about) in [(1, 100), (2, 200), (3, 400), (4, 800), (5, 1000), (400, 1000)] {
-            let rest = backoff.after(failures).as_millis();
-            assert!((about * 8 / 10..=about * 12 / 10).contains(&rest), "{failures}: {rest}");
+            let delay_ms = backoff.after(failures).as_millis();
+            assert!((about * 8 / 10..=about * 12 / 10).contains(&delay_ms), "{failures}: {delay_ms}");
         }
     }
 }

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lasting_failure_is_logged_once() {
+    fn persistent_failure_is_logged_once() {
         let troubles = ConnectionErrors::default();
         let error = ClientError::Closed("client");
         let logged = |troubles: &ConnectionErrors| troubles.0.lock().get("a").map(|trouble| trouble.logged);

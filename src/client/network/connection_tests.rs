@@ -57,7 +57,7 @@ async fn pipelined_requests_get_their_own_replies() {
 }
 
 #[tokio::test]
-async fn a_refused_version_of_api_versions_is_replaced_by_the_brokers() {
+async fn api_versions_falls_back_to_broker_version() {
     let broker = FakeBroker::new(1);
     let (connector, _clock) = connector(&broker);
     let requests = Arc::new(Mutex::new(Vec::new()));
@@ -78,7 +78,7 @@ async fn a_refused_version_of_api_versions_is_replaced_by_the_brokers() {
 }
 
 #[tokio::test]
-async fn each_request_goes_out_in_the_highest_version_that_both_know() {
+async fn requests_use_highest_mutually_supported_version() {
     let broker = FakeBroker::new(1);
     broker.on(|_: ApiVersionsRequest, _| {
         let mut response = all_versions();
@@ -121,7 +121,7 @@ async fn a_late_response_closes_the_connection_and_fails_all_requests() {
 }
 
 #[tokio::test]
-async fn a_broker_that_hangs_up_fails_every_caller_at_once() {
+async fn broker_disconnect_fails_all_pending_requests() {
     let broker = FakeBroker::new(1);
     broker.on(|_: HeartbeatRequest, _| ScriptedResponse::HangUp);
     let (connector, _clock) = connector(&broker);
@@ -135,7 +135,7 @@ async fn a_broker_that_hangs_up_fails_every_caller_at_once() {
 }
 
 #[tokio::test]
-async fn a_response_out_of_order_or_of_no_sensible_size_ends_the_connection() {
+async fn bad_correlation_id_or_frame_size_closes_connection() {
     for bad in [&[0, 0, 0, 4, 0, 0, 9, 9][..], &[0xff; 8], &[0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0]] {
         let broker = FakeBroker::new(1);
         broker.on_raw(ApiKey::Heartbeat, move |_, _| {
@@ -151,7 +151,7 @@ async fn a_response_out_of_order_or_of_no_sensible_size_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
+async fn connection_is_closed_only_when_idle() {
     let broker = FakeBroker::new(1);
     echo(&broker);
     let (connector, clock) = connector(&broker);
@@ -168,7 +168,7 @@ async fn an_idle_connection_is_closed_and_a_used_one_is_not() {
 }
 
 #[tokio::test]
-async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
+async fn reconnect_uses_exponential_backoff() {
     let broker = FakeBroker::new(1);
     broker.refuses.store(true, Ordering::SeqCst);
     let (connector, clock) = connector(&broker);
@@ -189,7 +189,7 @@ async fn a_dead_broker_is_tried_again_only_after_a_rest_that_grows() {
 }
 
 #[tokio::test]
-async fn a_silent_broker_is_tried_last() {
+async fn unresponsive_broker_is_tried_last() {
     let (broker, other) = (FakeBroker::new(1), FakeBroker::new(1));
     broker.join("other", &other);
     broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
@@ -211,7 +211,7 @@ async fn a_silent_broker_is_tried_last() {
 }
 
 #[tokio::test]
-async fn a_connection_that_owes_an_abandoned_response_is_replaced_unless_its_order_matters() {
+async fn stalled_connection_is_replaced_unless_order_matters() {
     for is_ordered in [false, true] {
         let broker = FakeBroker::new(1);
         broker.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
@@ -249,7 +249,7 @@ async fn a_missing_topic_is_looked_up_until_the_timeout() {
 }
 
 #[tokio::test]
-async fn a_coordinator_is_kept_until_it_is_forgotten() {
+async fn coordinator_is_cached_until_invalidated() {
     let broker = FakeBroker::new(1);
     broker.on(|request: FindCoordinatorRequest, _| {
         let found = strandline_protocol::messages::find_coordinator::Coordinator {
@@ -274,7 +274,7 @@ async fn a_coordinator_is_kept_until_it_is_forgotten() {
 }
 
 #[tokio::test]
-async fn the_client_keeps_still_for_the_throttle_time() {
+async fn client_delays_requests_for_throttle_time() {
     let broker = FakeBroker::new(1);
     let (connector, clock) = connector(&broker);
     broker.on(|_: HeartbeatRequest, _| {

@@ -64,7 +64,7 @@ async fn requests_and_connection_attempts_fail_once_their_broker_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_slow_broker_keeps_its_requests() {
+async fn slow_broker_is_not_failed_over() {
     let (leader, network, clock) = connect(false).await;
     leader.on(|_: HeartbeatRequest, _| ScriptedResponse::Later(4 * SOON, HeartbeatResponse::default()));
     while_time_passes(&clock, network.call(1, &HeartbeatRequest::default())).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_responsive_leader_is_checked_only_if_it_makes_no_progress() {
 }
 
 #[tokio::test]
-async fn an_unanswered_metadata_request_also_goes_to_another_broker() {
+async fn slow_metadata_request_is_hedged_to_another_broker() {
     let (leader, network, clock) = connect(false).await;
     leader.on(|_: MetadataRequest, _| ScriptedResponse::Silence);
     while_time_passes(&clock, network.refresh(MetadataRequestScope::All, false)).await.unwrap();

@@ -353,10 +353,10 @@ impl NetworkClient {
         }
     }
 
-    async fn ask<R: Request>(&self, of: &Connection, request: &R, version: i16) -> Result<R::Response> {
-        of.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
+    async fn ask<R: Request>(&self, connection: &Connection, request: &R, version: i16) -> Result<R::Response> {
+        connection.call_at(request, version, self.config.request_timeout).await.inspect_err(|error| {
             if error.wants_metadata() {
-                self.doubt_at(of.address());
+                self.doubt_at(connection.address());
             }
         })
     }
@@ -395,9 +395,9 @@ impl NetworkClient {
         if let Some(connection) = slot.open() {
             return Ok(connection);
         }
-        let rest = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
-        if !rest.is_zero() {
-            self.connector.clock.sleep(rest).await;
+        let backoff = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
+        if !backoff.is_zero() {
+            self.connector.clock.sleep(backoff).await;
         }
         let name: Arc<str> = format!("{}:{}", address.0, address.1).into();
         let may_lack_login = slot.ready.read().as_ref().is_some_and(|last| last.may_lack_login());
@@ -434,7 +434,7 @@ impl NetworkClient {
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
         let clock = &self.connector.clock;
-        let began = clock.monotonic();
+        let started_at = clock.monotonic();
         // The user may not know this address, so the error says where it comes from.
         let origin = match advertised {
             Some(node) if !self.config.bootstrap.contains(&(host.clone(), *port)) => {
@@ -453,18 +453,18 @@ impl NetworkClient {
         let mut opening = std::pin::pin!(opening);
         loop {
             // The earlier steps show how distant the broker is.
-            let patience = 2 * EARLY + clock.monotonic().saturating_sub(began);
+            let stage_timeout = 2 * EARLY + clock.monotonic().saturating_sub(started_at);
             tokio::select! {
                 biased;
                 opened = &mut opening => return opened,
                 _ = stage.changed() => {}
-                () = clock.sleep(patience) => break,
+                () = clock.sleep(stage_timeout) => break,
             }
         }
         let late = stage.borrow().silence();
         self.troubles.failed_since(
             address,
-            began,
+            started_at,
             clock.monotonic(),
             &ClientError::disconnected(address, late).with(&origin),
         );
@@ -546,13 +546,13 @@ impl NetworkClient {
             }
             let what = format!("topic {name}");
             let clock = &self.connector.clock;
-            let began = clock.monotonic();
+            let started_at = clock.monotonic();
             let mut failures = 0;
             loop {
-                let left = (began + within).saturating_sub(clock.monotonic());
+                let remaining = (started_at + within).saturating_sub(clock.monotonic());
                 let result = tokio::select! {
                     result = self.refresh(MetadataRequestScope::Topics(std::slice::from_ref(name)), create) => result,
-                    () = clock.sleep(left) => {
+                    () = clock.sleep(remaining) => {
                         return Err(ClientError::timeout(format!("metadata of {what}"), within).because(self.trouble()));
                     }
                 };
@@ -570,16 +570,16 @@ impl NetworkClient {
                     Err(error) => error,
                 };
                 failures += 1;
-                let rest = self.config.retry.after(failures);
-                let until = began + if error.is_missing_topic() { missing.min(within) } else { within };
-                if !error.retriable() || clock.monotonic() + rest >= until {
+                let backoff = self.config.retry.after(failures);
+                let until = started_at + if error.is_missing_topic() { missing.min(within) } else { within };
+                if !error.retriable() || clock.monotonic() + backoff >= until {
                     return Err(error);
                 }
                 // Connection failures are logged separately.
                 if error.code().is_some() {
                     self.note_trouble(&what, &error);
                 }
-                clock.sleep(rest).await;
+                clock.sleep(backoff).await;
             }
         })
     }

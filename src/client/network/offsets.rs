@@ -112,8 +112,8 @@ impl RetryState<'_> {
     async fn failed(&mut self, error: ClientError) -> Result<()> {
         self.failures += 1;
         let clock = &self.network.connector().clock;
-        let rest = self.network.config().retry.after(self.failures);
-        if !error.retriable() || rest >= self.left() {
+        let backoff = self.network.config().retry.after(self.failures);
+        if !error.retriable() || backoff >= self.left() {
             return Err(error);
         }
         // Connection failures are logged separately.
@@ -122,7 +122,7 @@ impl RetryState<'_> {
             self.logged = true;
         }
         self.last = Some(error);
-        clock.sleep(rest).await;
+        clock.sleep(backoff).await;
         Ok(())
     }
 }

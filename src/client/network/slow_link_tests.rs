@@ -85,7 +85,7 @@ async fn a_transfer_on_another_connection_does_not_extend_a_call() {
 }
 
 #[tokio::test]
-async fn a_distant_login_is_reported_only_if_one_step_stalls() {
+async fn slow_login_is_reported_only_if_one_step_stalls() {
     for (millis, is_reported) in [(800, false), (1500, true)] {
         let delay = Duration::from_millis(millis);
         let broker = FakeBroker::new(1);

@@ -112,28 +112,28 @@ impl PartitionAssignor {
             PartitionAssignor::Sticky => sticky(&sorted, topics, &mut shares),
             PartitionAssignor::CooperativeSticky => {
                 sticky(&sorted, topics, &mut shares);
-                hold_back(&sorted, &mut shares);
+                withhold_unrevoked(&sorted, &mut shares);
             }
         }
         shares
     }
 }
 
-fn give(shares: &mut MemberAssignments, member: &AssignorMember, partition: TopicPartition) {
+fn add_to_assignment(shares: &mut MemberAssignments, member: &AssignorMember, partition: TopicPartition) {
     shares.entry(member.id.clone()).or_default().push(partition);
 }
 
 fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
     for (topic, count) in topics {
-        let takers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
-        if takers.is_empty() {
+        let subscribers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
+        if subscribers.is_empty() {
             continue;
         }
-        let (each, odd) = (count / takers.len(), count % takers.len());
+        let (per_member, remainder) = (count / subscribers.len(), count % subscribers.len());
         let mut next = 0;
-        for (index, member) in takers.iter().enumerate() {
-            for _ in 0..each + usize::from(index < odd) {
-                give(shares, member, TopicPartition::new(topic.as_str(), next));
+        for (index, member) in subscribers.iter().enumerate() {
+            for _ in 0..per_member + usize::from(index < remainder) {
+                add_to_assignment(shares, member, TopicPartition::new(topic.as_str(), next));
                 next += 1;
             }
         }
@@ -153,7 +153,7 @@ fn round_robin(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, sh
         });
         if let Some(step) = next {
             turn += step;
-            give(shares, members[turn % members.len()], partition);
+            add_to_assignment(shares, members[turn % members.len()], partition);
             turn += 1;
         }
     }
@@ -184,18 +184,19 @@ fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Opt
 
 fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares: &mut MemberAssignments) {
     let owners = owners(members);
-    let may = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);
+    let is_subscribed = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);
     let mut loads: Vec<Vec<TopicPartition>> = vec![Vec::new(); members.len()];
-    let mut free = Vec::new();
+    let mut unassigned = Vec::new();
     for partition in all_partitions(topics) {
-        match owners.get(&partition).copied().flatten().filter(|owner| may(*owner, &partition)) {
+        match owners.get(&partition).copied().flatten().filter(|owner| is_subscribed(*owner, &partition)) {
             Some(owner) => loads[owner].push(partition),
-            None => free.push(partition),
+            None => unassigned.push(partition),
         }
     }
-    for partition in free {
-        let least = (0..members.len()).filter(|member| may(*member, &partition)).min_by_key(|m| loads[*m].len());
-        if let Some(member) = least {
+    for partition in unassigned {
+        let least_loaded =
+            (0..members.len()).filter(|member| is_subscribed(*member, &partition)).min_by_key(|m| loads[*m].len());
+        if let Some(member) = least_loaded {
             loads[member].push(partition);
         }
     }
@@ -207,7 +208,8 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares:
             // The last partitions move first, because they were added last.
             (0..loads[*from].len()).rev().find_map(|at| {
                 let partition = &loads[*from][at];
-                let to = (0..members.len()).filter(|to| may(*to, partition)).min_by_key(|to| loads[*to].len())?;
+                let to =
+                    (0..members.len()).filter(|to| is_subscribed(*to, partition)).min_by_key(|to| loads[*to].len())?;
                 (loads[to].len() + 1 < loads[*from].len()).then_some((*from, at, to))
             })
         });
@@ -222,7 +224,7 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares:
 }
 
 /// Removes partitions that another member still owns: they are assigned after that member has revoked them.
-fn hold_back(members: &[&AssignorMember], shares: &mut MemberAssignments) {
+fn withhold_unrevoked(members: &[&AssignorMember], shares: &mut MemberAssignments) {
     let owners = owners(members);
     for (index, member) in members.iter().enumerate() {
         if let Some(share) = shares.get_mut(&member.id) {
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn round_robin_goes_round_all_topics() {
+    fn round_robin_continues_across_topics() {
         let members = [member("a", &["t", "u"], &[]), member("b", &["t", "u"], &[])];
         let shares = PartitionAssignor::RoundRobin.assign(&members, &topics(&[("t", 3), ("u", 3)]));
         assert_eq!(text(&shares, "a"), "t-0 t-2 u-1");
@@ -289,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_moves_no_more_than_it_must() {
+    fn sticky_minimizes_partition_moves() {
         let members = [member("a", &["t"], &[("t", 0), ("t", 1), ("t", 2), ("t", 3)]), member("b", &["t"], &[])];
         let shares = PartitionAssignor::Sticky.assign(&members, &topics(&[("t", 4)]));
         assert_eq!(text(&shares, "a"), "t-0 t-1");
@@ -297,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn sticky_returns_partitions_that_were_given_up_for_the_rebalance() {
+    fn sticky_restores_partitions_revoked_before_rebalance() {
         let before =
             |partitions: &[i32]| (partitions.iter().map(|index| TopicPartition::new("t", *index)).collect(), 4);
         let members = [
@@ -328,7 +330,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_partition_has_one_owner_that_subscribes_and_loads_are_even(
+        fn assignment_is_exclusive_subscribed_and_balanced(
             subscriptions in proptest::collection::vec(0u8..8, 1..6),
             counts in proptest::collection::vec(0usize..7, 3),
             owned in proptest::collection::vec((0usize..6, 0usize..3, 0i32..7), 0..20),

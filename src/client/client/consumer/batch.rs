@@ -167,9 +167,9 @@ pub(super) struct FetchDecodeOptions {
 
 impl FetchedPartition {
     /// Reads the batches of a response. Control batches, and under `read_committed` aborted batches, are left out.
-    pub(super) fn read(reading: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
-        let FetchDecodeOptions { partition, from, check_crcs, aborted } = reading;
-        let wrong = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
+    pub(super) fn read(options: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
+        let FetchDecodeOptions { partition, from, check_crcs, aborted } = options;
+        let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
         let mut fetched = FetchedPartition { batches: VecDeque::new(), next_offset: from, leader_epoch: None };
         let mut aborted = aborted.map(AbortedProducers::new);
         let mut at = 0;
@@ -178,7 +178,7 @@ impl FetchedPartition {
                 Ok(batch) => batch,
                 // The last batch may be incomplete if the response was full; it is fetched again.
                 Err(BatchError::Incomplete { .. }) if at > 0 => break,
-                Err(error) => return Err(wrong(error)),
+                Err(error) => return Err(batch_error(error)),
             };
             let slice = bytes.slice(at..at + batch.size_in_bytes());
             at += batch.size_in_bytes();
@@ -186,16 +186,16 @@ impl FetchedPartition {
                 continue;
             }
             if check_crcs {
-                batch.verify_crc().map_err(wrong)?;
+                batch.verify_crc().map_err(batch_error)?;
             }
             fetched.next_offset = batch.next_offset();
             fetched.leader_epoch = Some(batch.partition_leader_epoch());
             let dropped = match &mut aborted {
-                Some(aborted) => aborted.drops(&batch).map_err(wrong)?,
+                Some(aborted) => aborted.drops(&batch).map_err(batch_error)?,
                 None => false,
             };
             if !dropped && !batch.is_control() {
-                fetched.batches.extend(FetchedBatch::new(&partition, slice, from).map_err(wrong)?);
+                fetched.batches.extend(FetchedBatch::new(&partition, slice, from).map_err(batch_error)?);
             }
         }
         Ok(fetched)
@@ -290,8 +290,8 @@ mod tests {
         FetchDecodeOptions { partition: Arc::new(TopicPartition::new("t", 0)), from, check_crcs: true, aborted }
     }
 
-    fn offsets(fetched: &mut FetchedPartition, at_once: usize) -> Vec<Vec<Offset>> {
-        std::iter::from_fn(|| fetched.take(at_once))
+    fn offsets(fetched: &mut FetchedPartition, max_records: usize) -> Vec<Vec<Offset>> {
+        std::iter::from_fn(|| fetched.take(max_records))
             .map(|batch| {
                 let offsets: Vec<_> = batch.records().map(|record| record.offset).collect();
                 assert_eq!(offsets.len(), batch.len());
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn records_before_the_position_are_dropped_and_a_cut_batch_is_left() {
+    fn read_skips_records_before_position_and_truncated_batch() {
         for codec in Codec::ALL {
             let bytes =
                 [&batch(10, 4, None, codec)[..], &batch(14, 2, None, codec)[..], &batch(16, 2, None, codec)[..70]]
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_take_returns_at_most_the_requested_number_of_records() {
+    fn take_returns_at_most_the_requested_records() {
         let mut fetched = FetchedPartition::read(reading(0, None), &batch(0, 5, None, Codec::None)).unwrap();
         let first = fetched.take(2).unwrap();
         assert_eq!((first.len(), first.next_offset(), first.range().start), (2, 2, 0));
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn aborted_records_and_markers_are_left_out() {
+    fn read_skips_aborted_records_and_markers() {
         let none = Codec::None;
         let log: Bytes = [
             batch(0, 1, Some(1), none),
@@ -347,7 +347,7 @@ mod tests {
 
     /// The position is after such batches, and the leader's log is compared with it.
     #[test]
-    fn the_leader_epoch_is_that_of_the_last_batch_even_if_it_is_left_out() {
+    fn leader_epoch_comes_from_last_batch_even_if_skipped() {
         let in_epoch = |batch: Bytes, offset, epoch| -> Bytes {
             let prefix = Batch::parse(&batch).unwrap().stamped_prefix(offset, epoch);
             [&prefix[..], &batch[16..]].concat().into()
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_batch_is_an_error() {
+    fn read_rejects_corrupt_batch() {
         let mut bytes = batch(0, 2, None, Codec::None).to_vec();
         let last = bytes.len() - 1;
         bytes[last] ^= 1;

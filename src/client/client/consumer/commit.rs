@@ -23,16 +23,16 @@ type OffsetsToCommit = HashMap<TopicPartition, CommittedOffset>;
 pub(super) type CommitMetadata = OffsetsToCommit;
 
 /// Returns the positions to commit.
-fn with_notes(
+fn with_saved_metadata(
     positions: impl Iterator<Item = (TopicPartition, CommittedOffset)>,
-    notes: &CommitMetadata,
+    saved: &CommitMetadata,
 ) -> CommitMetadata {
-    let noted = |(partition, position): (TopicPartition, CommittedOffset)| {
-        let note = notes.get(&partition).filter(|note| note.offset == position.offset);
-        let position = CommittedOffset { topic_id: position.topic_id, ..note.cloned().unwrap_or(position) };
+    let restore_metadata = |(partition, position): (TopicPartition, CommittedOffset)| {
+        let previous = saved.get(&partition).filter(|previous| previous.offset == position.offset);
+        let position = CommittedOffset { topic_id: position.topic_id, ..previous.cloned().unwrap_or(position) };
         (partition, position)
     };
-    positions.map(noted).collect()
+    positions.map(restore_metadata).collect()
 }
 
 /// The commit before partitions are revoked; dropping this aborts it.
@@ -69,14 +69,14 @@ impl Consumer {
         self.next_commit = self.now() + self.config.auto_commit.unwrap_or_default();
         let Some((committer, member)) = self.committing() else { return };
         // If a commit is still in progress, the next one will include these offsets.
-        let Ok(turn) = self.committing.clone().try_lock_owned() else { return };
-        let offsets = with_notes(self.assignment.lock().positions(), &turn);
+        let Ok(commit_guard) = self.committing.clone().try_lock_owned() else { return };
+        let offsets = with_saved_metadata(self.assignment.lock().positions(), &commit_guard);
         if offsets.is_empty() {
             return;
         }
         let network = self.network.clone();
         self.network.spawn(async move {
-            let _turn = turn;
+            let _commit_guard = commit_guard;
             let committed = match member {
                 Some(member) => member.commit_once(&committer, &offsets).await,
                 None => offsets::commit_once(&network, &committer, &offsets).await,
@@ -171,8 +171,11 @@ impl Consumer {
     /// offsets are committed by name, or if they `are_positions`, to the topic of their partition's last records.
     pub fn with_topic_ids(&self, mut offsets: OffsetsToCommit, are_positions: bool) -> OffsetsToCommit {
         let assignment = self.assignment.lock();
-        for (name, offset) in offsets.iter_mut().filter(|(_, it)| !assignment.read_topics.contains(&it.topic_id)) {
-            offset.topic_id = assignment.get(name).filter(|_| are_positions).map_or(Uuid::ZERO, |it| it.read_from);
+        for (name, offset) in
+            offsets.iter_mut().filter(|(_, committed)| !assignment.read_topics.contains(&committed.topic_id))
+        {
+            offset.topic_id =
+                assignment.get(name).filter(|_| are_positions).map_or(Uuid::ZERO, |partition| partition.read_from);
         }
         offsets
     }
@@ -180,23 +183,23 @@ impl Consumer {
     fn commit_with(
         &self,
         offsets: Option<OffsetsToCommit>,
-        keeps_notes: bool,
+        keeps_metadata: bool,
     ) -> impl Future<Output = Result<()>> + Send + use<> {
         let no_group = || ClientError::invalid("group.id is not set: set it to commit offsets");
         let committing = self.check_open().and_then(|()| self.committing().ok_or_else(no_group));
         let (network, config) = (self.network.clone(), self.config.clone());
-        let (assignment, turn) = (self.assignment.clone(), self.committing.clone());
+        let (assignment, commit_lock) = (self.assignment.clone(), self.committing.clone());
         async move {
             let (committer, member) = committing?;
-            let mut notes = turn.lock().await;
+            let mut saved_metadata = commit_lock.lock().await;
             let offsets = match offsets {
-                Some(positions) if keeps_notes => with_notes(positions.into_iter(), &notes),
+                Some(positions) if keeps_metadata => with_saved_metadata(positions.into_iter(), &saved_metadata),
                 Some(offsets) => {
-                    let noted = offsets.iter().filter(|(_, offset)| !offset.metadata.is_empty());
-                    notes.extend(noted.map(|(partition, offset)| (partition.clone(), offset.clone())));
+                    let with_metadata = offsets.iter().filter(|(_, offset)| !offset.metadata.is_empty());
+                    saved_metadata.extend(with_metadata.map(|(partition, offset)| (partition.clone(), offset.clone())));
                     offsets
                 }
-                None => with_notes(assignment.lock().positions(), &notes),
+                None => with_saved_metadata(assignment.lock().positions(), &saved_metadata),
             };
             match member {
                 Some(member) => member.commit(committer, &offsets, config.api_timeout).await,

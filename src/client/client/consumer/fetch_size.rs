@@ -36,7 +36,7 @@ mod tests {
     const MAX_BYTES: i32 = 50 << 20;
 
     #[test]
-    fn the_limit_follows_the_bandwidth() {
+    fn fetch_limit_adapts_to_bandwidth() {
         let mut estimate = FetchSizeEstimate::default();
         for (bytes, millis, expected) in [
             (1_000_000, 500, 4_000_000),

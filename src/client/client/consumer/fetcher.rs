@@ -114,8 +114,8 @@ impl Fetcher {
         let mut wake_at: Option<Duration> = None;
         let mut leaderless = false;
         let mut requests: HashMap<NodeId, Vec<PartitionFetchRequest>> = HashMap::new();
-        let mut held: HashSet<NodeId> = self.busy.lock().clone();
-        let (mut assignment, mut created_again) = (self.assignment.lock(), Vec::new());
+        let mut blocked_nodes: HashSet<NodeId> = self.busy.lock().clone();
+        let (mut assignment, mut recreated) = (self.assignment.lock(), Vec::new());
         for partition in assignment.iter_mut() {
             if now < partition.not_before {
                 wake_at = Some(wake_at.map_or(partition.not_before, |at| at.min(partition.not_before)));
@@ -125,7 +125,7 @@ impl Fetcher {
             }
             let topic_id = view.topic_id(&partition.name.topic);
             if !partition.enter_topic(topic_id) {
-                created_again.push(partition.name.clone());
+                recreated.push(partition.name.clone());
                 continue;
             }
             let name = &partition.name;
@@ -139,23 +139,23 @@ impl Fetcher {
             let preferred = partition.preferred.filter(|(node, until)| now < *until && view.brokers.contains_key(node));
             let node = preferred.map_or(leader, |(node, _)| node);
             if partition.is_full() {
-                held.insert(node);
+                blocked_nodes.insert(node);
                 continue;
             }
             let params = PartitionFetchParams { topic_id, from: partition.fetch_from, leader_epoch };
             let (name, stamp, from_leader) = (name.clone(), partition.stamp, preferred.is_none());
             requests.entry(node).or_default().push(PartitionFetchRequest { name, stamp, params, from_leader });
         }
-        created_again.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
+        recreated.iter().for_each(|name| assignment.created_again(name, self.config.offset_reset));
         drop(assignment);
-        if !created_again.is_empty() {
+        if !recreated.is_empty() {
             self.locate();
             wake_at = Some(now + self.config.retry.after(1));
         }
         if leaderless {
             self.refresh_assigned();
         }
-        requests.retain(|node, _| !held.contains(node));
+        requests.retain(|node, _| !blocked_nodes.contains(node));
         (requests, wake_at)
     }
 
@@ -411,17 +411,17 @@ impl Fetcher {
             } else {
                 partition.failures += 1;
                 partition.not_before = now + self.config.retry.after(partition.failures);
-                let passes = error.retriable()
+                let is_transient = error.retriable()
                     || error.wants_metadata()
                     || matches!(
                         error.code(),
                         Some(ErrorCode::FETCH_SESSION_ID_NOT_FOUND | ErrorCode::INVALID_FETCH_SESSION_EPOCH)
                     );
                 // Connection failures are logged separately.
-                if passes && error.code().is_some() {
+                if is_transient && error.code().is_some() {
                     self.network.note_trouble(&requested.name.to_string(), error);
                 }
-                failure = (!passes).then(|| error.clone());
+                failure = (!is_transient).then(|| error.clone());
             }
             if let Some(error) = failure {
                 assignment.fail(&requested.name, error);

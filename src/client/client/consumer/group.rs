@@ -33,9 +33,9 @@ use super::member::{
 use crate::{ClientError, Result};
 
 /// How long joining may take before the members that it waits for are logged.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const SLOW_JOIN_THRESHOLD: Duration = Duration::from_millis(1500);
 /// How long a commit waits for the end of a rebalance.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
+const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A consumer's membership in its group.
 #[derive(Debug)]
@@ -196,30 +196,30 @@ impl SharedGroupState {
             GroupMemberRequest::Join(request) => self.join(ticket, &request).await.map(GroupMemberResponse::Join),
             GroupMemberRequest::Assign(plan) => self.assign(&plan).await.map(GroupMemberResponse::Assigned),
             GroupMemberRequest::Sync(request) => self
-                .ask(ticket, BrokerConnectionPurpose::Join, |_| request, timeout)
+                .call_coordinator(ticket, BrokerConnectionPurpose::Join, |_| request, timeout)
                 .await
                 .map(GroupMemberResponse::Sync),
             GroupMemberRequest::Heartbeat(request) => {
                 let timeout = timeout.min(self.config.session_timeout);
-                self.ask(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
+                self.call_coordinator(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
                     .await
                     .map(GroupMemberResponse::Heartbeat)
             }
             GroupMemberRequest::Leave(leave) => self
-                .ask(ticket, BrokerConnectionPurpose::Group, |version| leave.request(version), timeout)
+                .call_coordinator(ticket, BrokerConnectionPurpose::Group, |version| leave.request(version), timeout)
                 .await
                 .map(GroupMemberResponse::Leave),
             GroupMemberRequest::ConsumerHeartbeat(request) => self
-                .ask(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
+                .call_coordinator(ticket, BrokerConnectionPurpose::Group, |_| request, timeout)
                 .await
                 .map(GroupMemberResponse::ConsumerHeartbeat),
         };
-        self.note(&answer);
+        self.observe_response(&answer);
         (ticket, answer)
     }
 
     /// Looks up the coordinator again if necessary, and logs failures that last.
-    fn note(&self, answer: &Result<GroupMemberResponse>) {
+    fn observe_response(&self, answer: &Result<GroupMemberResponse>) {
         let code = match answer {
             Ok(answer) => answer.code(),
             Err(error) => {
@@ -245,7 +245,7 @@ impl SharedGroupState {
         connection.inspect_err(|_| self.network.forget_coordinator(&self.group))
     }
 
-    async fn ask<R: strandline_protocol::Request>(
+    async fn call_coordinator<R: strandline_protocol::Request>(
         &self,
         ticket: u64,
         purpose: BrokerConnectionPurpose,
@@ -253,10 +253,10 @@ impl SharedGroupState {
         timeout: Duration,
     ) -> Result<R::Response> {
         let connection = self.coordinator(purpose).await?;
-        self.ask_on(&connection, ticket, request, timeout).await
+        self.call_on_connection(&connection, ticket, request, timeout).await
     }
 
-    async fn ask_on<R: strandline_protocol::Request>(
+    async fn call_on_connection<R: strandline_protocol::Request>(
         &self,
         connection: &Connection,
         ticket: u64,
@@ -286,12 +286,12 @@ impl SharedGroupState {
         // The coordinator answers when all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
         let logged = async {
-            self.network.connector().clock.sleep(PATIENCE).await;
+            self.network.connector().clock.sleep(SLOW_JOIN_THRESHOLD).await;
             self.log_awaited_members(&request.member_id).await;
             std::future::pending::<Infallible>().await
         };
         tokio::select! {
-            response = self.ask_on(&connection, ticket, |_| request.clone(), timeout) => response,
+            response = self.call_on_connection(&connection, ticket, |_| request.clone(), timeout) => response,
             never = logged => match never {},
         }
     }
@@ -344,16 +344,16 @@ impl SharedGroupState {
         within: Duration,
     ) -> Result<()> {
         let clock = &self.network.connector().clock;
-        let began = clock.monotonic();
+        let started_at = clock.monotonic();
         while !offsets.is_empty() {
             self.check_membership()?;
-            let left = (began + within).saturating_sub(clock.monotonic());
-            let Err(error) = offsets::commit(&self.network, &committer, offsets, left).await else { break };
-            let waited = clock.monotonic() - began;
-            match self.refused(&committer, offsets, error.clone()) {
+            let remaining = (started_at + within).saturating_sub(clock.monotonic());
+            let Err(error) = offsets::commit(&self.network, &committer, offsets, remaining).await else { break };
+            let waited = clock.monotonic() - started_at;
+            match self.on_commit_rejected(&committer, offsets, error.clone()) {
                 CommitErrorAction::Refused(error) => return Err(error),
                 CommitErrorAction::Repeat(current) if waited < within => committer = current,
-                CommitErrorAction::RepeatLater if waited < within.min(COMMIT_PATIENCE) => {
+                CommitErrorAction::RepeatLater if waited < within.min(COMMIT_REBALANCE_TIMEOUT) => {
                     clock.sleep(self.config.retry.first).await;
                 }
                 CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => return Err(offsets::explained(error)),
@@ -373,14 +373,14 @@ impl SharedGroupState {
     ) -> Result<()> {
         self.check_membership()?;
         let committed = offsets::commit_once(&self.network, committer, offsets).await;
-        committed.inspect_err(|error| drop(self.refused(committer, offsets, error.clone())))
+        committed.inspect_err(|error| drop(self.on_commit_rejected(committer, offsets, error.clone())))
     }
 
     fn check_membership(&self) -> Result<()> {
         self.state.lock().member.removal().map_or(Ok(()), Err)
     }
 
-    fn refused(
+    fn on_commit_rejected(
         &self,
         committer: &ConsumerGroupMetadata,
         offsets: &HashMap<TopicPartition, CommittedOffset>,

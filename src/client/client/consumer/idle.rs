@@ -15,7 +15,7 @@ use super::Consumer;
 use super::subscription::{AssignedPartition, ConsumerPosition};
 
 /// How long a consumer polls without a record before the cluster is examined.
-const PATIENCE: Duration = Duration::from_secs(10);
+const IDLE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The findings that explain why a consumer receives nothing. Others, such as replicas that are not in sync, do not.
 const PROBLEMS: [DiagnosticCode; 14] = [
@@ -37,7 +37,7 @@ const PROBLEMS: [DiagnosticCode; 14] = [
 
 /// The longest time between two checks that counts as waiting for records. A poll checks at least once a second, so the
 /// caller was busy during a longer time.
-const STEP: Duration = Duration::from_secs(1);
+const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
 
 /// How long a consumer has polled without a record.
 #[derive(Debug, Default)]
@@ -61,8 +61,8 @@ impl ConsumerIdleTracker {
     /// Handles a poll that has no record `now`, on the monotonic clock. Returns whether it is time to look for a reason.
     fn lasts(&mut self, now: Duration) -> bool {
         let since = self.checked.replace(now).unwrap_or(now);
-        self.waited += now.saturating_sub(since).min(STEP);
-        let is_long = self.waited >= PATIENCE && self.examination.is_none();
+        self.waited += now.saturating_sub(since).min(MAX_CHECK_GAP);
+        let is_long = self.waited >= IDLE_THRESHOLD && self.examination.is_none();
         if is_long {
             self.waited = Duration::ZERO;
         }
@@ -124,10 +124,14 @@ impl Consumer {
     }
 
     /// Returns the state of the consumer for an examination.
-    fn reader(&self) -> IdleConsumer {
+    fn diagnosis_snapshot(&self) -> IdleConsumer {
         let assignment = self.assignment.lock();
-        let names = |is_one: &dyn Fn(&AssignedPartition) -> bool| {
-            assignment.iter().filter(|partition| is_one(partition)).map(|partition| (*partition.name).clone()).collect()
+        let names = |predicate: &dyn Fn(&AssignedPartition) -> bool| {
+            assignment
+                .iter()
+                .filter(|partition| predicate(partition))
+                .map(|partition| (*partition.name).clone())
+                .collect()
         };
         let position = |partition: &AssignedPartition| {
             if let ConsumerPosition::At(offset) = partition.place { Some(offset) } else { None }
@@ -142,7 +146,7 @@ impl Consumer {
 
     /// Examines the cluster in the background, and logs the findings that explain the silence.
     fn examine(&self) -> JoinHandle<()> {
-        let reader = self.reader();
+        let reader = self.diagnosis_snapshot();
         let mut topics: Vec<String> = self.subscription().into_iter().collect();
         topics.extend(reader.positions.keys().map(|partition| partition.topic.clone()));
         topics.extend(self.missing().map(|topic| topic.to_string()));
@@ -156,7 +160,11 @@ impl Consumer {
             let reasons: Vec<_> = report.findings.iter().filter(|finding| explains(finding, &reader)).collect();
             if !reasons.is_empty() {
                 let texts: Vec<&str> = reasons.iter().map(|finding| finding.text.as_str()).collect();
-                tracing::warn!("this consumer has received nothing for {} s. {}", PATIENCE.as_secs(), texts.join(" "));
+                tracing::warn!(
+                    "this consumer has received nothing for {} s. {}",
+                    IDLE_THRESHOLD.as_secs(),
+                    texts.join(" ")
+                );
             }
         })
     }
@@ -211,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_consumer_without_records_logs_the_reason_once() {
+    async fn idle_consumer_logs_the_reason_once() {
         // With a single subscriber, `tracing` disables an event for all threads if a thread without one logs it first.
         let _second = tracing::Dispatch::new(WarningLogSubscriber(|_, _| ()));
         let _logs = tracing::subscriber::set_default(WarningLogSubscriber(|_, sentence| LOGGED.lock().push(sentence)));
@@ -224,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_topic_that_was_read_to_its_end_is_not_examined() {
+    async fn caught_up_consumer_is_not_diagnosed() {
         let (mut reader, clock) = consumer(&[("auto.offset.reset", "earliest")]);
         while !while_time_passes(&clock, reader.poll(None, LONG)).await.unwrap().batches.is_empty() {}
         assert!(reader.silence.examination.is_none());
@@ -235,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_chosen_start_at_the_end_is_not_examined() {
+    async fn explicit_latest_offset_reset_is_not_diagnosed() {
         let (mut follower, clock) = consumer(&[("auto.offset.reset", "latest")]);
         while_time_passes(&clock, follower.poll(None, LONG)).await.unwrap();
         assert!(follower.silence.examination.is_none());
@@ -245,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_consumer_ends_its_examination() {
+    async fn close_aborts_running_diagnosis() {
         let (mut reader, _) = consumer(&[]);
         let endless = tokio::spawn(std::future::pending());
         let handle = endless.abort_handle();
@@ -256,12 +264,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_time_in_polls_counts() {
+    fn idle_time_counts_only_time_spent_polling() {
         let mut silence = ConsumerIdleTracker::default();
         let minutes = (0..9).map(|minute| Duration::from_secs(60 * minute));
         assert!(!minutes.into_iter().any(|now| silence.lasts(now)), "each poll was short");
         silence.ends();
         let seconds = (1000..).map(Duration::from_secs);
-        assert_eq!(seconds.into_iter().position(|now| silence.lasts(now)), Some(PATIENCE.as_secs() as usize));
+        assert_eq!(seconds.into_iter().position(|now| silence.lasts(now)), Some(IDLE_THRESHOLD.as_secs() as usize));
     }
 }

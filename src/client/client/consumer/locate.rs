@@ -25,7 +25,7 @@ use super::subscription::{AssignedPartition, ConsumerPosition, LogDivergence};
 use crate::{ClientError, Result};
 
 /// Before this version, only brokers may send OffsetForLeaderEpoch.
-const FOR_CONSUMERS: i16 = 3;
+const MIN_CONSUMER_VERSION: i16 = 3;
 
 /// A partition to be located, and the stamp of its position at that time.
 type FetchPositionLookup = (TopicPartition, u64);
@@ -45,7 +45,7 @@ impl Fetcher {
     pub(super) fn locate(&self) {
         let now = self.now();
         let view = self.network.view();
-        let (mut unknown, mut resets, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut unknown, mut resets, mut unvalidated) = (Vec::new(), Vec::new(), Vec::new());
         for partition in self.assignment.lock().iter_mut() {
             if partition.locating || now < partition.not_before {
                 continue;
@@ -57,7 +57,7 @@ impl Fetcher {
                 ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.is_doubtful(leader_epoch) => {
                         let (from, epoch) = (partition.fetch_from, partition.fetched_epoch);
-                        doubtful.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
+                        unvalidated.push(UnvalidatedFetchPosition { sought, from, epoch, leader, leader_epoch });
                     }
                     _ => continue,
                 },
@@ -66,20 +66,20 @@ impl Fetcher {
         }
         if !unknown.is_empty() {
             let sought = unknown.clone();
-            self.look(sought, |this| async move { this.find_committed(unknown).await });
+            self.spawn_lookup(sought, |this| async move { this.find_committed(unknown).await });
         }
         if !resets.is_empty() {
             let sought = resets.iter().map(|(sought, _)| sought.clone()).collect();
-            self.look(sought, |this| async move { this.look_up(resets).await });
+            self.spawn_lookup(sought, |this| async move { this.resolve_timestamps(resets).await });
         }
-        if !doubtful.is_empty() {
-            let sought = doubtful.iter().map(|doubtful| doubtful.sought.clone()).collect();
-            self.look(sought, |this| async move { this.compare(doubtful).await });
+        if !unvalidated.is_empty() {
+            let sought = unvalidated.iter().map(|unvalidated| unvalidated.sought.clone()).collect();
+            self.spawn_lookup(sought, |this| async move { this.validate_positions(unvalidated).await });
         }
     }
 
     /// Runs a lookup in the background.
-    fn look<F>(&self, sought: Vec<FetchPositionLookup>, search: impl FnOnce(Fetcher) -> F)
+    fn spawn_lookup<F>(&self, sought: Vec<FetchPositionLookup>, search: impl FnOnce(Fetcher) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -97,7 +97,11 @@ impl Fetcher {
     }
 
     /// Changes a partition, unless its position was set meanwhile.
-    fn settle(&self, (name, stamp): &FetchPositionLookup, change: impl FnOnce(&mut AssignedPartition) -> Result<()>) {
+    fn update_if_unchanged(
+        &self,
+        (name, stamp): &FetchPositionLookup,
+        change: impl FnOnce(&mut AssignedPartition) -> Result<()>,
+    ) {
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.unchanged(name, *stamp) else { return };
         if let Err(error) = change(partition) {
@@ -112,9 +116,9 @@ impl Fetcher {
     }
 
     /// Handles a failed lookup: it is retried, and an error that is not retriable goes to the caller.
-    fn not_located(&self, sought: &FetchPositionLookup, error: ClientError) {
+    fn on_lookup_failed(&self, sought: &FetchPositionLookup, error: ClientError) {
         tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
-        self.settle(sought, |partition| {
+        self.update_if_unchanged(sought, |partition| {
             if error.retriable() {
                 self.postpone(partition);
                 return Ok(());
@@ -132,11 +136,11 @@ impl Fetcher {
         };
         let committed = match committed {
             Ok(committed) => committed,
-            Err(error) => return unknown.iter().for_each(|sought| self.not_located(sought, error.clone())),
+            Err(error) => return unknown.iter().for_each(|sought| self.on_lookup_failed(sought, error.clone())),
         };
         let now = self.network.connector().clock.now();
         for sought in &unknown {
-            self.settle(sought, |partition| match committed.get(&sought.0) {
+            self.update_if_unchanged(sought, |partition| match committed.get(&sought.0) {
                 Some(committed) => {
                     partition.leader_epoch = committed.leader_epoch;
                     partition.found(committed.offset, committed.leader_epoch);
@@ -147,7 +151,7 @@ impl Fetcher {
         }
     }
 
-    async fn look_up(self, resets: Vec<(FetchPositionLookup, Timestamp)>) {
+    async fn resolve_timestamps(self, resets: Vec<(FetchPositionLookup, Timestamp)>) {
         let view = self.network.view();
         if resets.iter().any(|((name, _), _)| view.leader(&name.topic, name.partition).is_none()) {
             let topics: BTreeSet<&str> = resets.iter().map(|((name, _), _)| name.topic.as_str()).collect();
@@ -164,7 +168,7 @@ impl Fetcher {
                 match result {
                     Ok(listed) => {
                         self.network.troubles().passed(&what);
-                        self.settle(&sought, |partition| {
+                        self.update_if_unchanged(&sought, |partition| {
                             partition.found(listed.offset, listed.leader_epoch);
                             partition.locating = false;
                             Ok(())
@@ -175,7 +179,7 @@ impl Fetcher {
                         if error.code().is_some() {
                             self.network.note_trouble(&what, &error);
                         }
-                        self.not_located(&sought, error);
+                        self.on_lookup_failed(&sought, error);
                     }
                 }
             }
@@ -190,15 +194,15 @@ impl Fetcher {
     }
 
     /// Asks each leader whether its log still has the records that were read.
-    async fn compare(self, doubtful: Vec<UnvalidatedFetchPosition>) {
+    async fn validate_positions(self, doubtful: Vec<UnvalidatedFetchPosition>) {
         let mut by_leader: HashMap<NodeId, Vec<UnvalidatedFetchPosition>> = HashMap::new();
-        for one in doubtful {
-            by_leader.entry(one.leader).or_default().push(one);
+        for position in doubtful {
+            by_leader.entry(position.leader).or_default().push(position);
         }
-        join_all(by_leader.into_iter().map(|(leader, requested)| self.compare_with(leader, requested))).await;
+        join_all(by_leader.into_iter().map(|(leader, requested)| self.validate_with_leader(leader, requested))).await;
     }
 
-    async fn compare_with(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
+    async fn validate_with_leader(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
         match self.epoch_ends(leader, &requested).await {
             Ok(Some(ends)) => {
                 for doubtful in &requested {
@@ -207,7 +211,7 @@ impl Fetcher {
                         end => {
                             let code = end.map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |end| end.error_code);
                             let error = ClientError::kafka(code, format!("leader epochs of {}", doubtful.sought.0));
-                            self.not_located(&doubtful.sought, error);
+                            self.on_lookup_failed(&doubtful.sought, error);
                             self.refresh_assigned();
                         }
                     }
@@ -215,13 +219,13 @@ impl Fetcher {
             }
             // The broker does not support the request.
             Ok(None) => requested.iter().for_each(|doubtful| {
-                self.settle(&doubtful.sought, |partition| {
+                self.update_if_unchanged(&doubtful.sought, |partition| {
                     partition.compared_epoch = doubtful.leader_epoch;
                     Ok(())
                 });
             }),
             Err(error) => {
-                requested.iter().for_each(|doubtful| self.not_located(&doubtful.sought, error.clone()));
+                requested.iter().for_each(|doubtful| self.on_lookup_failed(&doubtful.sought, error.clone()));
                 self.refresh_assigned();
             }
         }
@@ -234,7 +238,7 @@ impl Fetcher {
     ) -> Result<Option<HashMap<TopicPartition, EpochEndOffset>>> {
         let connection = self.network.connection(leader).await?;
         let version = match connection.version(ApiKey::OffsetForLeaderEpoch) {
-            Ok(version) if version >= FOR_CONSUMERS => version,
+            Ok(version) if version >= MIN_CONSUMER_VERSION => version,
             _ => return Ok(None),
         };
         let mut topics: BTreeMap<&str, Vec<OffsetForLeaderPartition>> = BTreeMap::new();
@@ -260,7 +264,7 @@ impl Fetcher {
     fn compared(&self, doubtful: &UnvalidatedFetchPosition, answer: &EpochEndOffset) {
         let name = &doubtful.sought.0;
         let now = self.network.connector().clock.now();
-        self.settle(&doubtful.sought, |partition| {
+        self.update_if_unchanged(&doubtful.sought, |partition| {
             let end = if answer.leader_epoch < 0 { -1 } else { answer.end_offset };
             match partition.compared(doubtful.from, doubtful.leader_epoch, end) {
                 LogDivergence::Nowhere => Ok(()),

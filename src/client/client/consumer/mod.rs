@@ -282,14 +282,14 @@ impl Consumer {
         self.assignment.lock().names()
     }
 
-    /// Waits up to `timeout` for records or a rebalance, and returns up to `max.poll.records` records, or up to `most`.
+    /// Waits up to `timeout` for records or a rebalance, and returns up to `max.poll.records` records, or up to `max_records`.
     ///
     /// Dropping the future loses no record.
     ///
     /// # Errors
     /// Errors that do not resolve by themselves: authorization, a damaged batch, no offset to start from. The next poll
     /// continues.
-    pub fn poll(&mut self, most: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<PollResult>> {
+    pub fn poll(&mut self, max_records: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<PollResult>> {
         Box::pin(async move {
             self.check_open()?;
             if matches!(self.subscription, Subscription::None) {
@@ -299,7 +299,7 @@ impl Consumer {
             }
             let member = self.group.as_ref().filter(|_| self.subscription.is_shared());
             let _polling = member.map(|group| ConsumerPollGuard::begin(&group.link));
-            let most = most.unwrap_or(self.config.max_poll_records).max(1);
+            let max_records = max_records.unwrap_or(self.config.max_poll_records).max(1);
             let deadline = self.now() + timeout;
             loop {
                 self.auto_commit();
@@ -317,7 +317,7 @@ impl Consumer {
                     if let Some(error) = assignment.take_error() {
                         return Err(error);
                     }
-                    assignment.take(most)
+                    assignment.take(max_records)
                 };
                 // The returned records free space: the next fetch is sent before the caller processes them.
                 let wake_at = self.fetcher.drive();
@@ -331,10 +331,10 @@ impl Consumer {
                     return Ok(PollResult::default());
                 }
                 let wake_at = wake_at.into_iter().chain(self.next_auto_commit()).fold(deadline, Duration::min);
-                let rest = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
+                let wait = wake_at.saturating_sub(now).min(Duration::from_secs(1)).max(Duration::from_millis(1));
                 tokio::select! {
                     () = self.arrived.notified() => {}
-                    () = self.network.connector().clock.sleep(rest) => {}
+                    () = self.network.connector().clock.sleep(wait) => {}
                 }
                 self.check_open()?;
             }

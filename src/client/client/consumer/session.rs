@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_sent() {
+    fn incremental_fetch_sends_only_changed_partitions() {
         let mut session = FetchSession::default();
         let session_request = session.next(wanted(&[(0, 10), (1, 20)]));
         assert_eq!((session_request.session_id, session_request.epoch, session_request.to_send.len()), (0, 0, 2));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fetch_without_a_session_returns_every_partition() {
+    fn sessionless_fetch_requests_every_partition() {
         let mut session = FetchSession::default();
         for _ in 0..3 {
             assert_eq!(session.next(wanted(&[(0, 10)])).to_send.len(), 1);

@@ -20,7 +20,7 @@ use crate::ClientError;
 
 /// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
 /// follow.
-const FETCHED_AHEAD: usize = 2;
+const MAX_BUFFERED_FETCHES: usize = 2;
 
 /// What the caller subscribed to.
 #[derive(Debug, Clone, Default)]
@@ -274,10 +274,10 @@ impl Assignment {
         })
     }
 
-    /// Takes up to `most` records, from one partition after the other, and advances their positions.
-    pub(super) fn take(&mut self, most: usize) -> Vec<FetchedBatch> {
+    /// Takes up to `max_records` records, from one partition after the other, and advances their positions.
+    pub(super) fn take(&mut self, max_records: usize) -> Vec<FetchedBatch> {
         let mut taken = Vec::new();
-        let mut left = most;
+        let mut remaining = max_records;
         let count = self.partitions.len();
         if count == 0 {
             return taken;
@@ -289,11 +289,11 @@ impl Assignment {
             if partition.paused {
                 continue;
             }
-            while left > 0
+            while remaining > 0
                 && let Some(fetched) = partition.fetched.front_mut()
             {
-                if let Some(mut batch) = fetched.take(left) {
-                    left -= batch.len();
+                if let Some(mut batch) = fetched.take(remaining) {
+                    remaining -= batch.len();
                     partition.place = ConsumerPosition::At(batch.next_offset());
                     (partition.leader_epoch, partition.read_from) = (batch.leader_epoch(), partition.topic_id);
                     batch.topic_id = partition.topic_id;
@@ -307,7 +307,7 @@ impl Assignment {
                     partition.fetched.pop_front();
                 }
             }
-            if left == 0 {
+            if remaining == 0 {
                 break;
             }
         }
@@ -328,7 +328,7 @@ impl AssignedPartition {
 
     /// Returns whether enough was fetched ahead.
     pub(super) fn is_full(&self) -> bool {
-        self.fetched.len() >= FETCHED_AHEAD
+        self.fetched.len() >= MAX_BUFFERED_FETCHES
     }
 
     /// Handles a fetch of an offset that the leader does not have. Returns whether the position must be reset. Otherwise
@@ -435,7 +435,7 @@ mod tests {
         FetchedPartition::read(reading, &builder.build().unwrap()).unwrap()
     }
 
-    fn standing() -> Assignment {
+    fn positioned_assignment() -> Assignment {
         let mut assignment = Assignment::default();
         assignment.set([name(0), name(1)]);
         assert!(
@@ -446,7 +446,7 @@ mod tests {
 
     #[test]
     fn positions_advance_as_records_are_returned() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
         assignment.get_mut(&name(1)).unwrap().arrived(fetched(1, 20, 5));
         assert_eq!(assignment.get(&name(0)).unwrap().fetch_from, 15);
@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn a_paused_partition_keeps_its_fetched_records() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         let partition = assignment.get_mut(&name(0)).unwrap();
         partition.arrived(fetched(0, 10, 5));
         partition.paused = true;
@@ -470,7 +470,7 @@ mod tests {
 
     #[test]
     fn a_seek_drops_fetched_records_and_invalidates_fetches_in_progress() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         let partition = assignment.get_mut(&name(0)).unwrap();
         partition.arrived(fetched(0, 10, 5));
         let stamp = partition.stamp;
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn partitions_that_stay_assigned_keep_their_position() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         assignment.set([name(1), name(2)]);
         assert!(matches!(assignment.get(&name(1)).unwrap().place, ConsumerPosition::At(20)));
         assert!(matches!(assignment.get(&name(2)).unwrap().place, ConsumerPosition::Unknown));
@@ -490,14 +490,14 @@ mod tests {
 
     #[test]
     fn a_seek_removes_the_error_of_its_partition() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         for partition in [0, 1] {
             assignment.fail(&name(partition), ClientError::NoOffset(name(partition)));
         }
         assignment.fail(&name(9), ClientError::NoOffset(name(9)));
         assignment.seek(&name(0), ConsumerPosition::At(3));
         assert!(assignment.take_error_of(&name(0)).is_none());
-        assert!(matches!(assignment.take_error(), Some(ClientError::NoOffset(of)) if of == name(1)));
+        assert!(matches!(assignment.take_error(), Some(ClientError::NoOffset(partition)) if partition == name(1)));
         assert!(assignment.take_error().is_none());
         assignment.fail(&name(1), ClientError::NoOffset(name(1)));
         assignment.remove(&name(1));
@@ -505,8 +505,8 @@ mod tests {
     }
 
     #[test]
-    fn records_that_were_fetched_before_an_offset_out_of_range_are_returned() {
-        let mut assignment = standing();
+    fn buffered_records_are_returned_before_out_of_range_reset() {
+        let mut assignment = positioned_assignment();
         let partition = assignment.get_mut(&name(0)).unwrap();
         partition.arrived(fetched(0, 10, 5));
         assert!(!partition.out_of_range() && !partition.wants_more(Duration::ZERO));
@@ -517,8 +517,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_follows_the_policy() {
-        let mut assignment = standing();
+    fn offset_reset_follows_the_policy() {
+        let mut assignment = positioned_assignment();
         let partition = assignment.get_mut(&name(0)).unwrap();
         assert!(partition.reset(OffsetResetStrategy::None, 0).is_err());
         partition.reset(OffsetResetStrategy::ByDuration(Duration::from_secs(1)), 5_000).unwrap();
@@ -531,7 +531,7 @@ mod tests {
 
     #[test]
     fn records_missing_on_a_new_leader_are_lost_only_if_already_returned() {
-        let mut assignment = standing();
+        let mut assignment = positioned_assignment();
         assignment.get_mut(&name(0)).unwrap().arrived(fetched(0, 10, 5));
         let partition = assignment.get_mut(&name(0)).unwrap();
         assert!(!partition.is_doubtful(3) && partition.is_doubtful(4));

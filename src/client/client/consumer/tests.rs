@@ -66,9 +66,9 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         let found = Coordinator { key, node_id: 1, host: "fake".into(), port: 9092, ..Default::default() };
         ScriptedResponse::Reply(FindCoordinatorResponse { coordinators: vec![found], ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: ListOffsetsRequest, _| {
-        let state = kept.lock();
+        let state = handler_state.lock();
         let topics = request.topics.iter().map(|topic| ListOffsetsTopicResponse {
             name: topic.name.clone(),
             partitions: topic
@@ -90,10 +90,10 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         });
         ScriptedResponse::Reply(ListOffsetsResponse { topics: topics.collect(), ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     let mut session: HashMap<i32, i64> = HashMap::new();
     broker.on(move |request: FetchRequest, _| {
-        let state = kept.lock();
+        let state = handler_state.lock();
         if request.session_epoch == 0 {
             session.clear();
         }
@@ -120,16 +120,16 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
             }
             partitions.push(data);
         }
-        let news = partitions.iter().any(|data| data.records.is_some() || data.error_code != ErrorCode::NONE);
+        let has_data = partitions.iter().any(|data| data.records.is_some() || data.error_code != ErrorCode::NONE);
         let topic = FetchableTopicResponse { topic_id: TOPIC_ID, partitions, ..Default::default() };
         let response = FetchResponse { session_id: 77, responses: vec![topic], ..Default::default() };
-        let wait = Duration::from_millis(if news { 0 } else { request.max_wait_ms as u64 });
+        let wait = Duration::from_millis(if has_data { 0 } else { request.max_wait_ms as u64 });
         ScriptedResponse::Later(wait, response)
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: OffsetFetchRequest, _| {
         assert!(request.require_stable, "offsets of open transactions are waited for");
-        let state = kept.lock();
+        let state = handler_state.lock();
         let group = &request.groups[0];
         let topics = group.topics.iter().flatten().map(|topic| OffsetFetchResponseTopics {
             name: topic.name.clone(),
@@ -147,9 +147,9 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         let answer = OffsetFetchResponseGroup { topics: topics.collect(), ..Default::default() };
         ScriptedResponse::Reply(OffsetFetchResponse { groups: vec![answer], ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: OffsetCommitRequest, _| {
-        let mut state = kept.lock();
+        let mut state = handler_state.lock();
         state.commits += 1;
         let mut topics = Vec::new();
         for topic in &request.topics {
@@ -163,7 +163,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         }
         ScriptedResponse::Reply(OffsetCommitResponse { topics, ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: JoinGroupRequest, _| {
         if request.member_id.is_empty() {
             let error_code = ErrorCode::MEMBER_ID_REQUIRED;
@@ -173,7 +173,7 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
                 ..Default::default()
             });
         }
-        let mut state = kept.lock();
+        let mut state = handler_state.lock();
         state.generation += 1;
         let offered = &request.protocols[0];
         let member =
@@ -192,9 +192,9 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
             ..Default::default()
         })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: SyncGroupRequest, _| {
-        let state = kept.lock();
+        let state = handler_state.lock();
         assert_eq!(request.generation_id, state.generation);
         let assignment = match &state.share {
             Some(share) => {
@@ -205,15 +205,15 @@ pub(super) fn serve(broker: &FakeBroker, state: FakeState) -> Arc<Mutex<FakeStat
         };
         ScriptedResponse::Reply(SyncGroupResponse { assignment, ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |_: HeartbeatRequest, _| {
-        let error_code = kept.lock().heartbeat.pop().unwrap_or(ErrorCode::NONE);
+        let error_code = handler_state.lock().heartbeat.pop().unwrap_or(ErrorCode::NONE);
         ScriptedResponse::Reply(HeartbeatResponse { error_code, ..Default::default() })
     });
-    let kept = shared();
+    let handler_state = shared();
     broker.on(move |request: LeaveGroupRequest, _| {
         assert_eq!(&*request.members[0].member_id, "m-1");
-        kept.lock().left += 1;
+        handler_state.lock().left += 1;
         ScriptedResponse::Reply(LeaveGroupResponse::default())
     });
     state
@@ -237,9 +237,9 @@ async fn poll(clock: &ManualClock, consumer: &mut Consumer) -> PollResult {
 }
 
 /// Polls until this number of records has arrived, or a poll returns none; the values are the offsets.
-async fn read(clock: &ManualClock, consumer: &mut Consumer, most: usize) -> Vec<i64> {
+async fn read(clock: &ManualClock, consumer: &mut Consumer, count: usize) -> Vec<i64> {
     let mut offsets = Vec::new();
-    while offsets.len() < most {
+    while offsets.len() < count {
         let polled = poll(clock, consumer).await;
         assert!(polled.events.is_empty(), "{:?}", polled.events);
         if polled.batches.is_empty() {
@@ -256,7 +256,7 @@ async fn read(clock: &ManualClock, consumer: &mut Consumer, most: usize) -> Vec<
 }
 
 #[tokio::test]
-async fn assigned_partitions_are_read_from_the_position_of_the_policy() {
+async fn assigned_partitions_start_according_to_auto_offset_reset() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(4, 20)]));
     let (connector, clock) = connector(&broker);
@@ -275,7 +275,7 @@ async fn assigned_partitions_are_read_from_the_position_of_the_policy() {
 }
 
 #[tokio::test]
-async fn a_seek_sets_any_position() {
+async fn seek_by_offset_beginning_and_timestamp() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(4, 20)]));
     let (connector, clock) = connector(&broker);
@@ -293,7 +293,7 @@ async fn a_seek_sets_any_position() {
 }
 
 #[tokio::test]
-async fn a_deleted_offset_is_reset_by_the_policy() {
+async fn out_of_range_offset_is_reset_by_policy() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(8, 20)]));
     let (connector, clock) = connector(&broker);
@@ -304,7 +304,7 @@ async fn a_deleted_offset_is_reset_by_the_policy() {
 }
 
 #[tokio::test]
-async fn a_paused_partition_waits() {
+async fn paused_partition_returns_no_records_until_resumed() {
     let broker = FakeBroker::new(2);
     serve(&broker, logs(&[(0, 8), (0, 8)]));
     let (connector, clock) = connector(&broker);
@@ -431,7 +431,7 @@ async fn a_member_that_is_not_polled_leaves() {
 }
 
 #[tokio::test]
-async fn invalid_calls_are_refused_with_a_hint() {
+async fn invalid_calls_are_rejected_with_a_hint() {
     let broker = FakeBroker::new(1);
     let (connector, _clock) = connector(&broker);
     let mut alone = consumer(&connector, &[]);

@@ -24,11 +24,11 @@ use tokio::task::JoinHandle;
 use super::Producer;
 
 /// The number of batches after which a table is large.
-const MANY_BATCHES: usize = 64;
+const LARGE_TABLE_BATCHES: usize = 64;
 /// Larger batches gain little, and four of these fill a joined batch.
-const LARGEST: usize = LARGEST_JOINED / 4;
+const MAX_GROWN_BYTES: usize = MAX_JOINED_BYTES / 4;
 /// The largest joined batch, which leaves room for its request within Kafka's default limits.
-const LARGEST_JOINED: usize = 1_000_000;
+const MAX_JOINED_BYTES: usize = 1_000_000;
 /// The configs of a topic that limit a batch.
 const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
 /// The configs of a broker that limit a request.
@@ -86,7 +86,7 @@ impl AdaptiveBatchSize {
     /// Lets the size grow if it is time, after this many batches. Never waits.
     pub(super) fn adjust(&mut self, producer: &Producer, topic: &Arc<str>, partitions: usize, batches: usize) {
         match &mut self.state {
-            AdaptiveBatchSizeState::Small if batches >= MANY_BATCHES => {
+            AdaptiveBatchSizeState::Small if batches >= LARGE_TABLE_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 // Unlike the size of joined batches, this size does not shrink after a rejection.
                 let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
@@ -123,7 +123,7 @@ pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: Producer
     {
         // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
         Some(ProduceSizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
-            LARGEST_JOINED.min(batch.min(config.max_request_size) / 32 * 31)
+            MAX_JOINED_BYTES.min(batch.min(config.max_request_size) / 32 * 31)
         }
         _ => 0,
     }
@@ -142,17 +142,25 @@ async fn limits(
     brokers: BTreeSet<NodeId>,
     assumed: AssumedLimits,
 ) -> Option<ProduceSizeLimits> {
-    let requests =
-        brokers.into_iter().map(|id| least(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, assumed.request));
-    let (batch, requests) =
-        join(least(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch), join_all(requests))
-            .await;
+    let requests = brokers
+        .into_iter()
+        .map(|id| min_config_value(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, assumed.request));
+    let (batch, requests) = join(
+        min_config_value(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch),
+        join_all(requests),
+    )
+    .await;
     // `None` is less than any number.
     Some(ProduceSizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }
 
 /// Returns the least value of these configs, with `assumed` for each that the cluster does not disclose.
-async fn least(admin: &Admin, resource: ConfigResource, names: &[&str], assumed: Option<usize>) -> Option<usize> {
+async fn min_config_value(
+    admin: &Admin,
+    resource: ConfigResource,
+    names: &[&str],
+    assumed: Option<usize>,
+) -> Option<usize> {
     let configs = match admin.configs_of(resource).await {
         Ok(configs) => configs,
         Err(error) if error.retriable() => return None,
@@ -167,9 +175,9 @@ async fn least(admin: &Admin, resource: ConfigResource, names: &[&str], assumed:
 fn grown(config: &ProducerConfig, limits: &ProduceSizeLimits, partitions: usize) -> usize {
     // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
     let any_request_fits = limits.request / 2 >= config.max_request_size;
-    let of_request = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
-    let shares = [limits.batch, of_request, config.max_request_size, config.buffer_memory / partitions.max(1)];
-    shares.into_iter().fold(LARGEST, |size, share| size.min(share / 4)).max(config.batch_size)
+    let request_share = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
+    let shares = [limits.batch, request_share, config.max_request_size, config.buffer_memory / partitions.max(1)];
+    shares.into_iter().fold(MAX_GROWN_BYTES, |size, share| size.min(share / 4)).max(config.batch_size)
 }
 
 #[cfg(test)]
@@ -182,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_request_with_grown_batches_fits(
+        fn request_with_grown_batches_fits_broker_limit(
             request in 1..4usize << 20,
             max_request_size in 1..2usize << 20,
             partitions in 1..40usize,

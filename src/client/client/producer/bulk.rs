@@ -437,9 +437,9 @@ impl BulkDeliveryTracker {
 
 impl PartitionWriteSummary {
     fn add(&mut self, count: u64, first: Option<Offset>, last: Option<Offset>) {
-        let least = |a: Offset, b: Option<Offset>| b.map_or(a, |b| a.min(b));
+        let min_offset = |a: Offset, b: Option<Offset>| b.map_or(a, |b| a.min(b));
         self.count += count;
-        self.first_offset = first.map(|first| least(first, self.first_offset)).or(self.first_offset);
+        self.first_offset = first.map(|first| min_offset(first, self.first_offset)).or(self.first_offset);
         self.last_offset = self.last_offset.max(last);
     }
 }

@@ -294,21 +294,21 @@ impl RecordDeliveryFuture {
         Arc::ptr_eq(&self.batch, &other.batch)
     }
 
-    /// Returns the result, or calls `waiting` with the list of wakers. `is_seen` says whether the program will see the
+    /// Returns the result, or calls `on_pending` with the list of wakers. `mark_observed` says whether the program will see the
     /// result.
-    fn look(&self, is_seen: bool, waiting: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
+    fn look(&self, mark_observed: bool, on_pending: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
         let (mut batch, mut index) = (self.batch.clone(), self.index);
         loop {
             let part = {
                 let mut state = batch.state.lock();
                 match &mut *state {
                     BatchDeliveryState::Waiting { wakers, .. } => {
-                        waiting(wakers);
+                        on_pending(wakers);
                         return None;
                     }
                     BatchDeliveryState::Done(outcome, observed) => {
                         let result = self.judge(outcome, index);
-                        if is_seen && result.is_err() {
+                        if mark_observed && result.is_err() {
                             observed.insert(index);
                         }
                         return Some(result);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_refused_records_are_reported() {
+    fn only_rejected_records_get_their_own_error() {
         let batch = BatchDeliveryHandle::new("t".into(), 0);
         let culprits = [(1, ClientError::Invalid("no key".into()))].into();
         batch.complete(BatchDeliveryOutcome::Failed {

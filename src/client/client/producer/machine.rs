@@ -31,7 +31,7 @@ use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
 /// The last version of Produce with the protocol before `transaction.version` 2.
-const OLD_TRANSACTIONS: i16 = 11;
+const LAST_TXN_V1_PRODUCE_VERSION: i16 = 11;
 
 /// Batches for one broker.
 pub struct OutgoingProduceRequest {
@@ -148,14 +148,14 @@ impl ProducerStateMachine {
         if !requests.is_empty() {
             transactions.pass(|transaction| transaction.batch_sent(now));
         }
-        let most = if raises_epoch { i16::MAX } else { OLD_TRANSACTIONS };
+        let max_version = if raises_epoch { i16::MAX } else { LAST_TXN_V1_PRODUCE_VERSION };
         let requests = requests.into_iter().map(|(node, sent)| self.outgoing(node, sent));
-        requests.map(|request| OutgoingProduceRequest { most: request.most.min(most), ..request }).collect()
+        requests.map(|request| OutgoingProduceRequest { most: request.most.min(max_version), ..request }).collect()
     }
 
     fn outgoing(&self, node: NodeId, sent: Vec<InFlightBatch>) -> OutgoingProduceRequest {
-        let (request, most) = self.partitions.message(&sent);
-        OutgoingProduceRequest { node, request, most, sent }
+        let (request, max_version) = self.partitions.message(&sent);
+        OutgoingProduceRequest { node, request, most: max_version, sent }
     }
 
     /// Handles the answer to a request, or the reason why there is none. With `acks` 0 the answer is empty.
@@ -219,7 +219,7 @@ impl ProducerStateMachine {
     }
 
     /// Returns the transactions, which learn of each failed record.
-    fn affected(&self) -> Option<&TransactionManager> {
+    fn transactions_to_notify(&self) -> Option<&TransactionManager> {
         #[cfg(any(test, feature = "test-util"))]
         if self.forgets_failures {
             return None;
@@ -232,7 +232,7 @@ impl ProducerStateMachine {
         let CompletedBatch { delivery, reserved, mut outcome, was_sent } = done;
         if let BatchDeliveryOutcome::Failed { error, .. } = &mut outcome {
             self.has_failed = true;
-            if let Some(transactions) = self.affected() {
+            if let Some(transactions) = self.transactions_to_notify() {
                 *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
             }
         }

@@ -62,14 +62,14 @@ struct StickyPartition {
 impl StickyPartitioner {
     /// Returns the partition for a record of `size` bytes. After `batch_size` bytes, `draw` chooses another one.
     pub(super) fn next(&self, size: usize, batch_size: usize, draw: impl FnOnce() -> i32) -> i32 {
-        let mut stuck = self.0.lock();
-        let mut now = match *stuck {
-            Some(now) if now.bytes < batch_size => now,
+        let mut sticky = self.0.lock();
+        let mut current = match *sticky {
+            Some(current) if current.bytes < batch_size => current,
             _ => StickyPartition { partition: draw(), bytes: 0 },
         };
-        now.bytes += size;
-        *stuck = Some(now);
-        now.partition
+        current.bytes += size;
+        *sticky = Some(current);
+        current.partition
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn murmur2_is_kafkas() {
+    fn murmur2_matches_kafka_test_vectors() {
         for (text, hash) in [
             ("21", -973_932_308),
             ("foobar", -790_332_482),

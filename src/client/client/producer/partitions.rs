@@ -295,7 +295,7 @@ impl ProduceBatchScheduler {
             if is_full || !may_send(leader) || !may_write(&queue.topic, queue.partition) {
                 continue;
             }
-            let moment = BatchDrainContext {
+            let drain_context = BatchDrainContext {
                 now: turn.now,
                 linger: self.config.linger,
                 hurry: turn.hurry,
@@ -303,7 +303,7 @@ impl ProduceBatchScheduler {
                 idempotent: self.config.idempotent,
                 identity: self.identity,
             };
-            let next = self.all[slot].next(&moment);
+            let next = self.all[slot].next(&drain_context);
             self.results.joined.append(&mut self.all[slot].joined);
             match next {
                 PartitionSendAction::Batch(sealed) => {
@@ -371,7 +371,7 @@ impl ProduceBatchScheduler {
 
     /// Returns the message for batches of one broker, and the highest version in which it can be sent.
     pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
-        let (mut topics, mut most) = (Vec::<TopicProduceData>::new(), i16::MAX);
+        let (mut topics, mut max_version) = (Vec::<TopicProduceData>::new(), i16::MAX);
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
             let queue = &self.all[*slot].queue;
             let data = PartitionProduceData {
@@ -383,7 +383,7 @@ impl ProduceBatchScheduler {
                 Some(topic) => topic.partition_data.push(data),
                 None => {
                     if topic_id.is_zero() {
-                        most = TOPIC_IDS - 1;
+                        max_version = TOPIC_IDS - 1;
                     }
                     topics.push(TopicProduceData {
                         name: Str::from(&*queue.topic),
@@ -399,7 +399,7 @@ impl ProduceBatchScheduler {
             timeout_ms: self.config.request_timeout.as_millis().min(i32::MAX as u128) as i32,
             topic_data: topics,
         };
-        (request, most)
+        (request, max_version)
     }
 
     /// Returns the request for the id of an idempotent producer, if it is needed and due.
@@ -429,8 +429,8 @@ impl ProduceBatchScheduler {
             }
             Err(error) if error.retriable() => {
                 self.identifying.failures += 1;
-                let rest = self.config.retry.spread(self.identifying.failures, self.jitter.draw());
-                self.identifying.not_before = now + rest;
+                let backoff = self.config.retry.spread(self.identifying.failures, self.jitter.draw());
+                self.identifying.not_before = now + backoff;
             }
             // An idempotent producer without an id can send nothing.
             Err(error) => {

@@ -74,9 +74,9 @@ struct BackloggedProducerRecord {
 
 impl BackloggedProducerRecord {
     fn size(&self) -> usize {
-        let of = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
-        let headers: usize = self.headers.iter().map(|(key, value)| key.len() + of(value)).sum();
-        let payload = if self.deferred.is_some() { DEFERRED_SIZE } else { of(&self.key) + of(&self.value) };
+        let byte_len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        let headers: usize = self.headers.iter().map(|(key, value)| key.len() + byte_len(value)).sum();
+        let payload = if self.deferred.is_some() { DEFERRED_SIZE } else { byte_len(&self.key) + byte_len(&self.value) };
         size_of::<BackloggedProducerRecord>() + payload + headers
     }
 }
@@ -161,8 +161,8 @@ impl ProducerBacklog {
             return Err(self.producer.refused(ClientError::BufferFull { limit, after: None }));
         }
         lines.bytes += size;
-        if let Some(line) = lines.by_topic.get_mut(record.topic) {
-            line.push_back(held);
+        if let Some(queue) = lines.by_topic.get_mut(record.topic) {
+            queue.push_back(held);
             return Ok(());
         }
         lines.by_topic.insert(record.topic.to_owned(), VecDeque::from([held]));
@@ -236,9 +236,9 @@ impl ProducerBacklog {
     /// Returns the number of records without a result by topic, including the queued records.
     pub fn pending_records(&self) -> BTreeMap<String, usize> {
         let mut pending = self.producer.accumulator.pending_records();
-        for (topic, line) in &self.lines.lock().by_topic {
+        for (topic, queue) in &self.lines.lock().by_topic {
             // The task that drains a line holds one more record.
-            *pending.entry(topic.clone()).or_default() += line.len() + 1;
+            *pending.entry(topic.clone()).or_default() += queue.len() + 1;
         }
         pending
     }

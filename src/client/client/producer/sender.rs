@@ -199,11 +199,11 @@ impl ProducerSender {
 
     /// Queues a request to a broker's connection.
     fn post(&self, outgoing: &OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
-        let OutgoingProduceRequest { node, request, most, .. } = outgoing;
+        let OutgoingProduceRequest { node, request, most: max_version, .. } = outgoing;
         let connection = self.network.ready(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
-        let version = connection.version_up_to(ApiKey::Produce, *most)?;
+        let version = connection.version_up_to(ApiKey::Produce, *max_version)?;
         if self.config.acks == 0 { connection.send(request, version) } else { connection.start(request, version) }
     }
 

@@ -145,7 +145,7 @@ async fn records_are_written_in_the_order_of_the_calls() {
 
 /// The sender may look for new batches just before the last record, and for the closing just after it.
 #[tokio::test]
-async fn a_record_just_before_the_closing_keeps_the_sender_running() {
+async fn sender_does_not_finish_before_record_sent_just_before_close() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);
@@ -308,9 +308,11 @@ async fn a_failed_batch_leaves_no_sequence_gap() {
 #[tokio::test]
 async fn a_batch_that_is_too_large_is_split_until_it_fits() {
     let broker = FakeBroker::new(1);
-    let most = 4;
-    let log =
-        serve(&broker, Box::new(move |batch, _| (batch.record_count() > most).then_some(ErrorCode::MESSAGE_TOO_LARGE)));
+    let max_records = 4;
+    let log = serve(
+        &broker,
+        Box::new(move |batch, _| (batch.record_count() > max_records).then_some(ErrorCode::MESSAGE_TOO_LARGE)),
+    );
     let (connector, clock) = connector(&broker);
     let producer = producer(&connector, &[("batch.size", "400"), ("compression.type", "lz4")]);
     let deliveries = send_many(&clock, &producer, 60).await;
@@ -360,7 +362,7 @@ async fn a_full_buffer_blocks_and_then_fails() {
 }
 
 #[tokio::test]
-async fn without_acks_a_record_is_done_once_it_is_sent() {
+async fn acks_zero_completes_record_once_sent() {
     let broker = FakeBroker::new(1);
     let log = serve(&broker, Box::new(|_, _| None));
     let (connector, clock) = connector(&broker);

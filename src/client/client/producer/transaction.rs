@@ -219,8 +219,8 @@ impl TxnStateMachine {
 
     /// Returns why the waiting batches of the transaction must fail, if they must.
     pub(crate) fn failure(&self) -> Option<ClientError> {
-        let of_record = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
-        self.fatal.clone().or(of_record.map(responses::for_other_records)).or_else(|| self.current.failure.clone())
+        let record_error = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
+        self.fatal.clone().or(record_error.map(responses::for_other_records)).or_else(|| self.current.failure.clone())
     }
 
     /// Returns whether batches that were sent are still repeated after a failure, until it is known what became of them.

@@ -12,9 +12,9 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 
 /// The time for which records are locked ahead.
-const AHEAD: Duration = Duration::from_millis(250);
+const PREFETCH_WINDOW: Duration = Duration::from_millis(250);
 /// How long after the last call the caller seems to need no more records.
-const BUSY: Duration = Duration::from_secs(5);
+const DEMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The records that callers want, and those that brokers were asked for.
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ impl ShareFetchDemand {
 
     /// Returns when the caller seems to need no more records, if it takes no further one.
     pub(super) fn over_at(&self) -> Option<Duration> {
-        (self.waiting == 0).then(|| self.last + BUSY)
+        (self.waiting == 0).then(|| self.last + DEMAND_TIMEOUT)
     }
 
     /// Notes that a record was taken.
@@ -70,33 +70,33 @@ impl ShareFetchDemand {
         self.last = now;
         match self.taken.back_mut() {
             // The exact time does not matter.
-            Some((at, count)) if now.saturating_sub(*at) < AHEAD / 25 => *count += 1,
+            Some((at, count)) if now.saturating_sub(*at) < PREFETCH_WINDOW / 25 => *count += 1,
             _ => self.taken.push_back((now, 1)),
         }
     }
 
-    /// Returns what to ask a broker for, when `ready` records are left and `most` may be locked ahead; `None` if there are
+    /// Returns what to ask a broker for, when `ready` records are left and `max_records` may be locked ahead; `None` if there are
     /// enough, or if it is another broker's turn.
     pub(super) fn ask(
         &mut self,
         node: NodeId,
         ready: usize,
-        most: usize,
+        max_records: usize,
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
-        while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > AHEAD) {
+        while self.taken.front().is_some_and(|(at, _)| now.saturating_sub(*at) > PREFETCH_WINDOW) {
             self.taken.pop_front();
         }
         let recent: usize = self.taken.iter().map(|(_, count)| count).sum();
-        let wanted = (recent + self.waiting).min(most);
+        let wanted = (recent + self.waiting).min(max_records);
         let position = self.rich.iter().position(|(rich, _)| *rich == node);
-        let coming: usize = if position.is_some() { self.rich.iter().map(|(_, want)| want).sum() } else { 0 };
-        let have = ready + coming;
+        let requested: usize = if position.is_some() { self.rich.iter().map(|(_, want)| want).sum() } else { 0 };
+        let available = ready + requested;
         // Half of it is left when the next answer arrives.
-        if 2 * have >= wanted {
+        if 2 * available >= wanted {
             return None;
         }
-        let (records, mut waits) = (wanted - have, true);
+        let (records, mut waits) = (wanted - available, true);
         if let Some(position) = position {
             let turn = self.rich.iter().position(|(_, want)| *want == 0);
             if turn != Some(position) {
@@ -128,7 +128,7 @@ impl ShareFetchDemand {
 mod tests {
     use super::*;
 
-    const MOST: usize = 500;
+    const MAX_RECORDS: usize = 500;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -139,28 +139,28 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_locked_before_somebody_wants_it() {
+    fn nothing_is_prefetched_before_a_caller_waits() {
         let mut demand = ShareFetchDemand::default();
-        assert_eq!(demand.ask(1, 0, MOST, ms(0)), None);
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), None);
         demand.begin();
-        assert_eq!(demand.ask(1, 0, MOST, ms(0)), want(1, true));
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(0)), want(1, true));
         assert_eq!((demand.is_urgent(), demand.over_at()), (true, None));
         demand.end(ms(1));
         demand.taken(ms(1));
         assert_eq!((demand.is_urgent(), demand.over_at()), (false, Some(ms(5_001))));
-        assert_eq!(demand.ask(1, 0, MOST, ms(1)), want(1, true), "the next one, while this one is processed");
-        assert_eq!(demand.ask(1, 0, MOST, ms(300)), None, "it takes long");
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), want(1, true), "the next one, while this one is processed");
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(300)), None, "it takes long");
     }
 
     #[test]
-    fn fast_callers_get_as_much_as_they_take_in_a_moment() {
+    fn prefetch_size_follows_recent_consumption_rate() {
         let mut demand = ShareFetchDemand::default();
         (0..1000).for_each(|n| demand.taken(ms(n)));
-        let Some(ShareFetchRequestLimits { records, .. }) = demand.ask(1, 0, MOST, ms(1000)) else {
+        let Some(ShareFetchRequestLimits { records, .. }) = demand.ask(1, 0, MAX_RECORDS, ms(1000)) else {
             panic!("nothing is asked for")
         };
         assert!((240..=260).contains(&records), "{records}");
-        assert_eq!(demand.ask(1, 200, MOST, ms(1000)), None);
+        assert_eq!(demand.ask(1, 200, MAX_RECORDS, ms(1000)), None);
         assert_eq!(demand.ask(1, 0, 100, ms(1000)), want(100, true));
     }
 
@@ -169,15 +169,15 @@ mod tests {
         let mut demand = ShareFetchDemand::default();
         demand.begin();
         for node in [1, 2, 3] {
-            assert_eq!(demand.ask(node, 0, MOST, ms(0)), want(1, true));
+            assert_eq!(demand.ask(node, 0, MAX_RECORDS, ms(0)), want(1, true));
         }
         demand.answered(1, true);
         demand.answered(2, true);
-        assert_eq!(demand.ask(1, 0, MOST, ms(1)), None);
-        assert_eq!(demand.ask(2, 0, MOST, ms(1)), want(1, false));
-        assert_eq!(demand.ask(1, 0, MOST, ms(1)), None, "the other one will have a record");
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), None);
+        assert_eq!(demand.ask(2, 0, MAX_RECORDS, ms(1)), want(1, false));
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(1)), None, "the other one will have a record");
         demand.answered(2, false);
-        assert_eq!(demand.ask(1, 0, MOST, ms(2)), want(1, true));
-        assert_eq!(demand.ask(2, 0, MOST, ms(2)), want(1, true), "it answers when a record arrives");
+        assert_eq!(demand.ask(1, 0, MAX_RECORDS, ms(2)), want(1, true));
+        assert_eq!(demand.ask(2, 0, MAX_RECORDS, ms(2)), want(1, true), "it answers when a record arrives");
     }
 }

@@ -9,7 +9,7 @@ use strandline_common::runs::OffsetRangeMap;
 use super::{PartitionId, ShareRecordOutcome};
 
 /// How long before its end a lock is renewed, as a part of its duration.
-const EARLY: u32 = 2;
+const RENEWAL_DIVISOR: u32 = 2;
 
 /// What is reported about a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl AcquisitionLocks {
         self.duration = duration;
         let locked = self.partitions.entry((node, partition)).or_default();
         locked.decided.remove(first, last);
-        locked.open.set(first, last, now + duration / EARLY);
+        locked.open.set(first, last, now + duration / RENEWAL_DIVISOR);
     }
 
     /// Decides about a record. Returns `false` if it is not locked.
@@ -100,8 +100,8 @@ impl AcquisitionLocks {
         (first, last): (Offset, Offset),
         kind: AcknowledgeType,
     ) -> bool {
-        let mut of_partition = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
-        let locked = of_partition.find(|(_, locked)| locked.open.within(first, first).next().is_some());
+        let mut partition_locks = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
+        let locked = partition_locks.find(|(_, locked)| locked.open.within(first, first).next().is_some());
         let Some((_, locked)) = locked else { return false };
         locked.open.remove(first, last);
         locked.decided.set(first, last, kind);
@@ -129,8 +129,8 @@ impl AcquisitionLocks {
 
     /// Returns whether a record is locked for this member.
     pub(super) fn is_locked(&self, partition: PartitionId, offset: Offset) -> bool {
-        let mut of_partition = self.partitions.iter().filter(|((_, known), _)| *known == partition);
-        of_partition.any(|(_, locked)| locked.open.within(offset, offset).next().is_some())
+        let mut partition_locks = self.partitions.iter().filter(|((_, known), _)| *known == partition);
+        partition_locks.any(|(_, locked)| locked.open.within(offset, offset).next().is_some())
     }
 
     /// Reports something again, because the broker could not store it.
@@ -141,8 +141,8 @@ impl AcquisitionLocks {
 
     /// Renews the lock of a record with the next request.
     pub(super) fn renew_soon(&mut self, partition: PartitionId, offset: Offset) {
-        let of_partition = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
-        of_partition.for_each(|(_, locked)| locked.open.change(offset, offset, |run| *run.value = Duration::ZERO));
+        let partition_locks = self.partitions.iter_mut().filter(|((_, known), _)| *known == partition);
+        partition_locks.for_each(|(_, locked)| locked.open.change(offset, offset, |run| *run.value = Duration::ZERO));
     }
 
     /// Returns the reports for a broker. With `may_renew` they include the locks that are to be renewed.
@@ -172,7 +172,7 @@ impl AcquisitionLocks {
 
     /// Handles the answer to a renewal. A lock that was not renewed is lost.
     pub(super) fn renewed(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
-        let due = now + self.duration / EARLY;
+        let due = now + self.duration / RENEWAL_DIVISOR;
         if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
             match is_ok {
                 true => locked.open.change(report.first, report.last, |run| *run.value = due),
@@ -183,8 +183,8 @@ impl AcquisitionLocks {
 
     /// Returns when the next lock of a broker is to be renewed.
     pub(super) fn next_renewal(&self, node: NodeId) -> Option<Duration> {
-        let of_node = self.partitions.iter().filter(|((known, _), _)| *known == node);
-        let due = of_node.flat_map(|(_, locked)| locked.open.from(0).map(|run| *run.value));
+        let node_locks = self.partitions.iter().filter(|((known, _), _)| *known == node);
+        let due = node_locks.flat_map(|(_, locked)| locked.open.from(0).map(|run| *run.value));
         due.min().filter(|due| *due != Duration::MAX)
     }
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_reported_once_and_neighbours_together() {
+    fn acknowledgements_are_sent_once_and_merged_into_ranges() {
         let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, (0, 9), (LOCK, Duration::ZERO));
         for offset in [3, 1, 0] {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_renewed_in_time_until_its_record_is_decided() {
+    fn lock_is_renewed_until_record_is_acknowledged() {
         let mut locks = AcquisitionLocks::default();
         locks.add(1, PARTITION, (0, 4), (LOCK, Duration::ZERO));
         locks.decide(PARTITION, 0, AcknowledgeType::Accept);

@@ -14,13 +14,13 @@ use super::{PartitionId, ShareConsumerInner, reader, start};
 use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_EPOCH: i32 = -1;
 /// How long a member tries to leave at most. After its session timeout, the coordinator removes it anyway.
-const PARTING: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The rest of a member that has left.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 /// How long the leaders of partitions are not exchange for again.
-const BRIEF: Duration = Duration::from_millis(100);
+const LEADER_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
@@ -39,11 +39,11 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
                 inner.has_left.send_replace(true);
                 return;
             }
-            let rest = match inner.advance(&mut member).await {
-                Ok(rest) => {
+            let delay = match inner.advance(&mut member).await {
+                Ok(delay) => {
                     failures = 0;
                     network.troubles().passed(&what);
-                    rest
+                    delay
                 }
                 Err(error) if error.retriable() => {
                     network.note_trouble(&what, &error);
@@ -56,7 +56,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
                 }
             };
             drop(inner);
-            let mut sleep = std::pin::pin!(network.connector().clock.sleep(rest));
+            let mut sleep = std::pin::pin!(network.connector().clock.sleep(delay));
             loop {
                 tokio::select! {
                     () = &mut sleep => break,
@@ -115,8 +115,8 @@ impl ShareConsumerInner {
         }
         let is_complete = self.read_from_leaders().await?;
         let next = over_at.filter(|_| !is_busy).map_or(member.next_beat, |over_at| over_at.min(member.next_beat));
-        let rest = next.saturating_sub(clock.monotonic());
-        Ok(if is_complete { rest } else { rest.min(BRIEF) })
+        let delay = next.saturating_sub(clock.monotonic());
+        Ok(if is_complete { delay } else { delay.min(LEADER_REFRESH_INTERVAL) })
     }
 
     /// Returns the number of partitions of all topics.
@@ -230,7 +230,7 @@ impl ShareConsumerInner {
         let request = ShareGroupHeartbeatRequest {
             group_id: Str::from(self.config.group_id.as_str()),
             member_id: Str::from(self.member_id.as_str()),
-            member_epoch: LEAVES,
+            member_epoch: LEAVE_EPOCH,
             ..Default::default()
         };
         let leaving = async {
@@ -241,7 +241,7 @@ impl ShareConsumerInner {
             left = leaving => if let Err(error) = left {
                 tracing::debug!(%error, "the group learns by its session timeout that this member has left");
             },
-            () = self.network.connector().clock.sleep(PARTING) => {}
+            () = self.network.connector().clock.sleep(LEAVE_TIMEOUT) => {}
         }
     }
 }

@@ -42,7 +42,7 @@ use crate::{ClientError, ConnectionFactory, Result};
 use state::ShareConsumerState;
 
 /// How often a caller looks whether the group was joined, or whether a suspect may be taken.
-const JOINING: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A partition by the id of its topic.
 type PartitionId = (Uuid, i32);
@@ -296,7 +296,7 @@ impl ShareConsumer {
                 let idle = async {
                     match until {
                         Some(Some(until)) => clock.sleep_until(until).await,
-                        Some(None) => clock.sleep(JOINING).await,
+                        Some(None) => clock.sleep(RECHECK_INTERVAL).await,
                         None => std::future::pending().await,
                     }
                 };

@@ -23,7 +23,7 @@ use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
 
 /// The first version of both requests that knows renewals and strict limits.
-const RENEWS: i16 = 2;
+const RENEW_VERSION: i16 = 2;
 
 /// A request without a response so far.
 type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
@@ -35,23 +35,24 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
     inner.network.spawn(async move {
         let mut failures = 0;
         loop {
-            let began = network.connector().clock.monotonic();
+            let started_at = network.connector().clock.monotonic();
             let error = match read(&weak, node).await {
                 Ok(()) => return weak.upgrade().map_or((), |inner| inner.lose(node, false)),
                 Err(error) => error,
             };
             let Some(inner) = weak.upgrade() else { return };
             inner.lose(node, error.wants_metadata());
-            if !error.retriable() && !error.code().is_some_and(is_lost) {
+            if !error.retriable() && !error.code().is_some_and(is_session_lost) {
                 return inner.fail(error);
             }
             if inner.state.lock().is_over() {
                 return;
             }
             drop(inner);
-            let rest = network.config().retry.after(1);
+            let first_backoff = network.config().retry.after(1);
             // A session that lasted for a while has nothing to do with the failures before it.
-            failures = if network.connector().clock.monotonic() - began > 10 * rest { 1 } else { failures + 1 };
+            failures =
+                if network.connector().clock.monotonic() - started_at > 10 * first_backoff { 1 } else { failures + 1 };
             network.note_trouble(&what, &error);
             network.connector().clock.sleep(network.config().retry.after(failures)).await;
         }
@@ -59,7 +60,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
 }
 
 /// Returns whether the broker does not know the session, so that the member begins a new one.
-fn is_lost(code: ErrorCode) -> bool {
+fn is_session_lost(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::SHARE_SESSION_NOT_FOUND
@@ -121,7 +122,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 return Ok(());
             }
             if reporting.is_none() && session.is_open() {
-                let may_renew = version >= RENEWS && !state.is_over();
+                let may_renew = version >= RENEW_VERSION && !state.is_over();
                 let reports = state.locks.take(node, may_renew, now);
                 // The records of an unanswered fetch would lose a delivery with the session.
                 let ends_fetch = fetching.is_some() && !is_overtaken && (is_done || state.is_isolating());
@@ -145,15 +146,15 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 fetching = Some(Box::pin(connection.start(&request, fetch_version)?.wait(timeout)));
                 is_overtaken = false;
             }
-            note(&mut state.fetching, node, fetching.is_some());
-            note(&mut state.reporting, node, reporting.is_some());
+            set_pending(&mut state.fetching, node, fetching.is_some());
+            set_pending(&mut state.reporting, node, reporting.is_some());
             if state.is_confirmed() {
                 inner.confirmed.notify_waiters();
                 if state.is_isolating() && state.fetching.is_empty() {
                     inner.arrived.notify_waiters();
                 }
             }
-            let renewal = state.locks.next_renewal(node).filter(|_| version >= RENEWS && reporting.is_none());
+            let renewal = state.locks.next_renewal(node).filter(|_| version >= RENEW_VERSION && reporting.is_none());
             renewal.into_iter().chain(given_back).min()
         };
         if let Some(reports) = last {
@@ -175,7 +176,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
                 if inner.reported(node, &std::mem::take(&mut reported), &response, now) {
                     network.connector().clock.sleep(network.config().retry.after(1)).await;
                 }
-                if is_lost(response.error_code) {
+                if is_session_lost(response.error_code) {
                     return Err(ClientError::kafka(response.error_code, "ShareAcknowledge"));
                 }
             }
@@ -187,7 +188,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
 }
 
 /// Notes whether a broker has a request to answer.
-fn note(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
+fn set_pending(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
     match is_pending {
         true => brokers.insert(node),
         false => brokers.remove(&node),
@@ -202,9 +203,9 @@ async fn answered<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
     }
 }
 
-async fn sleep(network: &NetworkClient, rest: Option<Duration>) {
-    match rest {
-        Some(rest) => network.connector().clock.sleep(rest).await,
+async fn sleep(network: &NetworkClient, delay: Option<Duration>) {
+    match delay {
+        Some(delay) => network.connector().clock.sleep(delay).await,
         None => std::future::pending().await,
     }
 }

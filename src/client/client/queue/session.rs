@@ -21,7 +21,7 @@ use super::{PartitionId, ShareConsumerConfig};
 use crate::consumer::FetchedBatch;
 
 /// The epoch of the last request.
-const LAST: i32 = -1;
+const FINAL_EPOCH: i32 = -1;
 /// The mode in which a broker locks no more records than asked for.
 const RECORD_LIMIT: i8 = 1;
 
@@ -107,7 +107,7 @@ impl ShareSession {
         ShareAcknowledgeRequest {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
-            share_session_epoch: if is_last { LAST } else { self.next_epoch() },
+            share_session_epoch: if is_last { FINAL_EPOCH } else { self.next_epoch() },
             is_renew_ack: reports.iter().any(|report| report.kind == AcknowledgeType::Renew),
             topics: topics.collect(),
         }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_sent_after_the_first_request() {
+    fn share_fetch_sends_only_partition_changes() {
         let config = ShareConsumerConfig::new("g", ["t".to_owned()]);
         let mut session = ShareSession::new("g", "m");
         let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn only_locked_records_are_jobs_and_missing_ones_are_gaps() {
+    fn only_acquired_records_become_jobs_and_missing_offsets_are_gaps() {
         let partition = Arc::new(TopicPartition::new("t", 0));
         let mut damaged = batch(20, 2);
         *damaged.last_mut().unwrap() ^= 1;

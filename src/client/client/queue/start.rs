@@ -22,11 +22,11 @@ const LIMIT: &str = "share.delivery.count.limit";
 /// The start that a group without one gets.
 const DEFAULT: &str = "earliest";
 /// Kafka's number for values that a group has itself.
-const OF_GROUP: i8 = 8;
+const GROUP_CONFIG_SOURCE: i8 = 8;
 /// Kafka's number for groups as resources.
 const GROUP: i8 = 32;
 /// How long the brokers may take to learn the new value.
-const SPREADING: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sets the start of the group, unless it has one. Returns how often the group delivers a record at most; 0 if that is unknown.
@@ -34,7 +34,7 @@ pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumer
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let mut limit = 0;
     match set(&admin, config, &mut limit).await {
-        Ok(true) => spread(network, config).await,
+        Ok(true) => wait_for_propagation(network, config).await,
         Ok(false) => {}
         Err(error) if config.start.is_some() || error.retriable() => return Err(error),
         Err(error) => {
@@ -58,7 +58,7 @@ async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Re
     let known = entries.iter().find(|entry| entry.name == LIMIT).and_then(|entry| entry.value.as_deref());
     *limit = known.and_then(|value| value.parse().ok()).unwrap_or(0);
     let is_done = |entry: &ConfigEntry| {
-        entry.value.as_deref() == Some(wanted) || (config.start.is_none() && entry.source == OF_GROUP)
+        entry.value.as_deref() == Some(wanted) || (config.start.is_none() && entry.source == GROUP_CONFIG_SOURCE)
     };
     if entries.iter().find(|entry| entry.name == KEY).is_some_and(is_done) {
         return Ok(false);
@@ -71,9 +71,9 @@ async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Re
 }
 
 /// Waits until the brokers know the new value that use it: the leaders of the topics and the coordinator of the group.
-async fn spread(network: &NetworkClient, config: &ShareConsumerConfig) {
+async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerConfig) {
     let clock = &network.connector().clock;
-    let deadline = clock.monotonic() + SPREADING;
+    let deadline = clock.monotonic() + PROPAGATION_TIMEOUT;
     let request = DescribeConfigsRequest {
         resources: vec![DescribeConfigsResource {
             resource_type: GROUP,
@@ -92,7 +92,7 @@ async fn spread(network: &NetworkClient, config: &ShareConsumerConfig) {
         for (node, answer) in answers {
             let configs = answer.iter().flat_map(|answer| &answer.results).flat_map(|result| &result.configs);
             // A broker that does not answer serves no member.
-            if answer.is_err() || configs.into_iter().any(|config| config.config_source == OF_GROUP) {
+            if answer.is_err() || configs.into_iter().any(|config| config.config_source == GROUP_CONFIG_SOURCE) {
                 nodes.remove(&node);
             }
         }

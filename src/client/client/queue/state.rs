@@ -23,9 +23,9 @@ use crate::ClientError;
 use crate::consumer::FetchedBatch;
 
 /// How long a locked record waits for a caller. Then another member gets it.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a suspect waits for the answers of slow brokers.
-const ISOLATING: Duration = Duration::from_millis(750);
+const ISOLATION_TIMEOUT: Duration = Duration::from_millis(750);
 /// Kafka's default of `share.delivery.count.limit`, for a group whose configs cannot be read.
 const DEFAULT_LIMIT: i16 = 5;
 
@@ -121,15 +121,15 @@ impl ShareConsumerState {
         }
     }
 
-    /// Returns what to request from a broker, if anything. `most` records may be locked ahead.
-    pub(super) fn ask(&mut self, node: NodeId, most: usize, now: Duration) -> Option<ShareFetchRequestLimits> {
+    /// Returns what to request from a broker, if anything. `max_records` records may be locked ahead.
+    pub(super) fn ask(&mut self, node: NodeId, max_records: usize, now: Duration) -> Option<ShareFetchRequestLimits> {
         if self.is_stopped || self.is_isolating() {
             return None;
         }
         let is_careful = self.was_suspect || !self.suspects.is_empty();
-        let most = if is_careful { most.min(self.demand.waiting()) } else { most };
+        let max_records = if is_careful { max_records.min(self.demand.waiting()) } else { max_records };
         let ready = self.ready.iter().map(|ready| ready.records.len()).sum();
-        self.demand.ask(node, ready, most, now)
+        self.demand.ask(node, ready, max_records, now)
     }
 
     /// Returns whether a caller may take the next record.
@@ -137,7 +137,7 @@ impl ShareConsumerState {
         self.ready.front().is_some_and(|next| {
             !self.is_suspect(next.deliveries)
                 || (self.fetching.is_empty() && self.is_confirmed())
-                || now >= next.since + ISOLATING
+                || now >= next.since + ISOLATION_TIMEOUT
         })
     }
 
@@ -194,15 +194,15 @@ impl ShareConsumerState {
     /// the next ones are due.
     pub(super) fn give_back(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.delivery_limit;
-        self.hand_back(|ready| ready.since + PATIENCE <= now && ready.deliveries < limit);
-        self.ready.iter().filter(|ready| ready.deliveries < limit).map(|ready| ready.since + PATIENCE).min()
+        self.hand_back(|ready| ready.since + PREFETCH_TIMEOUT <= now && ready.deliveries < limit);
+        self.ready.iter().filter(|ready| ready.deliveries < limit).map(|ready| ready.since + PREFETCH_TIMEOUT).min()
     }
 
     /// Hands back some of the records that no caller has taken.
-    pub(super) fn hand_back(&mut self, which: impl Fn(&PrefetchedShareRecords) -> bool) {
+    pub(super) fn hand_back(&mut self, predicate: impl Fn(&PrefetchedShareRecords) -> bool) {
         let ShareConsumerState { ready, locks, .. } = self;
         ready.retain(|ready| {
-            if !which(ready) {
+            if !predicate(ready) {
                 return true;
             }
             let partition = (ready.topic, ready.records.partition().partition);

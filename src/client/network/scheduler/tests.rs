@@ -89,7 +89,7 @@ fn round_trips(log: &Log, ranges: Vec<FetchRange>) -> Vec<usize> {
 }
 
 #[test]
-fn every_offset_is_delivered_once_despite_gaps_large_batches_reordering_and_failures() {
+fn every_offset_is_delivered_once_despite_gaps_and_failures() {
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
         let mut log = Log::default();
@@ -163,7 +163,7 @@ fn ranges_within_one_batch_download_it_once() {
 }
 
 #[test]
-fn a_range_fails_once_its_retries_have_used_the_timeout() {
+fn range_fails_when_retries_exhaust_the_timeout() {
     // The leader's log is shorter than the range.
     let log = Log::default();
     let mut planner = FetchPlanner::new(vec![range(0, 0, 1)], FetchOptions::new(FetchMode::Scan, 3 * LATENCY));
@@ -177,7 +177,7 @@ fn a_range_fails_once_its_retries_have_used_the_timeout() {
 }
 
 #[test]
-fn the_window_follows_the_speed_of_the_link() {
+fn read_ahead_window_adapts_to_link_speed() {
     let mut estimates = FetchEstimates::default();
     let initial = estimates.window;
     (0..5).for_each(|_| estimates.observe(estimates.window, LATENCY));

@@ -109,7 +109,7 @@ pub struct ClassicMember {
     heartbeat_failures: u32,
     /// Whether a heartbeat reported a newer generation while JoinGroup has no answer.
     is_behind: bool,
-    farewells: Vec<PendingLeaveGroup>,
+    pending_leaves: Vec<PendingLeaveGroup>,
 }
 
 impl ClassicMember {
@@ -132,7 +132,7 @@ impl ClassicMember {
             heartbeat_at: Duration::ZERO,
             heartbeat_failures: 0,
             is_behind: false,
-            farewells: Vec::new(),
+            pending_leaves: Vec::new(),
         }
     }
 
@@ -162,13 +162,13 @@ impl ClassicMember {
         if self.generation >= 0 && self.heartbeat.is_none() && self.heartbeat_at <= now {
             self.send_heartbeat(now);
         }
-        self.send_farewells(now);
+        self.send_pending_leaves(now);
         let heartbeat_at = (self.generation >= 0 && self.heartbeat.is_none()).then_some(self.heartbeat_at);
         let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
         let deadline = self.common.poll_deadline(now).filter(|_| self.is_active());
-        let waiting = self.farewells.iter().filter(|farewell| farewell.ticket.is_none() && farewell.member_id.is_ok());
-        let farewell_at = waiting.map(|farewell| farewell.at).min();
-        self.common.step(earliest([heartbeat_at, join_at, deadline, farewell_at]))
+        let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
+        let leave_at = waiting.map(|leave| leave.at).min();
+        self.common.step(earliest([heartbeat_at, join_at, deadline, leave_at]))
     }
 
     /// Begins a rebalance: gives up partitions, or sends JoinGroup if there are none to give up.
@@ -438,43 +438,42 @@ impl ClassicMember {
             RebalanceProgress::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
             _ => return,
         };
-        self.farewells.push(PendingLeaveGroup { member_id, reason, ticket: None, attempts: 0, at: now });
+        self.pending_leaves.push(PendingLeaveGroup { member_id, reason, ticket: None, attempts: 0, at: now });
     }
 
-    fn send_farewells(&mut self, now: Duration) {
-        for farewell in &mut self.farewells {
+    fn send_pending_leaves(&mut self, now: Duration) {
+        for farewell in &mut self.pending_leaves {
             if let Ok(member_id) = &farewell.member_id
                 && farewell.ticket.is_none()
                 && farewell.at <= now
             {
                 let group = self.common.settings.group.clone();
-                let leave = LeaveGroupParams { group, member_id: member_id.clone(), reason: farewell.reason };
-                farewell.ticket = Some(self.common.ask(GroupMemberRequest::Leave(leave)));
+                let params = LeaveGroupParams { group, member_id: member_id.clone(), reason: farewell.reason };
+                farewell.ticket = Some(self.common.ask(GroupMemberRequest::Leave(params)));
                 farewell.attempts += 1;
             }
         }
     }
 
     /// Handles an answer that a farewell waits for. Returns whether there is one.
-    fn farewell_answered(&mut self, ticket: u64, answer: &Result<GroupMemberResponse>, now: Duration) -> bool {
-        let is_awaited =
-            |farewell: &PendingLeaveGroup| farewell.ticket == Some(ticket) || farewell.member_id == Err(ticket);
-        let Some(at) = self.farewells.iter().position(is_awaited) else { return false };
-        let farewell = &mut self.farewells[at];
+    fn on_leave_response(&mut self, ticket: u64, answer: &Result<GroupMemberResponse>, now: Duration) -> bool {
+        let is_awaited = |leave: &PendingLeaveGroup| leave.ticket == Some(ticket) || leave.member_id == Err(ticket);
+        let Some(at) = self.pending_leaves.iter().position(is_awaited) else { return false };
+        let leave = &mut self.pending_leaves[at];
         let is_over = match answer {
             Ok(GroupMemberResponse::Join(response)) => {
-                farewell.member_id = Ok(response.member_id.to_string());
+                leave.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
-            _ if farewell.member_id.is_err() => true,
+            _ if leave.member_id.is_err() => true,
             Ok(answer) => !answer.code().retriable(),
             Err(error) => !error.retriable(),
         };
-        if is_over || farewell.attempts >= LEAVE_ATTEMPTS {
+        if is_over || leave.attempts >= LEAVE_ATTEMPTS {
             // Otherwise the coordinator will remove the member after session.timeout.ms.
-            self.farewells.remove(at);
+            self.pending_leaves.remove(at);
         } else {
-            (farewell.ticket, farewell.at) = (None, now + self.common.settings.backoff(farewell.attempts));
+            (leave.ticket, leave.at) = (None, now + self.common.settings.backoff(leave.attempts));
         }
         true
     }
@@ -528,11 +527,11 @@ impl GroupMembership for ClassicMember {
             *is_sent = true;
             return true;
         }
-        self.heartbeat == Some(ticket) || self.farewells.iter().any(|farewell| farewell.ticket == Some(ticket))
+        self.heartbeat == Some(ticket) || self.pending_leaves.iter().any(|leave| leave.ticket == Some(ticket))
     }
 
     fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects {
-        if self.farewell_answered(ticket, &answer, now) {
+        if self.on_leave_response(ticket, &answer, now) {
             return self.advance(now);
         }
         if self.heartbeat == Some(ticket) {
@@ -564,14 +563,14 @@ impl GroupMembership for ClassicMember {
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects {
         self.begin_leaving(reason, now);
         let (settings, tickets) = (self.common.settings.clone(), self.common.tickets);
-        let farewells = std::mem::take(&mut self.farewells);
+        let pending_leaves = std::mem::take(&mut self.pending_leaves);
         *self = ClassicMember::new(settings);
-        (self.common.tickets, self.farewells) = (tickets, farewells);
+        (self.common.tickets, self.pending_leaves) = (tickets, pending_leaves);
         self.advance(now)
     }
 
     fn has_left(&self) -> bool {
-        self.farewells.is_empty()
+        self.pending_leaves.is_empty()
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {

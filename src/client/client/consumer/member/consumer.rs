@@ -39,11 +39,11 @@ use crate::consumer::RebalanceEvent;
 use crate::{ClientError, Result};
 
 /// The epoch with which a member joins.
-const JOINS: i32 = 0;
+const JOIN_EPOCH: i32 = 0;
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_EPOCH: i32 = -1;
 /// The epoch with which a static member leaves for a while.
-const LEAVES_FOR_A_WHILE: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// A partition by the id of its topic.
 type TopicIdPartition = (Uuid, i32);
@@ -147,7 +147,7 @@ impl ConsumerMember {
     }
 
     /// Returns whether the next heartbeat must report the owned partitions, because they are those of a new assignment.
-    fn confirms(&self) -> bool {
+    fn must_acknowledge_assignment(&self) -> bool {
         self.is_unconfirmed && self.assigned.iter().eq(self.owned.keys())
     }
 
@@ -162,7 +162,7 @@ impl ConsumerMember {
         }
         if self.is_active() && self.heartbeat.is_none() {
             let has_changed = self.failures == 0
-                && (self.confirms()
+                && (self.must_acknowledge_assignment()
                     || self.reported.as_ref().is_none_or(|reported| {
                         !reported.topics.eq(&self.topics) || !reported.owned.iter().eq(self.owned.keys())
                     }));
@@ -186,12 +186,12 @@ impl ConsumerMember {
         let is_complete = self.reported.is_none();
         let last = self.reported.as_ref();
         let topics = last.is_none_or(|last| last.topics != report.topics).then_some(&report.topics);
-        let confirms = self.confirms();
+        let confirms = self.must_acknowledge_assignment();
         let owned = last.is_none_or(|last| confirms || last.owned != report.owned).then_some(&report.owned);
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
             member_id: self.member_id.as_str().into(),
-            member_epoch: if joins { JOINS } else { self.epoch },
+            member_epoch: if joins { JOIN_EPOCH } else { self.epoch },
             instance_id: settings.instance_id.as_deref().map(Str::from),
             rack_id: Some(settings.rack.as_str()).filter(|rack| is_complete && !rack.is_empty()).map(Str::from),
             rebalance_timeout_ms: if is_complete { settings.max_poll_interval_ms() } else { -1 },
@@ -314,7 +314,7 @@ impl ConsumerMember {
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
             member_id: self.member_id.as_str().into(),
-            member_epoch: if settings.instance_id.is_some() { LEAVES_FOR_A_WHILE } else { LEAVES },
+            member_epoch: if settings.instance_id.is_some() { STATIC_LEAVE_EPOCH } else { LEAVE_EPOCH },
             instance_id: settings.instance_id.as_deref().map(Str::from),
             ..Default::default()
         };

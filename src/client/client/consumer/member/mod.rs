@@ -54,7 +54,7 @@ use plan::{GroupAssignmentInput, GroupAssignmentResult};
 /// How often a request to leave the group is sent, if the coordinator moves or cannot be reached.
 const LEAVE_ATTEMPTS: u32 = 4;
 /// The first version of LeaveGroup with a list of members.
-const LEAVE_MANY: i16 = 3;
+const BATCHED_LEAVE_VERSION: i16 = 3;
 
 /// The membership of a consumer in its group; see the module.
 pub trait GroupMembership: fmt::Debug + Send {
@@ -175,7 +175,7 @@ impl LeaveGroupParams {
     /// Returns the request in a version of the API.
     pub fn request(&self, version: i16) -> LeaveGroupRequest {
         let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
-        if version < LEAVE_MANY {
+        if version < BATCHED_LEAVE_VERSION {
             return LeaveGroupRequest { group_id, member_id, ..Default::default() };
         }
         let member = MemberIdentity { member_id, group_instance_id: None, reason: Some(self.reason.into()) };
@@ -376,8 +376,8 @@ fn is_unauthorized(code: ErrorCode) -> bool {
 }
 
 /// Returns the earliest of these moments.
-fn earliest(moments: impl IntoIterator<Item = Option<Duration>>) -> Option<Duration> {
-    moments.into_iter().flatten().min()
+fn earliest(times: impl IntoIterator<Item = Option<Duration>>) -> Option<Duration> {
+    times.into_iter().flatten().min()
 }
 
 #[cfg(test)]

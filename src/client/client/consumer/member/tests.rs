@@ -147,7 +147,7 @@ fn lost_connection() -> ClientError {
 }
 
 #[test]
-fn a_request_to_leave_has_the_form_of_its_version() {
+fn leave_group_request_layout_depends_on_version() {
     let leave = LeaveGroupParams { group: "g".to_owned(), member_id: "m".to_owned(), reason: "closed" };
     let (old, new) = (leave.request(2), leave.request(5));
     assert_eq!((&*old.member_id, old.members.len()), ("m", 0));

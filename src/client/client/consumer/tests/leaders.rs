@@ -12,7 +12,7 @@ use strandline_protocol::messages::offset_for_leader_epoch::{
 use super::*;
 
 #[tokio::test]
-async fn a_partition_without_a_leader_holds_up_no_other() {
+async fn leaderless_partition_does_not_block_others() {
     let broker = FakeBroker::new(2);
     serve(&broker, logs(&[(0, 8), (0, 8)]));
     let leader = Arc::new(AtomicI32::new(-1));
@@ -50,7 +50,7 @@ fn truncated(broker: &FakeBroker) -> Arc<AtomicI32> {
 }
 
 #[tokio::test]
-async fn after_an_unclean_election_reading_continues_where_the_logs_diverge() {
+async fn unclean_election_resumes_at_divergence_offset() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
     let epoch = truncated(&broker);
@@ -65,7 +65,7 @@ async fn after_an_unclean_election_reading_continues_where_the_logs_diverge() {
 }
 
 #[tokio::test]
-async fn without_a_reset_policy_the_error_has_the_lost_offsets() {
+async fn truncation_without_reset_policy_reports_lost_offsets() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let epoch = truncated(&broker);

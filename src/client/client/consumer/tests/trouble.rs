@@ -82,7 +82,7 @@ async fn a_consumer_that_is_closed_during_its_first_join_leaves() {
 }
 
 #[tokio::test]
-async fn a_consumer_that_never_reached_its_group_is_closed_at_once() {
+async fn close_is_immediate_if_coordinator_was_never_found() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     broker.on(|_: FindCoordinatorRequest, _| ScriptedResponse::Silence);
@@ -96,7 +96,7 @@ async fn a_consumer_that_never_reached_its_group_is_closed_at_once() {
 }
 
 #[tokio::test]
-async fn a_consumer_that_was_not_polled_cannot_commit_any_more() {
+async fn commit_fails_after_poll_timeout() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
     let (connector, clock) = connector(&broker);
@@ -116,7 +116,7 @@ async fn a_consumer_that_was_not_polled_cannot_commit_any_more() {
 }
 
 #[tokio::test]
-async fn a_refused_commit_ends_the_membership() {
+async fn rejected_commit_ends_the_membership() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let (connector, clock) = connector(&broker);
@@ -135,7 +135,7 @@ async fn a_refused_commit_ends_the_membership() {
 }
 
 #[tokio::test]
-async fn a_position_that_is_set_needs_no_reset_policy() {
+async fn seek_works_without_reset_policy() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let (connector, clock) = connector(&broker);
@@ -166,7 +166,7 @@ fn coordinate(broker: &FakeBroker, delay: Duration) -> Arc<Mutex<Vec<(String, i3
 }
 
 #[tokio::test]
-async fn a_consumer_whose_join_has_no_answer_yet_leaves() {
+async fn close_during_pending_join_heartbeat_leaves_group() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let heartbeats = coordinate(&broker, Duration::from_millis(300));
@@ -183,7 +183,7 @@ async fn a_consumer_whose_join_has_no_answer_yet_leaves() {
 }
 
 #[tokio::test]
-async fn a_member_that_was_not_polled_returns_under_its_id() {
+async fn member_rejoins_with_same_id_after_poll_timeout() {
     let broker = FakeBroker::new(1);
     serve(&broker, logs(&[(0, 8)]));
     let heartbeats = coordinate(&broker, Duration::ZERO);

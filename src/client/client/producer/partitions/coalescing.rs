@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The times of a slow answer.
 const SLOW: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(1);
 /// The size after the first slow answer, and the factor by which it changes.
-const FIRST: usize = 64 << 10;
+const INITIAL_COALESCED_BYTES: usize = 64 << 10;
 const FACTOR: usize = 4;
 /// The number of full batches after which a partition counts as busy.
 const BUSY_AFTER: usize = 64;
@@ -52,7 +52,7 @@ impl BatchCoalescingLimit {
         self.wanted = if self.was_throttled || took < SLOW.start {
             0
         } else if SLOW.contains(&took) {
-            self.size().saturating_mul(FACTOR).max(FIRST)
+            self.size().saturating_mul(FACTOR).max(INITIAL_COALESCED_BYTES)
         } else {
             self.size() / FACTOR
         };

@@ -214,15 +214,15 @@ impl PartitionProduceState {
     }
 
     /// Returns the next batch to send.
-    pub(super) fn next(&mut self, moment: &BatchDrainContext) -> PartitionSendAction {
-        if moment.now < self.not_before {
+    pub(super) fn next(&mut self, context: &BatchDrainContext) -> PartitionSendAction {
+        if context.now < self.not_before {
             return PartitionSendAction::Later(Some(self.not_before));
         }
         // Another broker may lack the batches in flight.
-        if moment.idempotent && !self.in_flight.is_empty() && self.leader != moment.leader {
+        if context.idempotent && !self.in_flight.is_empty() && self.leader != context.leader {
             return PartitionSendAction::Later(None);
         }
-        self.leader = moment.leader;
+        self.leader = context.leader;
         if let Some(first) = self.again.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
                 return PartitionSendAction::Later(None);
@@ -237,11 +237,11 @@ impl PartitionProduceState {
         if self.has_gap() || self.size_probe.is_some() {
             return PartitionSendAction::Later(None);
         }
-        if moment.idempotent {
-            match moment.identity {
+        if context.idempotent {
+            match context.identity {
                 None => {
-                    return match self.queue.due(moment.linger, moment.hurry) {
-                        Some(due) if due <= moment.now => PartitionSendAction::NeedsIdentity,
+                    return match self.queue.due(context.linger, context.hurry) {
+                        Some(due) if due <= context.now => PartitionSendAction::NeedsIdentity,
                         due => PartitionSendAction::Later(due),
                     };
                 }
@@ -256,8 +256,8 @@ impl PartitionProduceState {
                 Some(_) => {}
             }
         }
-        let Some(mut waiting) = self.queue.take(moment.now, moment.linger, moment.hurry) else {
-            return PartitionSendAction::Later(self.queue.due(moment.linger, moment.hurry));
+        let Some(mut waiting) = self.queue.take(context.now, context.linger, context.hurry) else {
+            return PartitionSendAction::Later(self.queue.due(context.linger, context.hurry));
         };
         if self.joining.size() > 0 {
             self.joined = self.queue.join(&mut waiting, self.joining.size());
@@ -324,7 +324,7 @@ impl PartitionProduceState {
         self.gap = self.gap.filter(|gap| *gap > sealed.order);
         let (newest, end) = self.newest.unzip();
         self.newest =
-            self.newest.max(Some((sealed.order, base_offset.map(|it| it.saturating_add(sealed.count.into())))));
+            self.newest.max(Some((sealed.order, base_offset.map(|offset| offset.saturating_add(sealed.count.into())))));
         let records: i64 = self.refused.iter().map(|(older, _)| i64::from(older.count)).sum();
         let has_room = end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= records);
         let checked = |(older, error): RejectedBatch| {

@@ -32,7 +32,7 @@ impl ProduceBatchScheduler {
         for InFlightBatch { slot, at, sealed, .. } in &sent {
             self.all[*slot].landed(sealed);
             if let Ok(response) = &answer {
-                self.note_pace(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
+                self.adapt_batch_size(*slot, sealed, now.saturating_sub(*at), response.throttle_time_ms > 0);
             }
         }
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
@@ -44,7 +44,7 @@ impl ProduceBatchScheduler {
                 }
                 Ok(response) => response,
                 Err(error) => {
-                    self.unwritten(now, slot, sealed, error.clone());
+                    self.retry_or_fail(now, slot, sealed, error.clone());
                     continue;
                 }
             };
@@ -60,14 +60,14 @@ impl ProduceBatchScheduler {
                 None => {
                     let context = format!("{}: no answer", self.all[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
-                    self.unwritten(now, slot, sealed, error);
+                    self.retry_or_fail(now, slot, sealed, error);
                 }
             }
         }
     }
 
     /// Decides by the time of an answer how large the next batches may be.
-    fn note_pace(&mut self, slot: usize, sealed: &SealedBatch, took: Duration, is_throttled: bool) {
+    fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, took: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
         }
@@ -126,8 +126,8 @@ impl ProduceBatchScheduler {
             // Larger batches were split, so the only record is at fault.
             culprits.insert(0, error.clone());
         }
-        if culprits.is_empty() || leaves_open(&error) {
-            self.unwritten(now, slot, sealed, error);
+        if culprits.is_empty() || is_inconclusive(&error) {
+            self.retry_or_fail(now, slot, sealed, error);
         } else {
             self.remove_invalid(slot, sealed, error.collateral(), culprits.into_iter().collect());
         }
@@ -145,7 +145,7 @@ impl ProduceBatchScheduler {
             self.all[slot].note_hole(&sealed, collateral.clone());
         }
         if self.config.transactional.is_some() || !self.all[slot].can_resend(&sealed) {
-            let error = if sealed.may_be_written { uncertain(&collateral) } else { collateral };
+            let error = if sealed.may_be_written { with_unknown_outcome(&collateral) } else { collateral };
             return self.give_up(slot, sealed, error, culprits);
         }
         if culprits.len() == sealed.count as usize {
@@ -200,9 +200,9 @@ impl ProduceBatchScheduler {
     }
 
     /// Handles an error: repeats the batch if that may help and there is time, and fails it otherwise.
-    fn unwritten(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
+    fn retry_or_fail(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
-        sealed.may_be_written |= leaves_open(&error);
+        sealed.may_be_written |= is_inconclusive(&error);
         let in_time = now < self.expires_at(slot, sealed.created);
         let partition = &mut self.all[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
@@ -250,15 +250,15 @@ impl ProduceBatchScheduler {
 
     /// Fails a batch that was set aside and cannot be renumbered.
     pub(super) fn fail_refused(&mut self, sealed: SealedBatch, error: ClientError) {
-        let error = if sealed.may_be_written { uncertain(&error) } else { error };
+        let error = if sealed.may_be_written { with_unknown_outcome(&error) } else { error };
         self.results.fail(sealed.delivery, sealed.reserved, error, true);
     }
 }
 
 /// Adds to an error that an earlier attempt may have succeeded.
-fn uncertain(error: &ClientError) -> ClientError {
+fn with_unknown_outcome(error: &ClientError) -> ClientError {
     match error {
-        ClientError::Collateral(cause) => uncertain(cause).collateral(),
+        ClientError::Collateral(cause) => with_unknown_outcome(cause).collateral(),
         ClientError::Kafka { code, context, message } => {
             let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
             let message =
@@ -295,7 +295,7 @@ fn is_out_of_sequence(error: &ClientError) -> bool {
 }
 
 /// Returns whether the log may have a batch although its request ended with this error.
-fn leaves_open(error: &ClientError) -> bool {
+fn is_inconclusive(error: &ClientError) -> bool {
     match error.code() {
         None | Some(ErrorCode::UNKNOWN_SERVER_ERROR) => true,
         // These are decided before the batch is appended.

@@ -180,7 +180,7 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
 }
 
 #[test]
-fn batches_that_wait_for_a_slow_broker_are_joined_unless_their_size_is_set() {
+fn slow_broker_causes_coalescing_unless_batch_size_is_set() {
     let thousands = |sizes: Vec<usize>| sizes.into_iter().map(|size| size / 1000).collect::<Vec<_>>();
     assert_eq!(thousands(sizes_of_batches(true, 100, 0))[..5], [16, 64, 258, 985, 985]);
     assert_eq!(thousands(sizes_of_batches(true, 100, 4))[..6], [16, 64, 258, 985, 492, 492]);
@@ -196,7 +196,7 @@ fn batches_stay_smaller_after_one_was_too_large() {
 }
 
 #[test]
-fn the_rows_of_a_table_expire_only_once_their_partition_stops_advancing() {
+fn bulk_rows_expire_only_after_partition_stops_progressing() {
     let mut bench = Bench::new(&[]);
     bench.partitions.set_bulk_mode(Some(Duration::ZERO));
     let deliveries = ["0", "1", "2", "3"].map(|value| bench.send(value));
@@ -212,7 +212,7 @@ fn the_rows_of_a_table_expire_only_once_their_partition_stops_advancing() {
 }
 
 #[test]
-fn batches_behind_an_expired_one_keep_their_numbers() {
+fn batches_after_expired_batch_keep_sequence_numbers() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let first = bench.send("1");
@@ -235,7 +235,7 @@ fn batches_behind_an_expired_one_keep_their_numbers() {
 }
 
 #[test]
-fn batches_behind_a_missing_one_continue_under_a_new_epoch() {
+fn batches_after_failed_batch_continue_under_new_epoch() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let deliveries = ["1", "2", "3"].map(|value| bench.send(value));
@@ -253,7 +253,7 @@ fn batches_behind_a_missing_one_continue_under_a_new_epoch() {
 }
 
 #[test]
-fn a_refused_batch_fails_if_a_copy_may_still_arrive() {
+fn rejected_batch_fails_if_earlier_attempt_may_still_arrive() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let deliveries = ["1", "2", "3"].map(|value| bench.send(value));
@@ -275,7 +275,7 @@ fn a_refused_batch_fails_if_a_copy_may_still_arrive() {
 }
 
 #[test]
-fn a_restarted_broker_need_not_remember_each_batch() {
+fn batch_forgotten_by_restarted_broker_is_confirmed_by_next_batch() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let deliveries = ["1", "2"].map(|value| bench.send(value));
@@ -291,7 +291,7 @@ fn a_restarted_broker_need_not_remember_each_batch() {
 
 /// The broker has forgotten the producer, so it accepts the second batch without the first one.
 #[test]
-fn a_batch_that_a_newer_one_has_overtaken_is_not_reported_as_written() {
+fn overtaken_batch_is_not_reported_as_written() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let deliveries = ["1", "2", "3"].map(|value| bench.send(value));
@@ -306,7 +306,7 @@ fn a_batch_that_a_newer_one_has_overtaken_is_not_reported_as_written() {
 }
 
 #[test]
-fn a_batch_without_room_between_the_offsets_is_not_reported_as_written() {
+fn batch_is_not_reported_as_written_if_offsets_leave_no_room() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let deliveries = ["1", "2"].map(|value| bench.send(value));
@@ -319,7 +319,7 @@ fn a_batch_without_room_between_the_offsets_is_not_reported_as_written() {
 }
 
 #[test]
-fn a_repeated_batch_is_sent_alone() {
+fn retried_batch_is_sent_alone() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     bench.send("1");
@@ -333,7 +333,7 @@ fn a_repeated_batch_is_sent_alone() {
 }
 
 #[test]
-fn a_partition_keeps_its_numbers_while_old_metadata_lacks_it() {
+fn sequence_numbers_survive_stale_metadata_without_partition() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     bench.send("1");
@@ -347,7 +347,7 @@ fn a_partition_keeps_its_numbers_while_old_metadata_lacks_it() {
 }
 
 #[test]
-fn a_new_leader_gets_new_batches_after_the_answers_of_the_last_one() {
+fn leader_change_waits_for_in_flight_batches() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     bench.send("1");
@@ -362,7 +362,7 @@ fn a_new_leader_gets_new_batches_after_the_answers_of_the_last_one() {
 }
 
 #[test]
-fn topics_without_ids_get_their_own_answers() {
+fn responses_are_matched_by_name_for_topics_without_ids() {
     let mut bench = Bench::new(&[]);
     bench.accumulator.set_partitions(&"u".into(), Uuid::ZERO, 1);
     let mut response = metadata(&MetadataRequest::default(), 1);
@@ -385,7 +385,7 @@ fn topics_without_ids_get_their_own_answers() {
 }
 
 #[test]
-fn a_failed_batch_at_the_end_leads_to_a_new_epoch() {
+fn failure_of_last_batch_bumps_epoch() {
     let mut bench = Bench::new(&[]);
     bench.begin();
     let last = bench.send("1");
@@ -398,7 +398,7 @@ fn a_failed_batch_at_the_end_leads_to_a_new_epoch() {
 }
 
 #[test]
-fn only_batches_that_were_not_sent_are_dropped_before_an_old_transaction_ends() {
+fn fail_waiting_with_keeps_sent_fails_only_unsent_batches() {
     let mut bench = Bench::new(&[("transactional.id", "a")]);
     bench.accumulator.transactions = None;
     let sent = bench.send("0");
@@ -417,14 +417,14 @@ fn only_batches_that_were_not_sent_are_dropped_before_an_old_transaction_ends() 
 }
 
 #[test]
-fn no_record_is_lost_doubled_or_out_of_order_whatever_happens() {
+fn random_faults_cause_no_loss_duplication_or_reordering() {
     for seed in 0..150 {
         log::run(seed, log::Scenario::Faults);
     }
 }
 
 #[test]
-fn invalid_records_fail_alone() {
+fn invalid_records_do_not_fail_valid_records() {
     for seed in 0..150 {
         log::run(seed, log::Scenario::InvalidRecords);
     }
@@ -438,7 +438,7 @@ fn invalid_records_and_faults_cause_no_loss_duplication_or_reordering() {
 }
 
 #[test]
-fn batches_of_a_busy_partition_grow_unless_their_size_is_set() {
+fn busy_partition_batches_grow_unless_batch_size_is_set() {
     for (may_grow, expected) in [(true, 119), (false, 16)] {
         let mut bench = Bench::new(&[("batch.size", "16384"), ("linger.ms", "5")]);
         bench.partitions.config.may_grow = may_grow;

@@ -10,7 +10,7 @@ use strandline_network::config::{Backoff, ProducerConfig};
 use crate::ClientError;
 
 /// How long a broker may leave all produce requests unanswered before a warning is logged.
-const SILENCE: Duration = Duration::from_secs(5);
+const UNRESPONSIVE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct ProducerConnectionState {
@@ -91,7 +91,7 @@ impl ProducerConnectionStates {
     pub(super) fn sent(&mut self, node: NodeId, now: Duration) {
         let broker = self.all.entry(node).or_default();
         if broker.in_flight == 0 {
-            broker.warn_at = Some(now + SILENCE);
+            broker.warn_at = Some(now + UNRESPONSIVE_WARNING_DELAY);
         }
         broker.in_flight += 1;
     }
@@ -106,7 +106,7 @@ impl ProducerConnectionStates {
     ) {
         let broker = self.all.entry(node).or_default();
         broker.in_flight -= 1;
-        broker.warn_at = (broker.in_flight > 0).then(|| now + SILENCE);
+        broker.warn_at = (broker.in_flight > 0).then(|| now + UNRESPONSIVE_WARNING_DELAY);
         // A broker may accept every connection and then drop it, which the connection pool does not report.
         let subject = || format!("producing to broker {node}");
         match error {
@@ -121,7 +121,7 @@ impl ProducerConnectionStates {
     pub(super) fn warn_if_silent(&mut self, now: Duration) -> Option<Duration> {
         for (node, broker) in &mut self.all {
             if broker.warn_at.take_if(|at| *at <= now).is_some() {
-                let seconds = SILENCE.as_secs();
+                let seconds = UNRESPONSIVE_WARNING_DELAY.as_secs();
                 tracing::warn!("the producer has been waiting {seconds} s for broker {node} to acknowledge records");
             }
         }

@@ -53,18 +53,18 @@ fn serve_old(
             ..Default::default()
         })
     });
-    let known = state.clone();
+    let handler_state = state.clone();
     broker.on(move |_: InitProducerIdRequest, _| {
-        let producer_epoch = known.lock().epoch;
-        known.lock().epoch += 1;
+        let producer_epoch = handler_state.lock().epoch;
+        handler_state.lock().epoch += 1;
         ScriptedResponse::Reply(InitProducerIdResponse { producer_id: 42, producer_epoch, ..Default::default() })
     });
-    let known = state.clone();
+    let handler_state = state.clone();
     broker.on(move |request: AddPartitionsToTxnRequest, _| {
         let (partition_error_code, after) = fail();
         let partitions = &request.v3_and_below_topics[0].partitions;
         if partition_error_code.is_none() {
-            known.lock().added.extend(partitions);
+            handler_state.lock().added.extend(partitions);
         }
         let result = |index: &i32| AddPartitionsToTxnPartitionResult { partition_index: *index, partition_error_code };
         let results_by_partition = partitions.iter().map(result).collect();
@@ -72,7 +72,7 @@ fn serve_old(
         let response = AddPartitionsToTxnResponse { results_by_topic_v3_and_below: vec![topic], ..Default::default() };
         ScriptedResponse::Later(after, response)
     });
-    let known = state.clone();
+    let handler_state = state.clone();
     broker.on(move |request: ProduceRequest, _| {
         let result = |data: &strandline_protocol::messages::produce::PartitionProduceData| {
             let bytes = data.records.clone().unwrap();
@@ -81,16 +81,16 @@ fn serve_old(
             let value =
                 |record: strandline_record::RecordView<'_>| String::from_utf8(record.value.unwrap().to_vec()).unwrap();
             let values = body.iter().map(|record| (data.index, value(record.unwrap())));
-            known.lock().written.extend(values);
+            handler_state.lock().written.extend(values);
             PartitionProduceResponse { index: data.index, base_offset: 0, ..Default::default() }
         };
         let partition_responses = request.topic_data[0].partition_data.iter().map(result).collect();
         let topic = TopicProduceResponse { name: "t".into(), partition_responses, ..Default::default() };
         ScriptedResponse::Reply(ProduceResponse { responses: vec![topic], ..Default::default() })
     });
-    let known = state.clone();
+    let handler_state = state.clone();
     broker.on(move |request: EndTxnRequest, _| {
-        let mut state = known.lock();
+        let mut state = handler_state.lock();
         let (added, written) = (std::mem::take(&mut state.added), std::mem::take(&mut state.written));
         let written = written.into_iter().filter(|(partition, _)| request.committed && added.contains(partition));
         state.committed.extend(written.map(|(_, value)| value));
@@ -128,7 +128,7 @@ async fn a_producer_continues_after_an_abort() {
 }
 
 #[tokio::test]
-async fn an_aborted_transaction_leaves_nothing_to_the_next_one() {
+async fn aborted_transaction_does_not_leak_into_the_next() {
     for failure in [ErrorCode::NONE, ErrorCode::CONCURRENT_TRANSACTIONS] {
         let broker = FakeBroker::new(2);
         let mut answers = 0;
@@ -167,7 +167,7 @@ async fn a_record_that_is_too_large_fails_its_transaction() {
 }
 
 #[tokio::test]
-async fn nothing_is_committed_after_the_closing() {
+async fn commit_after_close_fails_without_end_txn() {
     let broker = FakeBroker::new(1);
     let state = serve_old(&broker, || (ErrorCode::CONCURRENT_TRANSACTIONS, Duration::ZERO));
     let (connector, clock) = connector(&broker);

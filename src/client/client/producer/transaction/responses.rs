@@ -29,7 +29,7 @@ impl TxnStateMachine {
     /// Handles the answer to the request of [`TxnStateMachine::next_call`], or the reason why there is none.
     pub(crate) fn answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         let Some((step, sent_at)) = self.sent.take() else { return };
-        let is_answer = answer.is_ok();
+        let has_response = answer.is_ok();
         let answer = answer.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
             code => {
@@ -42,7 +42,7 @@ impl TxnStateMachine {
                 self.succeeded(step, sent_at, response);
             }
             Err(error) => {
-                if leaves_open(&error) {
+                if is_inconclusive(&error) {
                     self.note_stray(&step, sent_at);
                 }
                 if error.retriable() {
@@ -50,7 +50,7 @@ impl TxnStateMachine {
                 } else {
                     self.reset_backoff();
                     let error = self.explained(error, now);
-                    self.refused(step, error, is_answer);
+                    self.refused(step, error, has_response);
                 }
             }
         }
@@ -136,7 +136,9 @@ impl TxnStateMachine {
                 }
                 self.to_settle = None;
                 match self.phase {
-                    TransactionPhase::Ending { committed: true, .. } if self.current.is_examined => self.was_late(),
+                    TransactionPhase::Ending { committed: true, .. } if self.current.is_examined => {
+                        self.on_timeout_confirmed()
+                    }
                     _ => self.ended(),
                 }
             }
@@ -144,8 +146,8 @@ impl TxnStateMachine {
         }
     }
 
-    /// Handles a lasting error. `is_answer` says whether it is the coordinator's.
-    fn refused(&mut self, step: InFlightTxnRequest, error: ClientError, is_answer: bool) {
+    /// Handles a lasting error. `has_response` says whether it is the coordinator's.
+    fn refused(&mut self, step: InFlightTxnRequest, error: ClientError, has_response: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
             // A transaction that has written nothing cannot have timed out.
@@ -165,14 +167,14 @@ impl TxnStateMachine {
                 self.fail(error);
             }
             InFlightTxnRequest::Features | InFlightTxnRequest::Init => self.call_failed(error),
-            InFlightTxnRequest::End { committed } => self.end_refused(committed, error, is_answer),
+            InFlightTxnRequest::End { committed } => self.end_refused(committed, error, has_response),
         }
     }
 
-    fn end_refused(&mut self, committed: bool, error: ClientError, is_answer: bool) {
+    fn end_refused(&mut self, committed: bool, error: ClientError, has_response: bool) {
         match self.phase {
             TransactionPhase::Ending { committed: true, .. } => {
-                let is_unclear = match is_answer {
+                let is_unclear = match has_response {
                     true => error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR),
                     false => self.current.is_unclear,
                 };
@@ -204,7 +206,7 @@ impl TxnStateMachine {
     }
 
     /// Handles the abort of an examined transaction: no other producer has taken over, so it was open for too long.
-    fn was_late(&mut self) {
+    fn on_timeout_confirmed(&mut self) {
         (self.current.is_late, self.current.is_examined, self.current.since) = (true, false, None);
         match self.waiting() {
             Some(waiting) => {
@@ -237,7 +239,7 @@ impl TxnStateMachine {
     /// Ends the use of the producer.
     fn fence(&mut self) {
         let cause = match self.current.is_late && !self.raises_epoch {
-            true => self.lateness(),
+            true => self.timeout_message(),
             false => "another producer or an administrator has taken over its transactional.id".to_owned(),
         };
         let advice = format!("{cause}: close this producer, and create a new one");
@@ -250,7 +252,7 @@ impl TxnStateMachine {
         (self.phase, self.fatal) = (TransactionPhase::Idle, Some(error));
     }
 
-    fn lateness(&self) -> String {
+    fn timeout_message(&self) -> String {
         format!("the transaction was open for longer than transaction.timeout.ms ({} ms)", self.timeout_ms)
     }
 
@@ -263,7 +265,7 @@ impl TxnStateMachine {
             && OLD_EPOCH.contains(code)
         {
             self.current.is_late = true;
-            *message = Some(format!("{}, so the broker has aborted it", self.lateness()).into());
+            *message = Some(format!("{}, so the broker has aborted it", self.timeout_message()).into());
         }
         error
     }
@@ -272,7 +274,7 @@ impl TxnStateMachine {
     pub(super) fn abortable(&self) -> ClientError {
         let cause = match &self.current.failure {
             Some(failure) if !self.current.is_late => failure.to_string(),
-            _ => self.lateness(),
+            _ => self.timeout_message(),
         };
         let advice = format!("{cause}; nothing is committed: abort the transaction, and send its records again");
         ClientError::with_message(ErrorCode::TRANSACTION_ABORTABLE, "commit", Some(&advice))
@@ -280,7 +282,7 @@ impl TxnStateMachine {
 }
 
 /// Returns whether the coordinator may handle the request although it ended with this error.
-fn leaves_open(error: &ClientError) -> bool {
+fn is_inconclusive(error: &ClientError) -> bool {
     match error {
         ClientError::Timeout { .. } | ClientError::Disconnected { .. } | ClientError::Response { .. } => true,
         ClientError::Kafka { code, .. } => {

@@ -178,7 +178,7 @@ fn lost_login() -> ClientError {
 const INIT: [ApiKey; 2] = [ApiKey::ApiVersions, ApiKey::InitProducerId];
 
 #[test]
-fn each_end_returns_the_epoch_for_the_next_transaction() {
+fn end_txn_returns_epoch_for_next_transaction() {
     let mut program = Program::new(2);
     assert_eq!(program.begin(), INIT);
     assert!(program.transaction.may_write(&partition(0)), "the first record adds its partition");
@@ -202,7 +202,7 @@ fn records_wait_until_their_partition_is_added() {
 }
 
 #[test]
-fn a_partition_that_an_aborted_transaction_added_is_added_again() {
+fn partition_is_added_again_after_aborted_transaction() {
     let mut program = Program::new(0);
     program.begin();
     program.transaction.may_write(&partition(0));
@@ -217,7 +217,7 @@ fn a_partition_that_an_aborted_transaction_added_is_added_again() {
 }
 
 #[test]
-fn an_abort_ends_the_repetition_of_a_request() {
+fn abort_stops_retrying_add_partitions() {
     let mut program = Program::new(0);
     program.begin();
     program.transaction.may_write(&partition(0));
@@ -228,7 +228,7 @@ fn an_abort_ends_the_repetition_of_a_request() {
 }
 
 #[test]
-fn a_request_that_may_arrive_late_is_made_harmless() {
+fn possibly_delayed_request_forces_epoch_bump() {
     let mut program = Program::new(0);
     program.begin();
     program.transaction.may_write(&partition(0));
@@ -242,7 +242,7 @@ fn a_request_that_may_arrive_late_is_made_harmless() {
 }
 
 #[test]
-fn a_transaction_without_one_of_its_records_is_not_committed() {
+fn transaction_with_failed_record_cannot_commit() {
     for level in [0, 2] {
         let mut program = Program::new(level);
         program.write();
@@ -258,7 +258,7 @@ fn a_transaction_without_one_of_its_records_is_not_committed() {
 }
 
 #[test]
-fn a_batch_that_may_arrive_late_gets_an_old_epoch() {
+fn possibly_delayed_batch_forces_epoch_bump() {
     let mut program = Program::new(1);
     program.write();
     program.transaction.record_failed(ClientError::timeout("delivery", Duration::ZERO), true, program.now);
@@ -268,7 +268,7 @@ fn a_batch_that_may_arrive_late_gets_an_old_epoch() {
 }
 
 #[test]
-fn the_time_out_of_a_transaction_is_named() {
+fn commit_error_reports_transaction_timeout() {
     for (level, code) in
         [(2, ErrorCode::INVALID_TXN_STATE), (2, ErrorCode::PRODUCER_FENCED), (0, ErrorCode::PRODUCER_FENCED)]
     {
@@ -289,7 +289,7 @@ fn the_time_out_of_a_transaction_is_named() {
 }
 
 #[test]
-fn a_late_record_names_the_time_out() {
+fn record_error_reports_transaction_timeout() {
     let mut program = Program::new(2);
     program.write();
     program.now += Duration::from_secs(61);
@@ -300,7 +300,7 @@ fn a_late_record_names_the_time_out() {
 }
 
 #[test]
-fn a_producer_is_fenced_by_another_one_for_good() {
+fn fenced_producer_fails_permanently() {
     let mut program = Program::new(2);
     program.write();
     let committed = program.transaction.end(true, program.now);
@@ -315,7 +315,7 @@ fn a_producer_is_fenced_by_another_one_for_good() {
 }
 
 #[test]
-fn a_commit_without_an_answer_can_be_repeated() {
+fn commit_with_lost_response_can_be_retried() {
     let mut program = Program::new(2);
     program.write();
     let committed = program.transaction.end(true, program.now);
@@ -329,7 +329,7 @@ fn a_commit_without_an_answer_can_be_repeated() {
 }
 
 #[test]
-fn the_next_transaction_aborts_a_commit_without_an_answer() {
+fn begin_aborts_previous_commit_with_unknown_outcome() {
     for (level, was_committed) in [(2, false), (2, true), (0, false), (0, true)] {
         let mut program = Program::new(level);
         program.write();

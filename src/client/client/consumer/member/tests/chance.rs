@@ -8,7 +8,7 @@
 //! | commits | are accepted only while the coordinator has assigned the partitions to no other member |
 //! | in the end | without failures, the member gets partitions. After it has left, the coordinator does not list it |
 //!
-//! If a member breaks a rule on purpose ([`Wrong`]), some seed must fail. `STRANDLINE_SEEDS=100000` runs that many seeds.
+//! If a member breaks a rule on purpose ([`InjectedBug`]), some seed must fail. `STRANDLINE_SEEDS=100000` runs that many seeds.
 
 use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
 
@@ -21,12 +21,12 @@ use crate::consumer::protocol::{read_subscription, write_assignment};
 const SEEDS: u64 = 100;
 const STEPS: usize = 400;
 /// The number of steps without failures after which the member must have its partitions.
-const HEALING: usize = 300;
+const RECOVERY_STEPS: usize = 300;
 
 /// A stream of random numbers.
-struct Chance(u64);
+struct TestRng(u64);
 
-impl Chance {
+impl TestRng {
     fn below(&mut self, count: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % count
@@ -39,7 +39,7 @@ impl Chance {
 
 /// The coordinator of a group with one member.
 trait Coordinator {
-    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse;
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut TestRng) -> GroupMemberResponse;
     /// Removes the member. Others may get its partitions.
     fn remove(&mut self);
     fn rebalance(&mut self);
@@ -61,7 +61,7 @@ struct Classic {
 }
 
 impl Coordinator for Classic {
-    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse {
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut TestRng) -> GroupMemberResponse {
         match request {
             GroupMemberRequest::Join(request) => {
                 let id = request.member_id.to_string();
@@ -168,7 +168,7 @@ struct Consumer {
 }
 
 impl Coordinator for Consumer {
-    fn handle(&mut self, request: GroupMemberRequest, chance: &mut Chance) -> GroupMemberResponse {
+    fn handle(&mut self, request: GroupMemberRequest, chance: &mut TestRng) -> GroupMemberResponse {
         let GroupMemberRequest::ConsumerHeartbeat(request) = request else { panic!("{request:?}") };
         let refused = |error_code| {
             GroupMemberResponse::ConsumerHeartbeat(ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
@@ -246,7 +246,7 @@ impl Coordinator for Consumer {
 struct World<M, C> {
     member: M,
     coordinator: C,
-    chance: Chance,
+    chance: TestRng,
     now: Duration,
     topics: BTreeSet<String>,
     view: MetadataSnapshot,
@@ -268,7 +268,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         World {
             member,
             coordinator,
-            chance: Chance(seed),
+            chance: TestRng(seed),
             now,
             topics,
             view,
@@ -412,7 +412,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
             self.live();
         }
         self.fails = false;
-        for _ in 0..HEALING {
+        for _ in 0..RECOVERY_STEPS {
             self.send();
             self.pass();
             self.poll();
@@ -430,7 +430,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
 
 /// A rule that a member breaks on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wrong {
+enum InjectedBug {
     Nothing,
     /// After its removal, it commits as if it had never been in the group.
     ForgetsItself,
@@ -440,9 +440,9 @@ enum Wrong {
 
 /// A member that may break a rule.
 #[derive(Debug)]
-struct Odd<M>(M, Wrong);
+struct FaultyMember<M>(M, InjectedBug);
 
-impl<M: GroupMembership> GroupMembership for Odd<M> {
+impl<M: GroupMembership> GroupMembership for FaultyMember<M> {
     fn poll(
         &mut self,
         topics: Option<&BTreeSet<String>>,
@@ -473,18 +473,18 @@ impl<M: GroupMembership> GroupMembership for Odd<M> {
     }
 
     fn has_left(&self) -> bool {
-        self.1 == Wrong::DoesNotWait || self.0.has_left()
+        self.1 == InjectedBug::DoesNotWait || self.0.has_left()
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {
-        match self.1 == Wrong::ForgetsItself && self.0.removal().is_some() {
+        match self.1 == InjectedBug::ForgetsItself && self.0.removal().is_some() {
             true => ConsumerGroupMetadata::anyone("g"),
             false => self.0.committer(),
         }
     }
 
     fn removal(&self) -> Option<ClientError> {
-        self.0.removal().filter(|_| self.1 != Wrong::ForgetsItself)
+        self.0.removal().filter(|_| self.1 != InjectedBug::ForgetsItself)
     }
 
     fn commit_refused(
@@ -502,34 +502,34 @@ fn seeds() -> std::ops::Range<u64> {
     strandline_common::soak::seed_range("STRANDLINE_SEEDS", SEEDS)
 }
 
-fn run_classic(seed: u64, wrong: Wrong) {
+fn run_classic(seed: u64, bug: InjectedBug) {
     let assignor = ["range", "cooperative-sticky"][seed as usize % 2];
     let pairs = [("partition.assignment.strategy", assignor), ("max.poll.interval.ms", "30000")];
-    let member = Odd(ClassicMember::new(settings(&pairs)), wrong);
+    let member = FaultyMember(ClassicMember::new(settings(&pairs)), bug);
     World::new(seed, member, Classic::default(), assignor == "range").run();
 }
 
-fn run_consumer(seed: u64, wrong: Wrong) {
+fn run_consumer(seed: u64, bug: InjectedBug) {
     let member = ConsumerMember::new(settings(&[("max.poll.interval.ms", "30000")]), "id".to_owned());
-    World::new(seed, Odd(member, wrong), Consumer::default(), false).run();
+    World::new(seed, FaultyMember(member, bug), Consumer::default(), false).run();
 }
 
 #[test]
 fn classic_members_survive_random_failures() {
-    seeds().for_each(|seed| run_classic(seed, Wrong::Nothing));
+    seeds().for_each(|seed| run_classic(seed, InjectedBug::Nothing));
 }
 
 #[test]
 fn members_of_consumer_groups_survive_random_failures() {
-    seeds().for_each(|seed| run_consumer(seed, Wrong::Nothing));
+    seeds().for_each(|seed| run_consumer(seed, InjectedBug::Nothing));
 }
 
 #[test]
-fn a_member_that_breaks_a_rule_is_found() {
-    for wrong in [Wrong::ForgetsItself, Wrong::DoesNotWait] {
+fn simulation_detects_injected_member_bugs() {
+    for bug in [InjectedBug::ForgetsItself, InjectedBug::DoesNotWait] {
         for run in [run_classic, run_consumer] {
-            let fails = |seed| std::panic::catch_unwind(|| run(seed, wrong)).is_err();
-            assert!((0..SEEDS).any(fails), "{wrong:?}");
+            let fails = |seed| std::panic::catch_unwind(|| run(seed, bug)).is_err();
+            assert!((0..SEEDS).any(fails), "{bug:?}");
         }
     }
 }

@@ -111,7 +111,7 @@ fn cooperative() -> Member {
 }
 
 #[test]
-fn a_member_joins_with_the_id_that_the_coordinator_chose() {
+fn member_joins_with_coordinator_assigned_id() {
     let mut member = member(&[]);
     assert!(member.poll().is_empty());
     let (ticket, request) = member.join();
@@ -128,7 +128,7 @@ fn a_member_joins_with_the_id_that_the_coordinator_chose() {
 }
 
 #[test]
-fn the_leader_assigns_the_partitions_and_watches_their_number() {
+fn leader_assigns_partitions_and_watches_partition_counts() {
     let mut member = member(&[]);
     member.poll();
     let (ticket, request) = member.join();
@@ -160,7 +160,7 @@ fn the_leader_assigns_the_partitions_and_watches_their_number() {
 }
 
 #[test]
-fn an_eager_member_gives_up_its_partitions_before_it_joins_again() {
+fn eager_member_revokes_all_partitions_before_rejoining() {
     let mut member = settled(&[]);
     assert_eq!(member.beats(ErrorCode::REBALANCE_IN_PROGRESS), 1);
     assert_eq!(member.poll(), [RebalanceEvent::Revoked(names("t", &[0, 1]))]);
@@ -170,7 +170,7 @@ fn an_eager_member_gives_up_its_partitions_before_it_joins_again() {
 }
 
 #[test]
-fn a_sticky_member_asks_for_the_partitions_that_it_gave_up() {
+fn sticky_member_reports_revoked_partitions_when_rejoining() {
     let mut member = member(&[("partition.assignment.strategy", "sticky")]);
     let joined = |generation| JoinGroupResponse { protocol_name: Some("sticky".into()), ..joined("m", generation) };
     member.poll();
@@ -187,7 +187,7 @@ fn a_sticky_member_asks_for_the_partitions_that_it_gave_up() {
 }
 
 #[test]
-fn a_cooperative_member_gives_up_only_what_moves() {
+fn cooperative_member_revokes_only_moved_partitions() {
     let mut member = cooperative();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     assert!(member.poll().is_empty());
@@ -202,7 +202,7 @@ fn a_cooperative_member_gives_up_only_what_moves() {
 }
 
 #[test]
-fn a_cooperative_member_first_gives_up_topics_that_it_no_longer_reads() {
+fn cooperative_member_revokes_unsubscribed_topics_first() {
     let mut member = cooperative();
     member.topics = BTreeSet::from(["u".to_owned()]);
     assert_eq!(member.poll(), [RebalanceEvent::Revoked(names("t", &[0, 1]))]);
@@ -211,7 +211,7 @@ fn a_cooperative_member_first_gives_up_topics_that_it_no_longer_reads() {
 }
 
 #[test]
-fn a_subscription_that_changed_during_the_join_needs_another_one() {
+fn subscription_change_during_join_triggers_rejoin() {
     let mut member = member(&[]);
     member.poll();
     member.joins("m", 1);
@@ -224,7 +224,7 @@ fn a_subscription_that_changed_during_the_join_needs_another_one() {
 }
 
 #[test]
-fn a_busy_member_sends_heartbeats_after_a_join_in_the_background() {
+fn heartbeats_continue_after_background_join_without_polls() {
     let mut member = cooperative();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     // The caller gets records from this poll, and is busy from now on.
@@ -238,7 +238,7 @@ fn a_busy_member_sends_heartbeats_after_a_join_in_the_background() {
 }
 
 #[test]
-fn heartbeats_continue_while_the_coordinator_holds_the_join_back() {
+fn heartbeats_continue_while_join_is_pending() {
     let mut member = cooperative();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     member.poll();
@@ -252,7 +252,7 @@ fn heartbeats_continue_while_the_coordinator_holds_the_join_back() {
 }
 
 #[test]
-fn a_join_whose_answer_was_lost_is_sent_again() {
+fn join_is_resent_after_lost_response() {
     let mut member = cooperative();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     member.poll();
@@ -268,7 +268,7 @@ fn a_join_whose_answer_was_lost_is_sent_again() {
 }
 
 #[test]
-fn a_member_that_is_not_polled_leaves_and_keeps_its_identity_for_commits() {
+fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     let mut member = settled(&[("max.poll.interval.ms", "10000")]);
     while member.member.removal().is_none() {
         assert!(member.now < Duration::from_secs(1_011));
@@ -289,7 +289,7 @@ fn a_member_that_is_not_polled_leaves_and_keeps_its_identity_for_commits() {
 }
 
 #[test]
-fn a_removed_member_loses_its_partitions_whatever_it_was_doing() {
+fn removed_member_loses_partitions_in_any_state() {
     let removed = |mut member: Member, id: &str| {
         assert_eq!(member.commits_as().1, 1);
         assert!(member.member.removal().is_some());
@@ -323,7 +323,7 @@ fn a_removed_member_loses_its_partitions_whatever_it_was_doing() {
 }
 
 #[test]
-fn a_removal_between_join_and_sync_keeps_an_id_that_may_be_valid() {
+fn sync_error_clears_member_id_only_if_unknown() {
     for (code, id) in [(ErrorCode::UNKNOWN_MEMBER_ID, ""), (ErrorCode::ILLEGAL_GENERATION, "m")] {
         let mut member = member(&[]);
         member.poll();
@@ -334,7 +334,7 @@ fn a_removal_between_join_and_sync_keeps_an_id_that_may_be_valid() {
 }
 
 #[test]
-fn a_member_leaves_at_any_moment_of_its_join() {
+fn member_can_leave_at_any_stage_of_join() {
     // Nothing was sent.
     let mut member = member(&[]);
     member.poll();
@@ -366,7 +366,7 @@ fn a_member_leaves_at_any_moment_of_its_join() {
 }
 
 #[test]
-fn leaving_is_repeated_if_the_coordinator_has_moved() {
+fn leave_is_retried_when_coordinator_moves() {
     let mut member = settled(&[]);
     member.leave();
     member.leaves(ErrorCode::NOT_COORDINATOR);
@@ -387,7 +387,7 @@ fn leaving_is_repeated_if_the_coordinator_has_moved() {
 }
 
 #[test]
-fn a_static_member_does_not_leave() {
+fn static_member_sends_no_leave_group() {
     let mut member = settled(&[("group.instance.id", "one"), ("max.poll.interval.ms", "1000")]);
     member.wake();
     assert!(member.requests.is_empty() && member.member.removal().is_some());
@@ -408,7 +408,7 @@ fn a_replaced_static_member_gets_an_error() {
 }
 
 #[test]
-fn a_refused_heartbeat_does_not_end_the_membership() {
+fn unauthorized_heartbeats_keep_membership_until_session_timeout() {
     let mut member = settled(&[]);
     member.beats(ErrorCode::GROUP_AUTHORIZATION_FAILED);
     assert!(member.poll().is_empty() && member.member.removal().is_none());
@@ -423,7 +423,7 @@ fn a_refused_heartbeat_does_not_end_the_membership() {
 }
 
 #[test]
-fn a_lasting_error_is_returned_and_the_next_poll_joins_again() {
+fn non_retriable_join_error_is_returned_and_next_poll_rejoins() {
     let mut member = member(&[]);
     member.poll();
     member.is_refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
@@ -436,7 +436,7 @@ fn a_lasting_error_is_returned_and_the_next_poll_joins_again() {
 }
 
 #[test]
-fn a_commit_during_a_cooperative_rebalance_follows_the_generation() {
+fn commit_during_cooperative_rebalance_retries_in_new_generation() {
     let mut member = cooperative();
     let committer = member.member.committer();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -460,7 +460,7 @@ fn a_commit_during_a_cooperative_rebalance_follows_the_generation() {
 }
 
 #[test]
-fn an_eager_member_does_not_repeat_commits_in_a_later_generation() {
+fn eager_member_does_not_retry_commit_in_later_generation() {
     let mut member = settled(&[]);
     let committer = member.member.committer();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -476,7 +476,7 @@ fn an_eager_member_does_not_repeat_commits_in_a_later_generation() {
 }
 
 #[test]
-fn a_refused_commit_shows_that_the_member_was_removed() {
+fn rejected_commit_triggers_removal_or_rebalance() {
     for code in [ErrorCode::UNKNOWN_MEMBER_ID, ErrorCode::ILLEGAL_GENERATION] {
         let mut member = settled(&[]);
         let committer = member.member.committer();

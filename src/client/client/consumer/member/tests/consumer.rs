@@ -68,7 +68,7 @@ impl Member {
 }
 
 #[test]
-fn a_member_joins_and_reports_only_changes() {
+fn heartbeats_report_only_changed_fields_after_join() {
     let mut member = member(&[("client.rack", "r")]);
     assert_eq!(member.commits_as(), (String::new(), -1));
     member.poll();
@@ -88,7 +88,7 @@ fn a_member_joins_and_reports_only_changes() {
 }
 
 #[test]
-fn a_member_gives_partitions_up_before_it_takes_others() {
+fn member_revokes_partitions_before_adding_new_ones() {
     let mut member = settled(&[]);
     member.grow("t", 3);
     member.beats(3, Some(&[1, 2]));
@@ -99,7 +99,7 @@ fn a_member_gives_partitions_up_before_it_takes_others() {
 }
 
 #[test]
-fn a_partition_that_was_assigned_only_for_a_moment_is_reported_as_given_up() {
+fn assignment_reverted_between_polls_is_still_acknowledged() {
     let mut member = settled(&[]);
     member.grow("t", 3);
     member.beats(4, Some(&[0, 1, 2]));
@@ -111,7 +111,7 @@ fn a_partition_that_was_assigned_only_for_a_moment_is_reported_as_given_up() {
 }
 
 #[test]
-fn a_topic_without_a_name_waits_for_metadata() {
+fn assignment_of_unknown_topic_id_waits_for_metadata() {
     let mut member = member(&[]);
     let known = std::mem::take(&mut member.view);
     member.poll();
@@ -123,7 +123,7 @@ fn a_topic_without_a_name_waits_for_metadata() {
 }
 
 #[test]
-fn a_refused_heartbeat_does_not_end_the_membership() {
+fn unauthorized_heartbeats_keep_membership_until_session_timeout() {
     for code in [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::GROUP_AUTHORIZATION_FAILED] {
         let mut member = settled(&[]);
         member.is_refused(code);
@@ -142,7 +142,7 @@ fn a_refused_heartbeat_does_not_end_the_membership() {
 }
 
 #[test]
-fn a_fenced_member_returns_at_once_under_its_id() {
+fn fenced_member_rejoins_immediately_with_same_id() {
     for code in [ErrorCode::FENCED_MEMBER_EPOCH, ErrorCode::UNKNOWN_MEMBER_ID] {
         let mut member = settled(&[]);
         member.is_refused(code);
@@ -158,7 +158,7 @@ fn a_fenced_member_returns_at_once_under_its_id() {
 }
 
 #[test]
-fn a_member_leaves_at_any_moment_of_its_join() {
+fn member_can_leave_at_any_stage_of_join() {
     // Nothing was sent.
     let mut member = member(&[]);
     member.poll();
@@ -180,7 +180,7 @@ fn a_member_leaves_at_any_moment_of_its_join() {
 }
 
 #[test]
-fn a_member_returns_after_it_has_left() {
+fn member_rejoins_only_after_leave_completes() {
     let mut member = settled(&[]);
     member.leave();
     let (ticket, request) = member.heartbeat();
@@ -192,7 +192,7 @@ fn a_member_returns_after_it_has_left() {
 }
 
 #[test]
-fn a_member_that_was_not_polled_while_it_left_does_not_return() {
+fn member_does_not_rejoin_if_poll_times_out_while_leaving() {
     let mut member = settled(&[("max.poll.interval.ms", "7000")]);
     member.leave();
     let (ticket, _) = member.heartbeat();
@@ -204,7 +204,7 @@ fn a_member_that_was_not_polled_while_it_left_does_not_return() {
 }
 
 #[test]
-fn a_member_that_is_not_polled_leaves_and_keeps_its_identity_for_commits() {
+fn poll_timeout_leaves_group_but_keeps_commit_identity() {
     let mut member = settled(&[("max.poll.interval.ms", "7000")]);
     member.beats(3, None);
     assert_eq!(member.beats(-1, None).member_epoch, -1);
@@ -219,7 +219,7 @@ fn a_member_that_is_not_polled_leaves_and_keeps_its_identity_for_commits() {
 }
 
 #[test]
-fn a_static_member_leaves_for_a_while() {
+fn static_member_leaves_with_temporary_leave_epoch() {
     let mut member = settled(&[("group.instance.id", "one")]);
     member.leave();
     let request = member.beats(-2, None);
@@ -227,7 +227,7 @@ fn a_static_member_leaves_for_a_while() {
 }
 
 #[test]
-fn a_static_member_whose_join_had_no_answer_replaces_itself() {
+fn static_member_leaves_and_rejoins_after_lost_join_response() {
     let mut member = member(&[("group.instance.id", "one")]);
     member.poll();
     let (ticket, _) = member.heartbeat();
@@ -239,7 +239,7 @@ fn a_static_member_whose_join_had_no_answer_replaces_itself() {
 }
 
 #[test]
-fn an_instance_id_that_another_member_uses_is_an_error() {
+fn instance_id_in_use_by_another_member_is_an_error() {
     let mut member = member(&[("group.instance.id", "one")]);
     member.poll();
     member.is_refused(ErrorCode::UNRELEASED_INSTANCE_ID);
@@ -250,7 +250,7 @@ fn an_instance_id_that_another_member_uses_is_an_error() {
 }
 
 #[test]
-fn a_heartbeat_without_an_answer_is_sent_again_with_everything() {
+fn heartbeat_after_lost_response_sends_all_fields() {
     let mut member = settled(&[]);
     let (ticket, _) = member.heartbeat();
     member.answer(ticket, Err(lost_connection()));
@@ -260,7 +260,7 @@ fn a_heartbeat_without_an_answer_is_sent_again_with_everything() {
 }
 
 #[test]
-fn a_lasting_error_ends_the_membership_and_is_returned_once_a_try() {
+fn non_retriable_error_ends_membership_and_is_returned_once() {
     let mut member = settled(&[]);
     member.is_refused(ErrorCode::INVALID_REQUEST);
     assert_eq!(member.beats(-1, None).member_epoch, -1);
@@ -272,7 +272,7 @@ fn a_lasting_error_ends_the_membership_and_is_returned_once_a_try() {
 }
 
 #[test]
-fn a_commit_with_an_old_epoch_is_repeated_with_the_new_one() {
+fn commit_with_stale_epoch_is_retried_with_new_epoch() {
     let mut member = settled(&[]);
     let committer = member.member.committer();
     // The coordinator has raised the epoch, and the next heartbeat returns it.
@@ -292,7 +292,7 @@ fn a_commit_with_an_old_epoch_is_repeated_with_the_new_one() {
 }
 
 #[test]
-fn a_refused_commit_shows_that_the_member_was_removed() {
+fn commit_rejected_as_unknown_member_loses_partitions() {
     let mut member = settled(&[]);
     let committer = member.member.committer();
     let error = refusal(member.refuse_commit(&committer, &[0], ErrorCode::UNKNOWN_MEMBER_ID));
