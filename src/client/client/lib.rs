@@ -6,8 +6,8 @@
 //! | assigning, fetching and committing partitions | [`consumer`] |
 //! | taking records one by one | [`queue`] |
 //!
-//! They reach the brokers through [`strandline_network`]. Each record passes this crate, so it is always optimized;
-//! clients that manage a cluster belong in [`strandline_admin`].
+//! All three use [`strandline_network`] to reach the brokers. Every record passes through this crate, so it is always
+//! compiled with optimizations. Cluster management clients belong in [`strandline_admin`].
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

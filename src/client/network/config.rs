@@ -15,7 +15,7 @@ use strandline_security::ClientSecurity;
 
 use strandline_connection::ConnectionFactory;
 
-/// The name of a client whose `client.id` is empty, so that descriptions of groups and logs can name it.
+/// The default for an empty `client.id`, so that the client is identifiable in group descriptions and logs.
 const CLIENT_ID: &str = "strandline";
 
 fn ms(value: i64) -> Duration {
@@ -68,7 +68,7 @@ impl Backoff {
         self.spread(failures, rand::random())
     }
 
-    /// Like [`Backoff::after`], with a part of the jitter, from 0 to 1, instead of a random one.
+    /// Like [`Backoff::after`], but with the given jitter value `part`, from 0 to 1, instead of a random one.
     pub fn spread(&self, failures: u32, part: f64) -> Duration {
         if failures == 0 {
             return Duration::ZERO;
@@ -78,12 +78,12 @@ impl Backoff {
     }
 }
 
-/// The jitter of a state machine: numbers from 0 to 1. A seed always gives the same ones.
+/// A seeded, deterministic source of jitter values from 0 to 1, for state machines.
 #[derive(Debug)]
 pub struct BackoffJitter(u64);
 
 impl BackoffJitter {
-    /// Creates the sequence of this seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> BackoffJitter {
         BackoffJitter(seed)
     }
@@ -100,10 +100,10 @@ impl BackoffJitter {
 }
 
 impl NetworkConfig {
-    /// Reads the keys from a client's configuration, of any scope, and the certificates that they name.
+    /// Reads the connection settings from any client's configuration, and loads the certificates they refer to.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] for a server that is not host:port, and for settings of TLS or SASL that cannot be used.
+    /// [`ClientError::Invalid`] for a server that is not `host:port`, or for unusable TLS or SASL settings.
     pub fn new(connector: &ConnectionFactory, values: &ConfigValues) -> Result<NetworkConfig> {
         let bootstrap = values
             .get(client::BOOTSTRAP_SERVERS)
@@ -115,7 +115,7 @@ impl NetworkConfig {
             })
             .collect::<Result<Vec<_>>>()?;
         let idle = values.get(client::CONNECTIONS_MAX_IDLE_MS);
-        // The table of keys allows no other names.
+        // Config validation has already rejected unknown names.
         let protocol = SecurityProtocol::named(&values.get(client::SECURITY_PROTOCOL));
         let protocol = protocol.unwrap_or(SecurityProtocol::Plaintext);
         let (mechanism, keys) = (values.get(security::SASL_MECHANISM), SecurityConfigReader::of_client(values));
@@ -189,7 +189,7 @@ impl Partitioner {
             "fnv1a_random" => Partitioner::Fnv1aRandom,
             "fnv1a" => Partitioner::Fnv1a,
             "random" => Partitioner::Random,
-            // The table of keys allows no other names.
+            // Config validation has already rejected unknown names.
             _ => Partitioner::Murmur2Random,
         }
     }
@@ -204,7 +204,7 @@ pub struct ProducerConfig {
     pub idempotent: bool,
     /// `batch.size`, in bytes.
     pub batch_size: usize,
-    /// Whether a large table may have larger batches: `batch.size` is not set.
+    /// Whether batches may grow beyond `batch_size`, which is allowed if `batch.size` is not set.
     pub may_grow: bool,
     /// `linger.ms`
     pub linger: Duration,
@@ -236,7 +236,7 @@ impl ProducerConfig {
     /// Reads the keys from a producer's configuration.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] for a level that the codec does not have.
+    /// [`ClientError::Invalid`] for a compression level that the codec does not support.
     pub fn new(values: &ConfigValues) -> Result<ProducerConfig> {
         debug_assert_eq!(values.owner().scope, ConfigScope::Producer);
         let invalid = |error: &dyn std::fmt::Display| ClientError::invalid(error.to_string());
@@ -399,8 +399,8 @@ impl ConsumerConfig {
     }
 }
 
-/// Returns the short name of an assignor. The names of classes are accepted too: Java's are in existing config files, and
-/// those of kafka-python in existing programs.
+/// Returns the short name of an assignor. Class names are accepted too, because existing config files use Java's and
+/// existing applications use kafka-python's.
 fn assignor_short_name(name: &str) -> String {
     match name.rsplit('.').next() {
         Some("RangeAssignor" | "RangePartitionAssignor") => "range".to_owned(),

@@ -1,4 +1,5 @@
-//! The failures that keep a client from its cluster: they are logged early, and named in the final error.
+//! Tracks failures that keep a client from reaching its cluster, so that they are logged early and included in the
+//! final error.
 //!
 //! Clients retry for a minute or two, because most failures are temporary. A failure that lasts longer than `EARLY` is
 //! logged once, so that a misspelt topic or an unreachable address is visible within two seconds.
@@ -12,11 +13,11 @@ use strandline_connection::ClientError;
 
 /// How long a failure may last before it is logged.
 pub const EARLY: Duration = Duration::from_millis(500);
-/// How long after its last attempt a failure still explains a timeout.
+/// How long after its last occurrence a failure is still reported as the cause of a timeout.
 const RECENT: Duration = Duration::from_secs(15);
 
-/// How long to wait for a topic that does not exist if no other program is expected to create it. Brokers learn of a
-/// new topic at different times.
+/// How long to wait for a missing topic that no other application is expected to create. This allows a new topic's
+/// metadata to reach all brokers.
 pub const MISSING: Duration = Duration::from_secs(1);
 
 /// Logs a failure after which the client retries.
@@ -30,7 +31,7 @@ pub struct ConnectionErrors(Mutex<HashMap<String, OngoingConnectionError>>);
 
 #[derive(Debug)]
 struct OngoingConnectionError {
-    /// The first and the last failure, on the monotonic clock.
+    /// The monotonic time of the first failure. `last` is the time of the most recent one.
     since: Duration,
     last: Duration,
     error: ClientError,
@@ -38,12 +39,12 @@ struct OngoingConnectionError {
 }
 
 impl ConnectionErrors {
-    /// Notes that `what` failed `now`, on the monotonic clock. Logs the failure if it has lasted long enough.
+    /// Records a failure of the subject `what` at monotonic time `now`, and logs it once it has lasted long enough.
     pub fn failed(&self, what: &str, now: Duration, error: &ClientError) {
         self.failed_since(what, now, now, error);
     }
 
-    /// Like [`ConnectionErrors::failed`], for a failure that began earlier.
+    /// Like [`ConnectionErrors::failed`], for a failure that started at `since`.
     pub fn failed_since(&self, what: &str, since: Duration, now: Duration, error: &ClientError) {
         let mut troubles = self.0.lock();
         let fresh = || OngoingConnectionError { since, last: now, error: error.clone(), logged: false };
@@ -57,7 +58,7 @@ impl ConnectionErrors {
         }
     }
 
-    /// Notes that `what` works again.
+    /// Records that the subject `what` has recovered.
     pub fn passed(&self, what: &str) {
         let mut troubles = self.0.lock();
         if !troubles.is_empty() && troubles.remove(what).is_some_and(|trouble| trouble.logged) {

@@ -1,4 +1,4 @@
-//! Connections to a broker that answers late, answers wrongly, or disconnects.
+//! Tests connections against a broker that responds late, responds incorrectly, or disconnects.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,7 +62,7 @@ async fn api_versions_falls_back_to_broker_version() {
     let (connector, _clock) = connector(&broker);
     let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = requests.clone();
-    // A very old broker: it answers unsupported versions in version 0.
+    // Simulate a very old broker, which responds to an unsupported version in version 0.
     broker.on_raw(ApiKey::ApiVersions, move |version, correlation| {
         seen.lock().push(version);
         let mut response = all_versions();
@@ -283,7 +283,7 @@ async fn client_delays_requests_for_throttle_time() {
     let connection = open(&connector, options()).await.unwrap();
     connection.call(&HeartbeatRequest::default()).await.unwrap();
     let began = clock.monotonic();
-    // That time does not count for the request's timeout.
+    // The throttle time does not count toward the request's timeout.
     let request = HeartbeatRequest::default();
     let call = connection.call_at(&request, 4, Duration::from_millis(100));
     while_time_passes(&clock, call).await.unwrap();

@@ -1,4 +1,4 @@
-//! A client leaves a broker that has been replaced, and stays with one that is only slow.
+//! Tests that a client fails over from a replaced broker, but stays with a broker that is only slow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 
 const SOON: Duration = Duration::from_secs(5);
 
-/// Makes a broker report that broker 1 leads, or that broker 2 has replaced it.
+/// Scripts metadata in which broker 1 is the leader or, if `is_replaced`, broker 2 has replaced it.
 fn report(broker: &FakeBroker, is_replaced: bool) {
     broker.on(move |request: MetadataRequest, _| {
         let mut response = metadata(&request, 1);
@@ -32,7 +32,7 @@ fn report(broker: &FakeBroker, is_replaced: bool) {
     });
 }
 
-/// Returns broker 1, and a network that has connected only to it.
+/// Returns broker 1, a network client that is connected only to that broker, and the clock.
 async fn connect(is_replaced: bool) -> (Arc<FakeBroker>, Arc<NetworkClient>, Arc<ManualClock>) {
     let leader = FakeBroker::new(1);
     let other = FakeBroker::new(1);

@@ -1,5 +1,4 @@
-//! One fetch of one partition from an offset on, in the format of the log: for readers that need bytes instead of
-//! records.
+//! A single fetch from one partition that returns encoded batches, for readers that need raw bytes instead of records.
 //!
 //! To read a range of offsets, or several partitions, use the [`scheduler`](crate::scheduler).
 
@@ -20,23 +19,23 @@ use super::offsets::retrying;
 pub struct FetchBatchesRequest {
     /// The partition.
     pub partition: TopicPartition,
-    /// The offset of the first record; the response has the whole batch that contains it.
+    /// The offset of the first record. The response includes the whole batch that contains this offset.
     pub offset: Offset,
     /// The maximum number of bytes; the first batch is returned even if it is larger.
     pub max_bytes: i32,
-    /// Whether to leave out records of open transactions.
+    /// Whether to exclude records of open transactions.
     pub read_committed: bool,
     /// Whether to check the batches' CRCs (`check.crcs`).
     pub check_crcs: bool,
 }
 
 impl FetchBatchesRequest {
-    /// Sends the request to the leader, and retries until `within` is over, because the leader may change, and its
-    /// object store may be slow.
+    /// Sends the request to the leader. Retries for up to `within`, because the leader may change or its object store
+    /// may be slow.
     ///
     /// # Errors
-    /// `OFFSET_OUT_OF_RANGE` and other errors of the broker, and [`ClientError::Batch`] or
-    /// [`ClientError::CorruptLog`] for damaged bytes.
+    /// `OFFSET_OUT_OF_RANGE` and other broker errors, and [`ClientError::Batch`] or [`ClientError::CorruptLog`] for
+    /// corrupt data.
     pub fn fetch<'a>(
         &'a self,
         network: &'a Arc<NetworkClient>,

@@ -29,9 +29,9 @@ pub(crate) struct PartitionFetch {
 /// The result of a fetch for one partition.
 #[derive(Debug, Clone, Default)]
 pub struct FetchedBatches {
-    /// Whole batches; empty if there are no records yet, or if compaction has removed all up to the end.
+    /// Complete batches. Empty if there are no records yet, or if compaction has removed every record up to the end.
     pub batches: Bytes,
-    /// The aborted transactions in them, by producer and first offset.
+    /// The producer id and first offset of each aborted transaction in `batches`.
     pub aborted: Vec<(ProducerId, Offset)>,
     /// The end of the readable records: the high watermark, or for committed reads the last stable offset.
     pub end: Offset,
@@ -45,7 +45,7 @@ pub(crate) struct LeaderFetch<'a> {
     pub(crate) partitions: &'a [PartitionFetch],
     pub(crate) read_committed: bool,
     pub(crate) check_crcs: bool,
-    /// How long the leader may be silent.
+    /// How long to wait for the leader to respond.
     pub(crate) timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! What every client of a Kafka cluster needs: connections to its brokers, its metadata, and the requests for offsets.
+//! Infrastructure shared by all Kafka clients: broker connections, cluster metadata and offset requests.
 //!
 //! | topic | module |
 //! |---|---|
@@ -9,9 +9,9 @@
 //! | the ends of logs, and the commits of groups | [`offsets`] |
 //! | reading offset ranges as bytes | [`scheduler`]; [`fetch`] for a single request |
 //!
-//! All clients run on the runtime, the clock and the transport that they are given
-//! ([`ConnectionFactory`](strandline_connection::ConnectionFactory)). This crate does not depend on the broker's code: it uses the Kafka
-//! protocol for Apache Kafka and for Strandline alike.
+//! Every client uses the runtime, clock and transport of its
+//! [`ConnectionFactory`](strandline_connection::ConnectionFactory). This crate does not depend on the broker's code,
+//! and speaks the same Kafka protocol to Apache Kafka and to Strandline.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -1,8 +1,8 @@
 //! The client's view of the cluster: its brokers, and the leaders of the topics that were requested.
 //!
-//! A [`MetadataSnapshot`] is immutable; each response creates a new one from the old. If two responses name different
-//! leaders of a partition, the higher leader epoch wins (KIP-320), unless the topic was deleted and created again (it
-//! has another topic id). A response with an older leader epoch neither adds nor removes brokers.
+//! A [`MetadataSnapshot`] is immutable; each response is merged into a new snapshot. If two responses disagree about a
+//! partition's leader, the higher leader epoch wins (KIP-320), unless the topic was recreated with a new topic id. A
+//! response with an older leader epoch neither adds nor removes brokers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use strandline_protocol::messages::metadata::{MetadataResponse, MetadataResponse
 pub struct CachedBrokerMetadata {
     /// `node.id`
     pub id: NodeId,
-    /// Its host.
+    /// The advertised host.
     pub host: String,
-    /// Its port.
+    /// The advertised port.
     pub port: u16,
     /// `broker.rack`
     pub rack: Option<String>,
 }
 
-/// A partition, as its broker describes it.
+/// The cached metadata of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CachedPartitionMetadata {
-    /// Its leader, if it has one.
+    /// The leader, if there is one.
     pub leader: Option<NodeId>,
     /// The leader epoch; -1 if the broker did not return it.
     pub leader_epoch: LeaderEpoch,
-    /// Its replicas, the preferred one first.
+    /// The replicas, starting with the preferred leader.
     pub replicas: Vec<NodeId>,
     /// The in-sync replicas.
     pub isr: Vec<NodeId>,
@@ -39,27 +39,27 @@ pub struct CachedPartitionMetadata {
     pub offline: Vec<NodeId>,
 }
 
-/// A topic.
+/// The cached metadata of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CachedTopicMetadata {
-    /// Its name.
+    /// The topic name.
     pub name: Arc<str>,
-    /// Its id; [`Uuid::ZERO`] if the broker did not return it.
+    /// The topic id; [`Uuid::ZERO`] if the broker did not return one.
     pub id: Uuid,
-    /// Whether it is one of Kafka's internal topics.
+    /// Whether this is one of Kafka's internal topics.
     pub internal: bool,
-    /// Its partitions, by index.
+    /// The partitions, by index.
     pub partitions: Vec<CachedPartitionMetadata>,
 }
 
 /// A snapshot of the cluster's metadata.
 #[derive(Debug, Clone, Default)]
 pub struct MetadataSnapshot {
-    /// Its id.
+    /// The cluster id.
     pub cluster_id: Option<String>,
     /// The broker for admin requests.
     pub controller: Option<NodeId>,
-    /// Its brokers.
+    /// The brokers, by node id.
     pub brokers: HashMap<NodeId, CachedBrokerMetadata>,
     /// The topics that were requested and exist.
     pub topics: HashMap<Arc<str>, Arc<CachedTopicMetadata>>,
@@ -99,7 +99,8 @@ impl MetadataSnapshot {
         self.topics.values().find(|topic| topic.id == id).map(|topic| &topic.name)
     }
 
-    /// Returns the view after `response`. If the response lists `all` topics, topics that it lacks are removed.
+    /// Returns a snapshot with `response` merged in. If the response covers `all` topics, topics missing from it are
+    /// removed.
     pub fn merged(&self, response: &MetadataResponse, all: bool) -> MetadataSnapshot {
         let mut topics = if all { HashMap::new() } else { self.topics.clone() };
         let mut errors = if all { HashMap::new() } else { self.errors.clone() };
@@ -147,7 +148,8 @@ impl MetadataSnapshot {
             .any(|(_, known_epoch, partition)| (0..known_epoch).contains(&partition.leader_epoch))
     }
 
-    /// Returns the view with the partitions that have a higher leader epoch in `response`, and their leaders' addresses.
+    /// Returns a snapshot that takes from `response` only the partitions with a higher leader epoch, and their leaders'
+    /// addresses.
     pub(crate) fn with_newer_leaders(&self, response: &MetadataResponse) -> MetadataSnapshot {
         let mut view = self.clone();
         let mut brokers = broker_views(response);
@@ -162,7 +164,8 @@ impl MetadataSnapshot {
         view
     }
 
-    /// Returns the partitions of `response` that this view contains, each with its topic and its leader epoch in this view.
+    /// Returns the partitions of `response` that are also in this snapshot, as (topic name, cached leader epoch,
+    /// partition).
     fn known_partitions<'a>(
         &'a self,
         response: &'a MetadataResponse,
@@ -176,7 +179,7 @@ impl MetadataSnapshot {
         })
     }
 
-    /// Returns the view after a response named a partition's new leader (KIP-951); `None` if nothing changed.
+    /// Returns a snapshot updated with a leader hint from a response (KIP-951), or `None` if the hint changes nothing.
     pub fn with_leader(
         &self,
         topic: &str,
@@ -229,7 +232,7 @@ fn topic_view(
     topic: &MetadataResponseTopic,
     known: Option<&Arc<CachedTopicMetadata>>,
 ) -> CachedTopicMetadata {
-    // A topic that was created again shares nothing with the old one.
+    // Ignore the cached metadata if the topic was recreated.
     let known = known.filter(|known| known.id == topic.topic_id);
     let count = topic.partitions.len();
     let empty = CachedPartitionMetadata {
@@ -285,7 +288,7 @@ mod tests {
         assert_eq!(view.leader("t", 0), Some((1, 5)));
         assert_eq!(view.merged(&response(id, 2, 4), false).leader("t", 0), Some((1, 5)));
         assert_eq!(view.merged(&response(id, 2, 6), false).leader("t", 0), Some((2, 6)));
-        // The leader epochs of a topic that was created again start at 0.
+        // A recreated topic's leader epochs restart at 0.
         assert_eq!(view.merged(&response(Uuid([2; 16]), 2, 0), false).leader("t", 0), Some((2, 0)));
     }
 

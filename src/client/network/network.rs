@@ -1,18 +1,19 @@
 //! The connections to all brokers of a cluster, opened on demand, and the cluster's metadata.
 //!
-//! Each producer, consumer and admin client has one. After a failed attempt, a connection is not tried again before its
-//! backoff is over (`reconnect.backoff.ms`, doubling). Several callers that need the same connection wait for one
+//! Each producer, consumer and admin client owns a [`NetworkClient`]. After a failed connection attempt, the next
+//! attempt waits for an exponential backoff (`reconnect.backoff.ms`). Callers that need the same connection share one
 //! attempt.
 //!
-//! A broker may be reachable but have stale metadata: one that is cut off from the others still names itself as the
-//! leader. Or it accepts a connection but does not answer. So a caller whose request timed out marks the broker as
-//! doubtful ([`NetworkClient::doubt`]). Requests that any broker can answer go to the other brokers first, until one of them
-//! has returned metadata.
+//! A reachable broker may still be unhealthy: a broker that is partitioned from the others keeps reporting itself as
+//! the leader, and a hung broker accepts connections but does not respond. A caller whose request has timed out
+//! therefore marks the broker as doubtful ([`NetworkClient::doubt`]). Requests that any broker can serve prefer the
+//! other brokers, until one of those has returned metadata.
 //!
-//! A connection that owes a response to a caller who has given up is replaced ([`Connection::is_stalled`]). After a cut link
-//! returns, a new connection works at once, while TCP resumes the old one up to two minutes later.
+//! A connection that is still waiting for the response to an abandoned request is replaced
+//! ([`Connection::is_stalled`]). After a network outage, a new connection works immediately, whereas TCP can take up to
+//! two minutes to resume the old one.
 //!
-//! While a broker makes no progress, the [`failover`] watchdog asks another broker whether it has been replaced.
+//! While a broker makes no progress, the [`failover`] watchdog checks with another broker whether it has been replaced.
 
 mod failover;
 
@@ -42,9 +43,9 @@ use super::metadata::{CachedBrokerMetadata, CachedTopicMetadata, MetadataSnapsho
 
 /// How long [`NetworkClient::any`] waits for an address before it also tries the next one.
 const HEAD_START: Duration = Duration::from_millis(500);
-/// How long a connection may owe a response that nobody waits for, before it is replaced.
+/// How long a connection may wait for the response to an abandoned request before it is replaced.
 const STALL: Duration = Duration::from_secs(2);
-/// How long a lookup waits for one broker before it also asks another.
+/// How long a lookup waits for one broker before it sends a hedged request to another.
 const HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// The key types in FindCoordinator requests.
 const GROUP_ID: i8 = 0;
@@ -59,15 +60,15 @@ pub enum MetadataRequestScope<'a> {
     Topics(&'a [Arc<str>]),
 }
 
-/// The purpose of a connection. A broker answers the requests of a connection one after the other, so requests that may
-/// wait at the broker have their own connections.
+/// The purpose of a connection. A broker serves each connection's requests in order, so requests that can block at the
+/// broker get their own connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum BrokerConnectionPurpose {
-    /// Requests that are answered at once.
+    /// Requests that the broker serves without blocking.
     Main,
     /// Fetches, which wait for records.
     Fetch,
-    /// A group's requests that are answered at once: heartbeats, commits, leaving.
+    /// Non-blocking group requests: heartbeats, commits and LeaveGroup.
     Group,
     /// JoinGroup and SyncGroup, which wait for the other members of the group.
     Join,
@@ -81,7 +82,7 @@ pub struct NetworkClient {
     config: NetworkConfig,
     view: RwLock<Arc<MetadataSnapshot>>,
     slots: Mutex<HashMap<(String, u16, BrokerConnectionPurpose), Arc<BrokerConnectionSlot>>>,
-    /// One metadata request at a time.
+    /// Serializes metadata requests.
     refreshing: tokio::sync::Mutex<()>,
     /// When the metadata was last requested, in milliseconds on the monotonic clock.
     refreshed: AtomicU64,
@@ -98,22 +99,22 @@ pub struct NetworkClient {
 #[derive(Debug, Default)]
 struct BrokerConnectionSlot {
     ready: RwLock<Option<Arc<Connection>>>,
-    /// Whether its requests may wait at the broker, so that a late response means nothing.
+    /// Whether requests on this connection can block at the broker, so that a late response does not indicate a stall.
     has_long_waits: bool,
     attempt: tokio::sync::Mutex<ReconnectBackoff>,
-    /// Cancels the attempts to connect, because the broker has left the cluster.
+    /// Cancels pending connection attempts when the broker has left the cluster.
     abandoned: tokio::sync::Notify,
 }
 
 #[derive(Debug, Default)]
 struct ReconnectBackoff {
     failures: u32,
-    /// On the monotonic clock.
+    /// The monotonic time before which no connection is attempted.
     not_before: Duration,
 }
 
 impl NetworkClient {
-    /// Creates a network that knows only its bootstrap servers, and has no connection yet.
+    /// Creates a client that knows only its bootstrap servers and has no connections yet.
     pub fn new(connector: ConnectionFactory, config: NetworkConfig) -> Arc<NetworkClient> {
         let connector = ConnectionFactory { security: config.security.clone(), ..connector };
         Arc::new_cyclic(|network| NetworkClient {
@@ -132,7 +133,7 @@ impl NetworkClient {
         })
     }
 
-    /// Returns its clock, transport and runtime.
+    /// Returns the connection factory, which provides the clock, transport and runtime.
     pub fn connector(&self) -> &ConnectionFactory {
         &self.connector
     }
@@ -148,17 +149,17 @@ impl NetworkClient {
         self.supervisor.spawn(&self.connector.runtime, Box::pin(task))
     }
 
-    /// Returns its configuration.
+    /// Returns the network configuration.
     pub fn config(&self) -> &NetworkConfig {
         &self.config
     }
 
-    /// Returns the name with which the client logs in, if it knows it.
+    /// Returns the user name with which the client authenticates, if known.
     pub fn user(&self) -> Option<&str> {
         self.config.security.login.as_ref()?.user()
     }
 
-    /// Returns who lacks a permission, if a request was refused for that reason.
+    /// Returns a hint about the user's missing permission if `code` is a topic authorization failure.
     fn lacks(&self, code: ErrorCode) -> Option<String> {
         let user = self.user().filter(|_| code == ErrorCode::TOPIC_AUTHORIZATION_FAILED)?;
         Some(format!(
@@ -166,17 +167,17 @@ impl NetworkClient {
         ))
     }
 
-    /// Returns the current failures that keep this client from its cluster.
+    /// Returns the ongoing failures that keep this client from reaching its cluster.
     pub fn troubles(&self) -> &ConnectionErrors {
         &self.troubles
     }
 
-    /// Notes that `what` failed now: see [`ConnectionErrors::failed`].
+    /// Records a failure of the subject `what`; see [`ConnectionErrors::failed`].
     pub fn note_trouble(&self, what: &str, error: &ClientError) {
         self.troubles.failed(what, self.connector.clock.monotonic(), error);
     }
 
-    /// Returns the failure that explains a timeout now.
+    /// Returns the latest recent failure, to report as the cause of a timeout.
     pub fn trouble(&self) -> Option<ClientError> {
         self.troubles.latest(self.connector.clock.monotonic())
     }
@@ -200,7 +201,7 @@ impl NetworkClient {
         self.connection_for(node, BrokerConnectionPurpose::Main).await
     }
 
-    /// Like [`NetworkClient::connection`], for a separate purpose.
+    /// Like [`NetworkClient::connection`], but returns the connection dedicated to `purpose`.
     ///
     /// # Errors
     /// The errors of [`NetworkClient::connection`].
@@ -223,13 +224,13 @@ impl NetworkClient {
         self.slots.lock().get(&address)?.open()
     }
 
-    /// Returns when a call that began at `began` has taken `within`, on the monotonic clock. The time for which a quota
-    /// keeps the client still does not count.
+    /// Returns the monotonic deadline of a call that started at `began` with timeout `within`. Quota throttling
+    /// restarts the timeout.
     pub fn deadline(&self, began: Duration, within: Duration) -> Duration {
         began.max(self.muted_until()) + within
     }
 
-    /// Returns until when a quota keeps the client still, on the monotonic clock; zero if none has.
+    /// Returns the monotonic time until which a quota throttles the client, or zero if it has never been throttled.
     pub fn muted_until(&self) -> Duration {
         let slots = self.slots.lock();
         slots.values().filter_map(|slot| Some(slot.open()?.muted_until())).max().unwrap_or_default()
@@ -242,9 +243,9 @@ impl NetworkClient {
         self.reached.store(true, Ordering::Relaxed);
     }
 
-    /// Returns a connection to any broker that answers. It tries open connections first, then the cluster's brokers,
-    /// then the bootstrap servers; doubtful brokers come last. An attempt that takes long continues beside the next one,
-    /// because a broker that hangs still accepts connections.
+    /// Returns a connection to any responsive broker. Tries open connections first, then the cluster's brokers, then
+    /// the bootstrap servers, with doubtful brokers last. A slow attempt continues concurrently with the next one,
+    /// because a hung broker still accepts connections.
     ///
     /// # Errors
     /// The error of the last attempt.
@@ -296,7 +297,7 @@ impl NetworkClient {
                 match ended {
                     None => return Err(last),
                     Some((_, Ok(connection))) => return Ok(connection),
-                    // The other brokers have the same users and CAs.
+                    // Do not try the other brokers: they have the same users and CAs, so they would fail too.
                     Some((_, Err(error))) if error.is_refusal() => return Err(error),
                     Some((address, Err(error))) => {
                         self.doubt_at(&address);
@@ -307,7 +308,7 @@ impl NetworkClient {
         })
     }
 
-    /// Marks a broker as doubtful: requests that any broker can answer go to it last, until another has returned
+    /// Marks a broker as doubtful. Requests that any broker can serve try it last, until another broker has returned
     /// metadata.
     pub fn doubt(&self, node: NodeId) {
         let address = self.view.read().brokers.get(&node).map(|broker| format!("{}:{}", broker.host, broker.port));
@@ -319,7 +320,7 @@ impl NetworkClient {
         self.doubted.lock().insert(address.to_owned());
     }
 
-    /// Sends a request to any broker that answers, and marks a broker that does not as doubtful.
+    /// Sends a request to any available broker, and marks that broker as doubtful if it does not respond.
     ///
     /// # Errors
     /// The errors of [`NetworkClient::any`] and [`Connection::call`].
@@ -328,8 +329,8 @@ impl NetworkClient {
         self.ask(&connection, request, connection.version(R::KEY)?).await
     }
 
-    /// Sends a repeatable request to any broker, and to a second one if the first is slow. `request` builds it for a
-    /// version. Returns the first response, and the address that sent it.
+    /// Sends an idempotent request to any broker, hedging with a second broker if the first is slow. `request` builds
+    /// the request for a given version. Returns the first response and the address it came from.
     async fn look_up<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
         let request = &request;
         let ask = |connection: Arc<Connection>| async move {
@@ -435,7 +436,7 @@ impl NetworkClient {
     ) -> Result<Arc<Connection>> {
         let clock = &self.connector.clock;
         let started_at = clock.monotonic();
-        // The user may not know this address, so the error says where it comes from.
+        // The user may not recognize this address, so the error explains where it came from.
         let origin = match advertised {
             Some(node) if !self.config.bootstrap.contains(&(host.clone(), *port)) => {
                 format!(" (broker {node} advertises this address)")
@@ -452,7 +453,7 @@ impl NetworkClient {
         };
         let mut opening = std::pin::pin!(opening);
         loop {
-            // The earlier steps show how distant the broker is.
+            // Allow extra time for a distant broker, judging by how long the earlier stages took.
             let stage_timeout = 2 * EARLY + clock.monotonic().saturating_sub(started_at);
             tokio::select! {
                 biased;
@@ -521,7 +522,7 @@ impl NetworkClient {
         }
     }
 
-    /// Returns a topic, from the known metadata or else from the cluster, with retries until `within` is over.
+    /// Returns a topic's metadata from the cache, or else fetches it, retrying for up to `within`.
     ///
     /// # Errors
     /// The topic's error, if it is not retriable; after the timeout, the error of the last attempt.
@@ -529,7 +530,8 @@ impl NetworkClient {
         self.topic_soon(name, create, within, within).await
     }
 
-    /// Like [`NetworkClient::topic`], but gives up after `missing` if the cluster says that the topic does not exist.
+    /// Like [`NetworkClient::topic`], but gives up after `missing` if the cluster reports that the topic does not
+    /// exist.
     ///
     /// # Errors
     /// The errors of [`NetworkClient::topic`].
@@ -638,8 +640,8 @@ impl NetworkClient {
         })
     }
 
-    /// Removes a group's coordinator from the cache: it has moved, or is down, or is cut off and does not know that it
-    /// has moved.
+    /// Evicts a group's coordinator from the cache and marks it as doubtful, because it may have moved, be down, or be
+    /// partitioned from the cluster.
     pub fn forget_coordinator(&self, group: &str) {
         let forgotten = self.coordinators.lock().remove(group);
         forgotten.into_iter().for_each(|node| self.doubt(node));

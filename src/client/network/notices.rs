@@ -1,4 +1,4 @@
-//! The clients' warnings as sentences, for programs that do not use `tracing`: the command line writes them to stderr,
+//! Delivers client warnings as plain messages to applications that do not use `tracing`. The CLI writes them to stderr,
 //! and the Python package passes them to `logging`.
 
 use std::fmt::{self, Write};
@@ -23,7 +23,8 @@ pub enum LogSeverity {
 pub struct WarningLogSubscriber(pub fn(LogSeverity, String));
 
 impl WarningLogSubscriber {
-    /// Passes the clients' warnings to `show` from now on, unless the process already has a `tracing` subscriber.
+    /// Installs a global subscriber that passes client warnings to `show`, unless the process already has a `tracing`
+    /// subscriber.
     pub fn show(show: fn(LogSeverity, String)) {
         let _ = tracing::subscriber::set_global_default(WarningLogSubscriber(show));
     }

@@ -1,7 +1,7 @@
-//! Offsets from the cluster: offsets of partitions by time, and committed offsets of groups.
+//! Offset requests: partition offsets by timestamp, and the committed offsets of groups.
 //!
-//! Each call sends requests to all responsible brokers at once, and retries until its timeout, because metadata may be
-//! stale, and a coordinator may have moved.
+//! Each call queries all responsible brokers concurrently. It retries until its timeout, because the metadata may be
+//! stale or a coordinator may have moved.
 
 mod groups;
 
@@ -39,19 +39,19 @@ pub const LATEST_TIERED: Timestamp = -5;
 /// Requests the first offset that is not in an object store yet.
 pub const EARLIEST_PENDING_UPLOAD: Timestamp = -6;
 
-/// The result of a lookup by time.
+/// The result of an offset lookup by timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedOffset {
-    /// The offset; -1 if no record is that new.
+    /// The offset; -1 if no record is at or after the timestamp.
     pub offset: Offset,
     /// The record's timestamp; -1 for the start and end of the log.
     pub timestamp: Timestamp,
-    /// The epoch of the leader that wrote it; -1 if the broker did not return it.
+    /// The epoch of the leader that wrote the record; -1 if the broker did not return one.
     pub leader_epoch: LeaderEpoch,
 }
 
-/// Retries `attempt` until it succeeds, fails with an error that is not retriable, or `within` is over. Logs early why
-/// it fails. An attempt outlasts `within` while its transfer is making progress.
+/// Retries `attempt` until it succeeds, fails with a non-retriable error, or `within` has elapsed. A persistent failure
+/// is logged early. An attempt may outlast `within` while its transfer is making progress.
 pub async fn retrying<T, F>(network: &NetworkClient, within: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
@@ -71,7 +71,7 @@ where
     }
 }
 
-/// The attempts of a call so far. This part of [`retrying`] is not compiled for each call.
+/// The non-generic state of [`retrying`], factored out so that it is not monomorphized for each caller.
 struct RetryState<'a> {
     network: &'a NetworkClient,
     within: Duration,
@@ -87,7 +87,7 @@ impl RetryState<'_> {
         deadline.saturating_sub(self.network.connector().clock.monotonic())
     }
 
-    /// Returns when the time is over.
+    /// Completes when the timeout expires. Transfer progress restarts the timeout.
     async fn late(&self, progress: &TransferProgress) {
         let clock = &self.network.connector().clock;
         let remaining = || {
@@ -105,10 +105,10 @@ impl RetryState<'_> {
         ClientError::timeout("the call", self.within).because(cause)
     }
 
-    /// Waits until the next attempt.
+    /// Records a failed attempt and waits out the backoff.
     ///
     /// # Errors
-    /// This error, if there is none.
+    /// Returns `error` if it is not retriable or no time is left for another attempt.
     async fn failed(&mut self, error: ClientError) -> Result<()> {
         self.failures += 1;
         let clock = &self.network.connector().clock;
@@ -127,11 +127,12 @@ impl RetryState<'_> {
     }
 }
 
-/// Looks up an offset for each partition: [`LATEST`], [`EARLIEST`], [`MAX_TIMESTAMP`], or the first record that is not
-/// older than a time in milliseconds.
+/// Looks up an offset for each partition: [`LATEST`], [`EARLIEST`], [`MAX_TIMESTAMP`], or the first record at or after
+/// a timestamp in milliseconds.
 ///
 /// # Errors
-/// The error of the first partition whose lookup failed for `within`. A topic that does not exist is reported soon.
+/// The error of a partition whose lookup kept failing for `within`. A missing topic is reported sooner, after
+/// [`MISSING`].
 pub fn list_offsets<'a>(
     network: &'a NetworkClient,
     wanted: &'a HashMap<TopicPartition, Timestamp>,
@@ -169,7 +170,7 @@ pub fn list_offsets<'a>(
 /// Returns the first offset on the disk of a partition's leader. Earlier records are in an object store.
 ///
 /// # Errors
-/// Those of [`list_offsets`].
+/// Same as [`list_offsets`].
 pub fn local_start<'a>(
     network: &'a NetworkClient,
     partition: &'a TopicPartition,
@@ -178,18 +179,18 @@ pub fn local_start<'a>(
     Box::pin(async move {
         match list_offsets(network, &HashMap::from([(partition.clone(), EARLIEST_LOCAL)]), false, within).await {
             Ok(found) => Ok(found.get(partition).map_or(0, |found| found.offset)),
-            // Brokers of this age have everything on their disks.
+            // Brokers this old have no tiered storage, so all records are local.
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
             Err(error) => Err(error),
         }
     })
 }
 
-/// Returns the offset after the last record that the leader of a partition has from the leader epochs up to `epoch`; `None`
-/// if it has none. A reader whose last record is from `epoch` has lost records if it has read further.
+/// Returns the end offset of `epoch` in the leader's log, or `None` if the leader has no epoch up to `epoch`. A reader
+/// whose last record is from `epoch` has lost records if its position is beyond this offset.
 ///
 /// # Errors
-/// The error of the last attempt within `within`.
+/// The last attempt's error, if no attempt succeeds before `within` has elapsed.
 pub fn epoch_end<'a>(
     network: &'a NetworkClient,
     partition: &'a TopicPartition,
@@ -243,8 +244,8 @@ async fn list_offsets_once(
     failure.map_or(Ok(()), Err)
 }
 
-/// Looks up the offset of each partition once, and passes on the results of each leader as they arrive: a partition
-/// without a leader, or whose leader does not answer, does not delay the others.
+/// Looks up each partition's offset once, without retries, and passes each leader's results to `answered` as they
+/// arrive. A missing or unresponsive leader therefore does not delay other partitions.
 pub fn list_offsets_each<'a>(
     network: &'a NetworkClient,
     wanted: &'a [(TopicPartition, Timestamp)],
@@ -290,7 +291,8 @@ pub fn list_offsets_each<'a>(
                 let timeout_ms = network.config().request_timeout.as_millis() as i32;
                 let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };
                 let response = connection.call_at(&request, version, network.config().request_timeout).await;
-                // A program that polls a replaced leader for new records sends nothing but these requests.
+                // Let the watchdog check this leader: an application that polls for new records may send only these
+                // requests.
                 network.note_response(leader, false);
                 response
             };

@@ -29,21 +29,21 @@ pub enum PartitionAssignor {
 /// A member, as the group leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AssignorMember {
-    /// Its id.
+    /// The member id.
     pub id: String,
     /// `group.instance.id`
     pub instance_id: Option<String>,
-    /// The topics it subscribes to.
+    /// The topics that the member subscribes to.
     pub topics: BTreeSet<String>,
-    /// The partitions it owned when it joined.
+    /// The partitions that the member owned when it joined.
     pub owned: Vec<TopicPartition>,
-    /// The generation in which they were assigned; -1 if the member does not say.
+    /// The generation in which `owned` was assigned; -1 if the member did not report one.
     pub generation: i32,
-    /// For `sticky`: the partitions that the member gave up before it joined, and their generation.
+    /// For `sticky`: the partitions that the member revoked before joining, and the generation that assigned them.
     pub previous: (Vec<TopicPartition>, i32),
 }
 
-/// Each member's partitions, by its id.
+/// Assigned partitions by member id.
 pub type MemberAssignments = HashMap<String, Vec<TopicPartition>>;
 
 impl PartitionAssignor {
@@ -55,7 +55,7 @@ impl PartitionAssignor {
         PartitionAssignor::CooperativeSticky,
     ];
 
-    /// Returns Kafka's name.
+    /// Returns the assignor's name in the Kafka protocol.
     pub fn name(self) -> &'static str {
         match self {
             PartitionAssignor::Range => "range",
@@ -70,7 +70,7 @@ impl PartitionAssignor {
         PartitionAssignor::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 
-    /// Returns the assignors of `partition.assignment.strategy`.
+    /// Parses the assignor names in `partition.assignment.strategy`.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a name that is unknown or listed twice, and for an empty list.
@@ -97,13 +97,12 @@ impl PartitionAssignor {
         self == PartitionAssignor::CooperativeSticky
     }
 
-    /// Assigns the partitions of `topics`, a map from name to number of partitions, to the members that subscribe to
-    /// them. The result has every member.
+    /// Assigns the partitions of `topics` (topic name to partition count) to the members that subscribe to them. The
+    /// result contains an entry for every member.
     pub fn assign(self, members: &[AssignorMember], topics: &BTreeMap<String, usize>) -> MemberAssignments {
         let mut shares: MemberAssignments = members.iter().map(|member| (member.id.clone(), Vec::new())).collect();
-        // Static members come first, sorted by instance id, which survives a restart: so they get the same partitions
-        // again. Among the others, members with fewer topics come first, because they cannot get partitions of other
-        // topics.
+        // Static members come first, sorted by instance id, so that they get the same partitions after a restart. Among
+        // the others, members with fewer topics come first, because they cannot get partitions of other topics.
         let mut sorted: Vec<&AssignorMember> = members.iter().collect();
         sorted.sort_by_key(|m| (m.instance_id.is_none(), m.instance_id.clone(), m.topics.len(), m.id.clone()));
         match self {
@@ -159,8 +158,8 @@ fn round_robin(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, sh
     }
 }
 
-/// Returns the owner of each partition. If two members claim it, the one with the later generation owns it; in the same
-/// generation, neither does.
+/// Returns the index of the member that owns each partition. If two members claim a partition, the later generation
+/// wins; on a tie, the partition has no owner.
 fn owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPartition, Option<usize>> {
     let mut owners: HashMap<&TopicPartition, (i32, Option<usize>)> = HashMap::new();
     for (index, member) in members.iter().enumerate() {
@@ -200,7 +199,7 @@ fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, shares:
             loads[member].push(partition);
         }
     }
-    // Moves single partitions from members with more to members with fewer, as long as that improves the balance.
+    // Move one partition at a time from more loaded to less loaded members until the balance stops improving.
     loop {
         let mut order: Vec<usize> = (0..members.len()).collect();
         order.sort_by_key(|member| std::cmp::Reverse(loads[*member].len()));

@@ -1,4 +1,5 @@
-//! The result of a fetch: whole batches, checked, and decompressed if necessary; otherwise slices of the response.
+//! Fetched record batches. Each batch is validated, and is a zero-copy slice of the response unless it needs
+//! decompression.
 
 use std::collections::{HashSet, VecDeque};
 use std::fmt;
@@ -11,31 +12,31 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, RecordView, batches};
 
 use crate::{ClientError, Result};
 
-/// The largest size to which a fetched batch may decompress, in bytes. Brokers do not check it.
+/// The maximum decompressed size of a fetched batch, in bytes. Brokers do not enforce this limit.
 const DECOMPRESSED_LIMIT: usize = 1 << 30;
 
-/// The records of one batch, or a consecutive part of them. Clones share the bytes.
+/// A record batch, or a contiguous range of its records. Clones share the underlying bytes.
 #[derive(Clone)]
 pub struct FetchedBatch {
-    /// The id of its topic if a consumer has returned it; otherwise zero.
+    /// The topic id if the batch was returned by a consumer; otherwise zero.
     pub topic_id: Uuid,
     partition: Arc<TopicPartition>,
-    /// The batch in the format of the log.
+    /// The whole batch in its on-disk format.
     batch: Bytes,
-    /// Its records, decompressed.
+    /// The batch's decompressed records.
     body: Bytes,
-    /// The position of the first record in the body, and its index in the batch.
+    /// The byte offset of the first record in `body`. `index` is that record's index in the batch.
     start: usize,
     index: i32,
     count: usize,
-    /// The end of the last record in the body.
+    /// The byte offset in `body` at which the last record ends.
     end: usize,
-    /// The next offset after these records: after the whole batch, if they include its last record.
+    /// The offset that follows these records, or the whole batch if they include its last record.
     next_offset: Offset,
 }
 
 impl FetchedBatch {
-    /// Checks a batch and returns its records from offset `from` on; `None` if there are none.
+    /// Validates a batch and returns its records starting at offset `from`, or `None` if there are none.
     pub fn new(
         partition: &Arc<TopicPartition>,
         bytes: Bytes,
@@ -93,14 +94,15 @@ impl FetchedBatch {
         self.header().partition_leader_epoch()
     }
 
-    /// Returns the batch's header, with its bytes in the format of the log. The batch may have more records than this
-    /// part.
+    /// Returns a view of the whole encoded batch, for reading its header. The batch may contain more records than
+    /// `self`.
     pub fn header(&self) -> Batch<'_> {
-        // It was parsed when it was fetched, and the bytes have not changed.
+        // The batch was parsed successfully when it was fetched, and its bytes are immutable.
         Batch::parse(&self.batch).unwrap_or_else(|error| unreachable!("{error}"))
     }
 
-    /// Returns the decompressed records of the whole batch; [`FetchedBatch::range`] has the range of this part.
+    /// Returns the decompressed records of the whole batch. [`FetchedBatch::range`] locates the records of `self` in
+    /// them.
     pub fn body(&self) -> &Bytes {
         &self.body
     }
@@ -112,11 +114,11 @@ impl FetchedBatch {
 
     /// Returns the records.
     pub fn records(&self) -> impl Iterator<Item = RecordView<'_>> {
-        // Each was parsed when the batch was fetched.
+        // `flatten` hides no errors: every record was parsed when the batch was fetched.
         self.header().records_from(&self.body, self.start, self.index).take(self.count).flatten()
     }
 
-    /// Splits off the first `count` records, or returns all if there are no more.
+    /// Splits off and returns the first `count` records, or all records if there are at most `count`.
     pub fn split_to(&mut self, count: usize) -> FetchedBatch {
         let mut first = self.clone();
         if count >= self.count {
@@ -151,22 +153,22 @@ pub(super) struct FetchedPartition {
     batches: VecDeque<FetchedBatch>,
     /// The offset to fetch from next.
     next_offset: Offset,
-    /// The leader epoch of the last batch, even if it was left out; `None` if there was none.
+    /// The leader epoch of the last batch, even a skipped one; `None` if no batch was fetched.
     leader_epoch: Option<LeaderEpoch>,
 }
 
-/// The request of a fetch, and how to read its response.
+/// Options for decoding one partition's data in a fetch response.
 #[derive(Debug, Clone)]
 pub(super) struct FetchDecodeOptions {
     pub(super) partition: Arc<TopicPartition>,
     pub(super) from: Offset,
     pub(super) check_crcs: bool,
-    /// Under `read_committed`, the aborted transactions: producer and first offset.
+    /// Under `read_committed`, the producer id and first offset of each aborted transaction.
     pub(super) aborted: Option<Vec<(ProducerId, Offset)>>,
 }
 
 impl FetchedPartition {
-    /// Reads the batches of a response. Control batches, and under `read_committed` aborted batches, are left out.
+    /// Decodes a partition's batches, skipping control batches and, under `read_committed`, aborted batches.
     pub(super) fn read(options: FetchDecodeOptions, bytes: &Bytes) -> Result<FetchedPartition> {
         let FetchDecodeOptions { partition, from, check_crcs, aborted } = options;
         let batch_error = |cause| ClientError::Batch { partition: TopicPartition::clone(&partition), cause };
@@ -231,15 +233,15 @@ impl FetchedPartition {
     }
 }
 
-/// The producers whose transactions are known to be aborted, at a position in the log.
+/// Tracks which producers are inside an aborted transaction while a log is read in order.
 pub struct AbortedProducers {
-    /// By first offset, in descending order.
+    /// Aborted transactions that have not been reached yet, in descending order of first offset.
     coming: Vec<(ProducerId, Offset)>,
     now: HashSet<ProducerId>,
 }
 
 impl AbortedProducers {
-    /// Creates it from the list in a fetch response: each producer with the first offset of its transaction.
+    /// Creates a tracker from a fetch response's aborted transactions, as (producer id, first offset) pairs.
     pub fn new(mut coming: Vec<(ProducerId, Offset)>) -> AbortedProducers {
         coming.sort_by_key(|(_, first)| std::cmp::Reverse(*first));
         AbortedProducers { coming, now: HashSet::new() }
@@ -345,7 +347,7 @@ mod tests {
         assert_eq!(last(&mut fetched), 6);
     }
 
-    /// The position is after such batches, and the leader's log is compared with it.
+    /// The position advances past skipped batches, and truncation detection compares its epoch with the leader's log.
     #[test]
     fn leader_epoch_comes_from_last_batch_even_if_skipped() {
         let in_epoch = |batch: Bytes, offset, epoch| -> Bytes {

@@ -1,8 +1,8 @@
-//! A consumer's commits: by the caller, in regular intervals, and before partitions are revoked.
+//! Offset commits: explicit, periodic (auto-commit), and before partitions are revoked.
 //!
-//! A member's commits have its identity, so that the coordinator refuses those of a member that it has removed. There is
-//! one commit at a time, so that an older one cannot arrive after a newer one. An offset is committed only to the topic
-//! that it was read from, not to a later one with the same name.
+//! A group member's commits carry its identity, so the coordinator can reject commits from a removed member. Commits
+//! are serialized, so an older commit cannot overtake a newer one. An offset is committed only to the topic it was read
+//! from, never to a recreated topic with the same name.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::{ClientError, Result};
 
 type OffsetsToCommit = HashMap<TopicPartition, CommittedOffset>;
 
-/// The caller's last commits with metadata. A commit of the same offset by the consumer itself keeps the metadata.
+/// The caller's latest commits that carried metadata. Committing a position at the same offset preserves the metadata.
 pub(super) type CommitMetadata = OffsetsToCommit;
 
-/// Returns the positions to commit.
+/// Returns the positions to commit, reusing the metadata of any earlier commit of the same offset.
 fn with_saved_metadata(
     positions: impl Iterator<Item = (TopicPartition, CommittedOffset)>,
     saved: &CommitMetadata,
@@ -35,7 +35,7 @@ fn with_saved_metadata(
     positions.map(restore_metadata).collect()
 }
 
-/// The commit before partitions are revoked; dropping this aborts it.
+/// The background commit that runs before partitions are revoked. It is aborted on drop.
 #[derive(Debug)]
 pub(super) struct PreRevokeCommitTask {
     ended: Arc<AtomicBool>,
@@ -49,13 +49,12 @@ impl Drop for PreRevokeCommitTask {
 }
 
 impl Consumer {
-    /// Returns the time of the next commit by `enable.auto.commit`, on the monotonic clock.
+    /// Returns the monotonic time of the next auto-commit, or `None` if auto-commit is disabled or there is no group.
     pub(super) fn next_auto_commit(&self) -> Option<Duration> {
         (self.config.auto_commit.is_some() && self.group.is_some()).then_some(self.next_commit)
     }
 
-    /// Sets the interval in which this consumer commits its positions itself, and returns the former one. Without one, only
-    /// the caller commits.
+    /// Sets the auto-commit interval and returns the previous one. `None` disables auto-commit.
     pub fn set_auto_commit(&mut self, interval: Option<Duration>) -> Option<Duration> {
         self.next_commit = self.now() + interval.unwrap_or_default();
         std::mem::replace(&mut Arc::make_mut(&mut self.config).auto_commit, interval)
@@ -105,8 +104,8 @@ impl Consumer {
         }
     }
 
-    /// Commits the positions if auto-commit is enabled. Returns the events if the caller can have them at once;
-    /// otherwise a later poll returns them, after the commit.
+    /// Starts a background commit if auto-commit is enabled, and holds `events` back for a poll after that commit.
+    /// Otherwise, returns `events` immediately.
     pub(super) fn after_last_commit(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
         if self.config.auto_commit.is_none() {
             return events;
@@ -124,21 +123,21 @@ impl Consumer {
         Vec::new()
     }
 
-    /// Returns whether no commit before a rebalance is in progress.
+    /// Returns `true` unless the pre-revoke commit is still in progress.
     pub(super) fn has_last_commit_ended(&mut self) -> bool {
         self.last_commit.take_if(|commit| commit.ended.load(Ordering::Acquire));
         self.last_commit.is_none()
     }
 
-    /// Returns the identity with which this consumer commits; `None` without a group. A transaction commits with it too.
+    /// Returns the identity used for commits, including transactional commits; `None` without a group.
     ///
-    /// A consumer that its group has removed keeps its identity until it has joined again, so that the coordinator
-    /// refuses its commits.
+    /// A consumer that was removed from its group keeps its old identity until it rejoins, so that the coordinator
+    /// rejects its commits.
     pub fn committer(&self) -> Option<ConsumerGroupMetadata> {
         self.committing().map(|(committer, _)| committer)
     }
 
-    /// Returns the identity for commits, with the membership that it comes from.
+    /// Returns the identity for commits, plus the shared group state if the consumer is a group member.
     fn committing(&self) -> Option<(ConsumerGroupMetadata, Option<Arc<SharedGroupState>>)> {
         let (GroupMembershipDriver { link, .. }, id) = (self.group.as_ref()?, self.config.group_id.as_ref()?);
         Some(match self.subscription.is_shared() {
@@ -147,8 +146,8 @@ impl Consumer {
         })
     }
 
-    /// Commits these offsets, or the positions if it is `None`; waits up to `default.api.timeout.ms`. The future does
-    /// not borrow the consumer, which can continue meanwhile.
+    /// Commits `offsets`, or the current positions if `None`, waiting up to `default.api.timeout.ms`. The future does
+    /// not borrow the consumer, so polling can continue concurrently.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] without a group; [`strandline_protocol::ErrorCode::ILLEGAL_GENERATION`],
@@ -158,17 +157,18 @@ impl Consumer {
         self.commit_with(offsets, false)
     }
 
-    /// Like [`Consumer::commit`] without offsets, for a caller that has its own positions. A position that was committed with
-    /// metadata keeps it.
+    /// Commits positions that the caller tracks itself. As in [`Consumer::commit`] without offsets, a position that was
+    /// already committed with metadata keeps that metadata.
     ///
     /// # Errors
-    /// Those of [`Consumer::commit`].
+    /// Same as [`Consumer::commit`].
     pub fn commit_positions(&self, positions: OffsetsToCommit) -> impl Future<Output = Result<()>> + Send + use<> {
         self.commit_with(Some(positions), true)
     }
 
-    /// Keeps only the ids of topics that this consumer has read, because a message may come from another cluster. Other
-    /// offsets are committed by name, or if they `are_positions`, to the topic of their partition's last records.
+    /// Replaces topic ids that this consumer has never read from, because a message may come from another cluster. If
+    /// `are_positions`, the replacement is the id of the topic that the partition was last read from. Otherwise the id
+    /// is cleared, and the offset is committed by topic name.
     pub fn with_topic_ids(&self, mut offsets: OffsetsToCommit, are_positions: bool) -> OffsetsToCommit {
         let assignment = self.assignment.lock();
         for (name, offset) in

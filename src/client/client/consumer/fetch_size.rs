@@ -1,11 +1,11 @@
-//! Sizes fetches to the link. No record is available until its whole response has arrived, and a response of
-//! `fetch.max.bytes` takes minutes on a slow link.
+//! Adapts the fetch size to the measured bandwidth. No record is available until its whole response has arrived, and a
+//! response of `fetch.max.bytes` takes minutes on a slow link.
 
 use std::time::Duration;
 
 /// How long a response should take to arrive.
 const TARGET: Duration = Duration::from_secs(2);
-/// The size of the first fetch, and the smallest size.
+/// The initial and minimum fetch size.
 const MIN_BYTES: i32 = 1 << 20;
 
 /// How many bytes one broker can deliver within [`TARGET`].

@@ -1,9 +1,9 @@
-//! The fetcher: fetches records before the caller polls them.
+//! Prefetches records ahead of the caller's polls.
 //!
-//! Each broker has at most one fetch request in flight, and a fetch session that keeps the next request small. A broker
-//! gets a request only while all its partitions have space for more records. Otherwise, if one partition is full, a
-//! fetch for the others could wait at the broker for `fetch.max.wait.ms` while the full one runs dry. Responses are
-//! checked and decompressed on the runtime, not by the caller.
+//! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
+//! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
+//! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Responses are validated and
+//! decompressed on the runtime, not on the caller's thread.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::{ClientError, Result};
 /// The first version of Fetch that identifies topics by id.
 const TOPIC_IDS: i16 = 13;
 
-/// The fetcher; see the module. Clones share its state.
+/// Prefetches records for the assigned partitions. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(super) struct Fetcher {
     pub(super) network: Arc<NetworkClient>,
@@ -69,7 +69,7 @@ impl Fetcher {
         self.network.connector().clock.monotonic()
     }
 
-    /// Requests metadata in the background: of all topics, or of these.
+    /// Refreshes the metadata for `topics` in the background, or for all topics if `None`.
     pub(super) fn refresh(&self, topics: Option<Vec<Arc<str>>>) {
         if self.refreshing.swap(true, Ordering::AcqRel) {
             return;
@@ -96,8 +96,7 @@ impl Fetcher {
         }
     }
 
-    /// Starts all pending work: looking up positions and sending fetch requests. Returns when to call it again at the
-    /// latest.
+    /// Starts any pending position lookups and fetch requests. Returns the deadline for the next call.
     pub(super) fn drive(&self) -> Option<Duration> {
         self.locate();
         let (requests, wake_at) = self.gather();
@@ -107,7 +106,7 @@ impl Fetcher {
         wake_at
     }
 
-    /// Returns the fetch requests that can be sent now, by broker, and when there may be more.
+    /// Returns the fetch requests that are ready, grouped by broker, and the time at which more may become ready.
     fn gather(&self) -> (HashMap<NodeId, Vec<PartitionFetchRequest>>, Option<Duration>) {
         let now = self.now();
         let view = self.network.view();
@@ -160,7 +159,7 @@ impl Fetcher {
     }
 
     fn fetch(&self, node: NodeId, mut requested: Vec<PartitionFetchRequest>) {
-        // Another task may have started the same fetch meanwhile, and a record must not be returned twice.
+        // Another task may have started the same fetch since `gather`, and a record must not be returned twice.
         if !self.busy.lock().insert(node) {
             return;
         }
@@ -294,7 +293,7 @@ impl Fetcher {
                     self.note_leader(requested, &answer, &response);
                     self.partition_answered(node, requested, answer);
                 }
-                // A response in a session leaves out partitions without news.
+                // An incremental fetch response omits unchanged partitions.
                 None => {
                     let marks = self.sessions.lock().get(&node).and_then(|session| session.marks(&requested.name));
                     if let Some(partition) = self.assignment.lock().unchanged(&requested.name, requested.stamp) {
@@ -360,7 +359,7 @@ impl Fetcher {
                 }
             }
             Err(error) => {
-                // It is fetched again if the caller continues.
+                // The batch is fetched again if the caller keeps polling.
                 partition.failures += 1;
                 partition.not_before = self.now() + self.config.retry.after(partition.failures);
                 assignment.fail(&requested.name, error);
@@ -405,7 +404,7 @@ impl Fetcher {
                     }
                 }
             } else if !requested.from_leader {
-                // The next fetch goes to the leader, at once.
+                // Fall back to the leader immediately, without backoff.
                 partition.preferred = None;
                 refresh = false;
             } else {
@@ -442,8 +441,8 @@ mod tests {
     use super::*;
     use strandline_network::config::NetworkConfig;
 
-    /// Two tasks that call `drive` at the same time collect the same requests. The second sends its request during the
-    /// first's fetch, or after it.
+    /// Two tasks that call `drive` concurrently gather the same requests. The second task may send its request during
+    /// or after the first task's fetch.
     #[tokio::test]
     async fn concurrent_fetches_request_a_partition_once() {
         let broker = FakeBroker::new(1);
@@ -462,7 +461,7 @@ mod tests {
         let fetch_all = || gathered.clone().into_iter().for_each(|(node, requested)| fetcher.fetch(node, requested));
         fetch_all();
         fetch_all();
-        // Nothing else is fetched after the response, so that the broker is idle.
+        // Pause the partition so that no further fetch follows the response and the broker becomes idle.
         assignment.lock().get_mut(&name(0)).unwrap().paused = true;
         while_time_passes(&clock, fetcher.arrived.notified()).await;
         assert!(fetcher.busy.lock().is_empty());

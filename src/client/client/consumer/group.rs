@@ -1,8 +1,8 @@
-//! The connection between a member's state machine ([`member`](super::member)) and the coordinator of its group.
+//! Network driver between the membership state machine ([`member`](super::member)) and the group coordinator.
 //!
-//! One task sends the member's requests, passes the answers back, and wakes the member. The coordinator may hold back
-//! JoinGroup and SyncGroup, and answers the requests of a connection one after the other. So these two have a connection
-//! of their own, and heartbeats, commits and LeaveGroup do not wait for them.
+//! One task sends the member's requests, feeds it the responses, and runs its timers. The coordinator may delay
+//! JoinGroup and SyncGroup responses, and it serves each connection's requests in order. These two requests therefore
+//! use a dedicated connection, so that they do not block heartbeats, commits and LeaveGroup.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -32,9 +32,9 @@ use super::member::{
 };
 use crate::{ClientError, Result};
 
-/// How long joining may take before the members that it waits for are logged.
+/// How long a join may take before a warning lists the members that the group is waiting for.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_millis(1500);
-/// How long a commit waits for the end of a rebalance.
+/// How long a commit waits for a rebalance to finish.
 const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A consumer's membership in its group.
@@ -44,14 +44,14 @@ pub(super) struct GroupMembershipDriver {
     task: Option<JoinHandle<()>>,
 }
 
-/// The state that the consumer, its commits and the task share.
+/// State shared by the consumer, its commits and the driver task.
 #[derive(Debug)]
 pub(super) struct SharedGroupState {
     network: Arc<NetworkClient>,
     config: Arc<ConsumerConfig>,
     group: Arc<str>,
     state: Mutex<MembershipDriverState>,
-    /// Wakes the task.
+    /// Wakes the driver task.
     changed: Notify,
     /// Wakes the caller.
     arrived: Arc<Notify>,
@@ -60,7 +60,7 @@ pub(super) struct SharedGroupState {
 #[derive(Debug)]
 struct MembershipDriverState {
     member: Box<dyn GroupMembership>,
-    /// The requests that the task has yet to take.
+    /// Requests waiting for the driver task to send them.
     outgoing: Vec<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
 }
@@ -94,7 +94,7 @@ impl GroupMembershipDriver {
         self.link.handle(|member, now| member.poll(topics, view, now))
     }
 
-    /// Leaves the group, and waits until this is done.
+    /// Leaves the group and waits until the member has left.
     pub(super) async fn leave(&self, reason: &'static str) {
         self.link.handle(|member, now| member.leave(reason, now));
         while !self.link.state.lock().member.has_left() && self.link.network.supervisor().failure().is_none() {
@@ -102,7 +102,7 @@ impl GroupMembershipDriver {
         }
     }
 
-    /// Sends no more requests.
+    /// Aborts the driver task, so that no more requests are sent.
     pub(super) fn stop(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
@@ -111,7 +111,7 @@ impl GroupMembershipDriver {
 }
 
 impl SharedGroupState {
-    /// Passes an event to the member. The task sends the requests that follow.
+    /// Passes an event to the member and queues the resulting requests for the driver task.
     fn handle(
         &self,
         event: impl FnOnce(&mut dyn GroupMembership, Duration) -> GroupMemberEffects,
@@ -119,7 +119,7 @@ impl SharedGroupState {
         self.handle_with(|member, now| ((), event(member, now))).1
     }
 
-    /// Like [`SharedGroupState::handle`], for an event with a result of its own.
+    /// Like [`SharedGroupState::handle`], for an event that also returns a value.
     fn handle_with<T>(
         &self,
         event: impl FnOnce(&mut dyn GroupMembership, Duration) -> (T, GroupMemberEffects),
@@ -138,17 +138,17 @@ impl SharedGroupState {
         (result, step)
     }
 
-    /// Notes that a poll of the caller begins.
+    /// Records that the caller has entered `poll`.
     pub(super) fn poll_begins(&self) {
         self.state.lock().member.idle_since(None);
     }
 
-    /// Notes that the caller's poll has ended.
+    /// Records that the caller has returned from `poll`.
     pub(super) fn poll_ended(&self) {
         self.state.lock().member.idle_since(Some(self.network.connector().clock.monotonic()));
     }
 
-    /// Returns topics of other members whose partitions the member must watch.
+    /// Returns other members' topics that this member must watch for partition changes.
     pub(super) fn watched_topics(&self) -> Vec<String> {
         self.state.lock().member.watched_topics()
     }
@@ -186,7 +186,7 @@ impl SharedGroupState {
         }
     }
 
-    /// Sends a request, and returns its ticket with the answer.
+    /// Sends a request and returns its ticket and response.
     async fn exchange(
         &self,
         OutgoingMemberRequest { ticket, request }: OutgoingMemberRequest,
@@ -218,7 +218,7 @@ impl SharedGroupState {
         (ticket, answer)
     }
 
-    /// Looks up the coordinator again if necessary, and logs failures that last.
+    /// Invalidates the cached coordinator if the response requires it, and logs persistent failures.
     fn observe_response(&self, answer: &Result<GroupMemberResponse>) {
         let code = match answer {
             Ok(answer) => answer.code(),
@@ -272,18 +272,18 @@ impl SharedGroupState {
     }
 
     async fn join(&self, ticket: u64, request: &JoinGroupRequest) -> Result<JoinGroupResponse> {
-        // The other connection is necessary as soon as the member has joined.
+        // Open the heartbeat connection too, because it is needed as soon as the member has joined.
         let (connection, _) = tokio::join!(
             self.coordinator(BrokerConnectionPurpose::Join),
             self.coordinator(BrokerConnectionPurpose::Group)
         );
         let mut connection = connection?;
         if connection.in_flight() > 0 {
-            // An earlier JoinGroup has no answer, and this one would wait for it.
+            // An earlier JoinGroup is still in flight and would block this one.
             connection.close("JoinGroup is sent again");
             connection = self.coordinator(BrokerConnectionPurpose::Join).await?;
         }
-        // The coordinator answers when all members have joined, or after the rebalance timeout.
+        // The coordinator responds once all members have joined, or after the rebalance timeout.
         let timeout = self.config.max_poll_interval.max(self.network.config().request_timeout) + Duration::from_secs(5);
         let logged = async {
             self.network.connector().clock.sleep(SLOW_JOIN_THRESHOLD).await;
@@ -296,7 +296,7 @@ impl SharedGroupState {
         }
     }
 
-    /// Computes the assignment of all members, for their leader.
+    /// Computes the assignment for the whole group. Only the group leader calls this.
     async fn assign(&self, plan: &GroupAssignmentInput) -> Result<GroupAssignmentResult> {
         let topics: Vec<Arc<str>> = plan.topics().into_iter().map(Arc::from).collect();
         let view = self.network.refresh(MetadataRequestScope::Topics(&topics), self.config.allow_auto_create).await?;
@@ -304,7 +304,7 @@ impl SharedGroupState {
         Ok(plan.assign(topics.iter().filter_map(count).collect()))
     }
 
-    /// Logs the members that the group waits for, because otherwise a slow join has no visible reason.
+    /// Logs the members that the group is waiting for, to explain a slow join.
     async fn log_awaited_members(&self, own_id: &str) {
         let described = async {
             let connection = self.network.connection(self.network.coordinator(&self.group).await?).await?;
@@ -332,11 +332,11 @@ impl SharedGroupState {
         }
     }
 
-    /// Commits offsets of a member, with retries until `within` is over. `committer` is its identity when the offsets
-    /// were current.
+    /// Commits a member's offsets, retrying for up to `within`. `committer` is the member's identity at the time the
+    /// offsets were taken.
     ///
     /// # Errors
-    /// The errors of [`offsets::commit`]; at once for a member that was removed from its group.
+    /// Same as [`offsets::commit`]. Fails immediately if the member was removed from its group.
     pub(super) async fn commit(
         &self,
         mut committer: ConsumerGroupMetadata,
@@ -362,7 +362,7 @@ impl SharedGroupState {
         Ok(())
     }
 
-    /// Commits offsets of a member once. If this fails, a later commit includes them.
+    /// Commits a member's offsets without retrying. After a failure, a later commit includes them.
     ///
     /// # Errors
     /// The errors of [`SharedGroupState::commit`].

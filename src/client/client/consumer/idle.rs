@@ -1,6 +1,7 @@
-//! A consumer that receives nothing for a while has its cluster examined once, and logs the likely reason.
+//! Diagnoses idle consumers. If a consumer receives nothing for a while, it examines the cluster once and logs the
+//! likely reason.
 //!
-//! A consumer that has read its partitions to their end waits for new records, so its cluster is not examined.
+//! A consumer that has reached the end of its partitions is just waiting for new records, so it runs no diagnosis.
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ const PROBLEMS: [DiagnosticCode; 14] = [
     DiagnosticCode::OffsetBeyondEnd,
 ];
 
-/// The longest time between two checks that counts as waiting for records. A poll checks at least once a second, so the
-/// caller was busy during a longer time.
+/// The maximum idle time counted between two checks. A poll checks at least once a second, so a longer gap means that
+/// the caller was busy elsewhere.
 const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
 
 /// How long a consumer has polled without a record.
@@ -44,21 +45,21 @@ const MAX_CHECK_GAP: Duration = Duration::from_secs(1);
 pub(super) struct ConsumerIdleTracker {
     /// The time spent in polls since the last record.
     waited: Duration,
-    /// The last check, on the monotonic clock.
+    /// The monotonic time of the last check.
     checked: Option<Duration>,
     /// Whether the consumer has received a record.
     has_received: bool,
-    /// The examination of the cluster: there is one at most.
+    /// The diagnosis task, which runs at most once per consumer.
     examination: Option<JoinHandle<()>>,
 }
 
 impl ConsumerIdleTracker {
-    /// Handles a record.
+    /// Resets the idle time when a record arrives.
     pub(super) fn ends(&mut self) {
         (self.waited, self.checked, self.has_received) = (Duration::ZERO, None, true);
     }
 
-    /// Handles a poll that has no record `now`, on the monotonic clock. Returns whether it is time to look for a reason.
+    /// Accounts for an empty poll at monotonic time `now`. Returns whether a diagnosis is due.
     fn lasts(&mut self, now: Duration) -> bool {
         let since = self.checked.replace(now).unwrap_or(now);
         self.waited += now.saturating_sub(since).min(MAX_CHECK_GAP);
@@ -79,14 +80,14 @@ impl Drop for ConsumerIdleTracker {
 }
 
 impl Consumer {
-    /// Handles a poll that has no record `now`, on the monotonic clock.
+    /// Handles an empty poll at monotonic time `now`, and starts a diagnosis if one is due.
     pub(super) fn without_records(&mut self, now: Duration) {
         if self.silence.lasts(now) && !self.awaits_new_records() {
             self.silence.examination = Some(self.examine());
         }
     }
 
-    /// Returns whether the consumer has read everything that it subscribed to, as far as it knows.
+    /// Returns whether the consumer has caught up on all of its topics, according to its cached state.
     fn awaits_new_records(&self) -> bool {
         let view = self.network.view();
         let is_missing = |topic: &String| !view.topics.contains_key(topic.as_str());
@@ -97,17 +98,17 @@ impl Consumer {
         assignment.iter().next().is_some() && assignment.iter().all(|partition| self.has_read(partition))
     }
 
-    /// Returns whether a partition needs no explanation: its last record was returned, as of the last response.
+    /// Returns whether a partition is expected to be idle, because the consumer had caught up as of the last response.
     fn has_read(&self, partition: &AssignedPartition) -> bool {
         if partition.paused {
-            // A consumer that has received records pauses on purpose.
+            // Once the consumer has received records, assume that a pause is intentional.
             return self.silence.has_received;
         }
         let has_records = partition.marks.log_start < partition.marks.high_watermark;
         partition.lag(false) == Some(0) && !(has_records && self.has_skipped(partition))
     }
 
-    /// Returns whether the consumer has never received a record, and begins at the end of a partition because
+    /// Returns whether the consumer has never received a record and started at the end of `partition` because
     /// `auto.offset.reset` is not set.
     fn has_skipped(&self, partition: &AssignedPartition) -> bool {
         let began_at_end =
@@ -123,7 +124,7 @@ impl Consumer {
         skipped.map(|partition| (*partition.name).clone()).collect()
     }
 
-    /// Returns the state of the consumer for an examination.
+    /// Returns a snapshot of the consumer's state for the diagnosis.
     fn diagnosis_snapshot(&self) -> IdleConsumer {
         let assignment = self.assignment.lock();
         let names = |predicate: &dyn Fn(&AssignedPartition) -> bool| {
@@ -144,7 +145,7 @@ impl Consumer {
         }
     }
 
-    /// Examines the cluster in the background, and logs the findings that explain the silence.
+    /// Examines the cluster in the background and logs the findings that explain why the consumer is idle.
     fn examine(&self) -> JoinHandle<()> {
         let reader = self.diagnosis_snapshot();
         let mut topics: Vec<String> = self.subscription().into_iter().collect();
@@ -170,7 +171,7 @@ impl Consumer {
     }
 }
 
-/// Returns whether a finding explains that the consumer receives nothing.
+/// Returns whether a finding explains why the consumer receives nothing.
 fn explains(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
     match finding.code {
         DiagnosticCode::OpenTransaction => reader.read_committed,
@@ -199,10 +200,10 @@ mod tests {
 
     static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-    /// Longer than an examination takes.
+    /// A poll timeout that is long enough for a diagnosis to finish.
     const LONG: Duration = Duration::from_secs(60);
 
-    /// Returns a consumer of partition 0, which has eight records, and its clock.
+    /// Returns a consumer assigned to partition 0, which contains eight records, and the consumer's clock.
     fn consumer(configs: &[(&str, &str)]) -> (Consumer, Arc<ManualClock>) {
         let broker = FakeBroker::new(1);
         serve(&broker, logs(&[(0, 8)]));
@@ -236,7 +237,7 @@ mod tests {
         let (mut reader, clock) = consumer(&[("auto.offset.reset", "earliest")]);
         while !while_time_passes(&clock, reader.poll(None, LONG)).await.unwrap().batches.is_empty() {}
         assert!(reader.silence.examination.is_none());
-        // It may pause between records.
+        // Pausing after receiving records does not trigger a diagnosis either.
         reader.pause(&[name(0)]).unwrap();
         while_time_passes(&clock, reader.poll(None, LONG)).await.unwrap();
         assert!(reader.silence.examination.is_none());

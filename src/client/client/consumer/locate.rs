@@ -1,10 +1,11 @@
-//! Finds the position of each partition: committed, looked up by time, or validated after a leader change.
+//! Resolves each partition's fetch position: from the committed offset, by timestamp, or by validation after a leader
+//! change.
 //!
-//! Partitions are independent: one without a leader, or whose leader does not answer, does not delay the others.
+//! Partitions are resolved independently, so a missing or unresponsive leader does not delay other partitions.
 //!
-//! After an unclean election the new leader may lack records that the consumer has read, and may write others at their
-//! offsets. So when the leader epoch has changed, the leader is asked for the end offset of the epoch of the last
-//! record that was read (KIP-320), and nothing is fetched before it has answered.
+//! After an unclean election, the new leader may be missing records that the consumer has read, and may write different
+//! records at those offsets. When the leader epoch changes, the consumer therefore requests the end offset of the epoch
+//! of the last record it read (KIP-320), and fetches nothing from the partition until the leader responds.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,10 +25,10 @@ use super::fetcher::Fetcher;
 use super::subscription::{AssignedPartition, ConsumerPosition, LogDivergence};
 use crate::{ClientError, Result};
 
-/// Before this version, only brokers may send OffsetForLeaderEpoch.
+/// The first version of OffsetForLeaderEpoch that consumers may send.
 const MIN_CONSUMER_VERSION: i16 = 3;
 
-/// A partition to be located, and the stamp of its position at that time.
+/// A partition whose position is being looked up, and the position's stamp when the lookup started.
 type FetchPositionLookup = (TopicPartition, u64);
 
 /// A position to be validated against the leader's log.
@@ -41,7 +42,7 @@ struct UnvalidatedFetchPosition {
 }
 
 impl Fetcher {
-    /// Starts to look up positions that are unknown or need validation.
+    /// Starts background lookups for positions that are unknown or need validation.
     pub(super) fn locate(&self) {
         let now = self.now();
         let view = self.network.view();
@@ -96,7 +97,7 @@ impl Fetcher {
         });
     }
 
-    /// Changes a partition, unless its position was set meanwhile.
+    /// Applies `change` to a partition, unless its position has been set since the lookup started.
     fn update_if_unchanged(
         &self,
         (name, stamp): &FetchPositionLookup,
@@ -115,7 +116,7 @@ impl Fetcher {
         partition.not_before = self.now() + self.config.retry.after(partition.failures);
     }
 
-    /// Handles a failed lookup: it is retried, and an error that is not retriable goes to the caller.
+    /// Schedules a retry of a failed lookup, and reports a non-retriable error to the caller.
     fn on_lookup_failed(&self, sought: &FetchPositionLookup, error: ClientError) {
         tracing::debug!(partition = %sought.0, %error, "could not find the position in a partition");
         self.update_if_unchanged(sought, |partition| {
@@ -183,7 +184,7 @@ impl Fetcher {
                     }
                 }
             }
-            // Partitions with a position are read while the others are still looked up.
+            // Start fetching the resolved partitions while the other lookups are still running.
             self.drive();
             self.arrived.notify_one();
         })
@@ -193,7 +194,7 @@ impl Fetcher {
         }
     }
 
-    /// Asks each leader whether its log still has the records that were read.
+    /// Checks with each leader that its log still contains the records that were read.
     async fn validate_positions(self, doubtful: Vec<UnvalidatedFetchPosition>) {
         let mut by_leader: HashMap<NodeId, Vec<UnvalidatedFetchPosition>> = HashMap::new();
         for position in doubtful {

@@ -1,4 +1,4 @@
-//! The consumer: assigned partitions or partitions from a group, read in batches.
+//! The consumer, which reads record batches from manually assigned or group-assigned partitions.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -16,9 +16,9 @@
 //! | [`assignor`] | how a group assigns partitions |
 //! | `protocol` | the messages between members |
 //!
-//! Everything that takes time runs on the runtime. [`Consumer::poll`] returns records that have arrived and rebalance
-//! events. Partitions that are revoked are reported by one poll and removed by the next, so that the caller can commit
-//! in between.
+//! All slow work runs in the background on the runtime. [`Consumer::poll`] returns prefetched records and rebalance
+//! events. Revoked partitions are reported by one poll and removed by the next, so that the caller can commit in
+//! between.
 
 pub mod assignor;
 pub mod batch;
@@ -61,7 +61,7 @@ use idle::ConsumerIdleTracker;
 use rebalance::ConsumerPollGuard;
 use subscription::{Assignment, ConsumerPosition, Subscription};
 
-/// A change of a consumer's assignment.
+/// A change to a consumer's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RebalanceEvent {
     /// These partitions were assigned.
@@ -75,13 +75,13 @@ pub enum RebalanceEvent {
 /// The result of a poll.
 #[derive(Debug, Default)]
 pub struct PollResult {
-    /// Rebalances. A poll that returns any returns no records.
+    /// Rebalance events. If there are any, `batches` is empty.
     pub events: Vec<RebalanceEvent>,
-    /// Records.
+    /// The fetched record batches.
     pub batches: Vec<FetchedBatch>,
 }
 
-/// Reads partitions of a cluster.
+/// Reads records from a cluster's partitions.
 #[derive(Debug)]
 pub struct Consumer {
     network: Arc<NetworkClient>,
@@ -93,18 +93,18 @@ pub struct Consumer {
     /// The subscribed topics for which a poll has returned an authorization error.
     denied_topics: BTreeSet<String>,
     group: Option<GroupMembershipDriver>,
-    /// Partitions that were returned as revoked, to be removed by the next poll.
+    /// Partitions that a poll has reported as revoked. The next poll removes them.
     revoked: Vec<TopicPartition>,
-    /// The commit before partitions are revoked. Meanwhile no records are returned, and polls do not wait for it beyond
-    /// their timeout.
+    /// The in-progress commit that precedes a revocation. While it runs, polls return no records but still honor their
+    /// timeout.
     last_commit: Option<PreRevokeCommitTask>,
-    /// Topics that are read whole, each with the number of its assigned partitions. That is 0 until the topic exists.
+    /// Topics that are read in full without a group, with their assigned partition counts (0 until the topic exists).
     whole: Vec<(Arc<str>, usize)>,
-    /// When they may be looked up again, on the monotonic clock.
+    /// The earliest monotonic time at which the metadata of the `whole` topics may be refreshed again.
     next_look: Duration,
     /// Events that the next poll returns, kept in case a poll is dropped before it returns them.
     events: Vec<RebalanceEvent>,
-    /// On the monotonic clock.
+    /// The monotonic time of the next auto-commit.
     next_commit: Duration,
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
     committing: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
@@ -113,8 +113,9 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Creates a consumer with the configuration `values` (of [`ConfigScope::Consumer`](strandline_config::ConfigScope::Consumer)). The
-    /// first request opens the first connection.
+    /// Creates a consumer from configuration `values` in
+    /// [`ConfigScope::Consumer`](strandline_config::ConfigScope::Consumer). Connections are opened lazily, by the first
+    /// request.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
@@ -153,12 +154,12 @@ impl Consumer {
         })
     }
 
-    /// Returns its configuration.
+    /// Returns the consumer's configuration.
     pub fn config(&self) -> &ConsumerConfig {
         &self.config
     }
 
-    /// Returns the connections to its cluster.
+    /// Returns the consumer's network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
@@ -282,13 +283,14 @@ impl Consumer {
         self.assignment.lock().names()
     }
 
-    /// Waits up to `timeout` for records or a rebalance, and returns up to `max.poll.records` records, or up to `max_records`.
+    /// Waits up to `timeout` for records or a rebalance. Returns at most `max_records` records, which defaults to
+    /// `max.poll.records`.
     ///
     /// Dropping the future loses no record.
     ///
     /// # Errors
-    /// Errors that do not resolve by themselves: authorization, a damaged batch, no offset to start from. The next poll
-    /// continues.
+    /// Non-retriable errors, such as an authorization failure, a corrupt batch or no offset to start from. The consumer
+    /// remains usable.
     pub fn poll(&mut self, max_records: Option<usize>, timeout: Duration) -> BoxFuture<'_, Result<PollResult>> {
         Box::pin(async move {
             self.check_open()?;
@@ -319,7 +321,7 @@ impl Consumer {
                     }
                     assignment.take(max_records)
                 };
-                // The returned records free space: the next fetch is sent before the caller processes them.
+                // Taking records frees buffer space, so send the next fetch before the caller processes them.
                 let wake_at = self.fetcher.drive();
                 if !batches.is_empty() {
                     self.silence.ends();
@@ -341,10 +343,11 @@ impl Consumer {
         })
     }
 
-    /// Takes part in the group as [`Consumer::poll`] does, and returns the rebalances. It returns no records, and does not wait.
+    /// Advances the group membership like [`Consumer::poll`] and returns the rebalance events, without waiting or
+    /// returning records.
     ///
     /// # Errors
-    /// Errors of the group that do not resolve by themselves.
+    /// Non-retriable group errors.
     pub fn poll_events(&mut self) -> Result<Vec<RebalanceEvent>> {
         self.check_open()?;
         let Some(group) = self.group.as_ref().filter(|_| self.subscription.is_shared()) else { return Ok(Vec::new()) };
@@ -352,10 +355,10 @@ impl Consumer {
         self.step()
     }
 
-    /// Returns the group's committed offsets for these partitions; partitions without one are left out.
+    /// Returns the group's committed offsets for these partitions, omitting partitions without a committed offset.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] without a group; the error of the group.
+    /// [`ClientError::Invalid`] without a group, or an error from the group coordinator.
     pub fn committed(
         &self,
         partitions: &[TopicPartition],
@@ -400,7 +403,7 @@ impl Consumer {
             let clock = self.network.connector().clock.clone();
             tokio::select! {
                 () = async {
-                    // Leaving takes time too, and the other members wait for it.
+                    // Reserve part of the timeout for leaving the group, because the other members wait for that.
                     tokio::select! {
                         biased;
                         () = self.commit_now() => {}

@@ -17,7 +17,7 @@ impl Consumer {
         self.assignment.lock().positions().collect()
     }
 
-    /// Continues at `offset`.
+    /// Seeks to `offset`.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative offset.
@@ -28,8 +28,8 @@ impl Consumer {
         self.set_place(partition, ConsumerPosition::At(offset))
     }
 
-    /// Goes back to a record that was returned. Unlike after a seek, the position belongs to the topic of that record.
-    /// A partition that is not assigned belongs to another member, and is ignored.
+    /// Rewinds to a record that was already returned. Unlike a seek, this ties the position to that record's topic id.
+    /// Does nothing if the partition is no longer assigned.
     pub fn rewind(&mut self, name: &TopicPartition, offset: Offset) {
         let mut assignment = self.assignment.lock();
         assignment.seek(name, ConsumerPosition::At(offset));
@@ -39,7 +39,7 @@ impl Consumer {
         self.fetcher.drive();
     }
 
-    /// Continues at the first available record; without partitions, in all.
+    /// Seeks to the first available record. An empty `partitions` means all assigned partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -47,7 +47,7 @@ impl Consumer {
         self.seek_all(partitions, EARLIEST)
     }
 
-    /// Continues after the last record; without partitions, in all.
+    /// Seeks past the last record. An empty `partitions` means all assigned partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -55,8 +55,8 @@ impl Consumer {
         self.seek_all(partitions, LATEST)
     }
 
-    /// Continues at the first record that is not older than `timestamp`, in milliseconds since 1970; at the end, if
-    /// there is none. Without partitions, in all.
+    /// Seeks to the first record at or after `timestamp` (Unix milliseconds), or to the end if there is none. An empty
+    /// `partitions` means all assigned partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative timestamp.
@@ -83,7 +83,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns no records of these partitions until they are resumed.
+    /// Pauses these partitions: polls return none of their records until they are resumed.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -91,7 +91,7 @@ impl Consumer {
         self.set_paused(partitions, true)
     }
 
-    /// Returns records of these partitions again.
+    /// Resumes paused partitions.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned.
@@ -156,19 +156,19 @@ impl Consumer {
         })
     }
 
-    /// Returns the number of offsets between the position and the end of the partition, as of the last fetch; `None`
-    /// before the first.
+    /// Returns the number of offsets between the position and the end of the partition as of the last fetch, or `None`
+    /// before the first fetch.
     pub fn lag(&self, partition: &TopicPartition) -> Option<Offset> {
         self.assignment.lock().get(partition)?.lag(self.config.read_committed)
     }
 
-    /// Returns the high watermark of the partition, as of the last fetch; `None` before the first.
+    /// Returns the partition's high watermark as of the last fetch, or `None` before the first fetch.
     pub fn high_watermark(&self, partition: &TopicPartition) -> Option<Offset> {
         let offset = self.assignment.lock().get(partition)?.marks.high_watermark;
         (offset >= 0).then_some(offset)
     }
 
-    /// Returns the log start offset of the partition, as of the last fetch; `None` before the first.
+    /// Returns the partition's log start offset as of the last fetch, or `None` before the first fetch.
     pub fn log_start(&self, partition: &TopicPartition) -> Option<Offset> {
         let offset = self.assignment.lock().get(partition)?.marks.log_start;
         (offset >= 0).then_some(offset)

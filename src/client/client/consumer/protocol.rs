@@ -1,4 +1,4 @@
-//! A member's subscription and assignment in the messages between the members of its group.
+//! Encodes and decodes the subscriptions and assignments that are embedded in JoinGroup and SyncGroup.
 
 use std::collections::BTreeMap;
 
@@ -37,13 +37,13 @@ pub(super) fn write_subscription(assignor: PartitionAssignor, member: &AssignorM
     write(&subscription, NEWEST)
 }
 
-/// Encodes the partitions that a member had before. It has given them up before it joins, so they are not among its
-/// owned ones.
+/// Encodes the member's previous assignment. An eager member revokes its partitions before joining, so they do not
+/// appear in `owned_partitions`.
 fn sticky_user_data(member: &AssignorMember) -> Bytes {
     let (partitions, generation) = &member.previous;
     let data = StickyUserData { previous_assignment: indexes(partitions), generation: *generation };
     let mut encoder = Encoder::new();
-    // Lists of names and numbers always fit into a frame.
+    // Encoding cannot fail: a list of topic names and partition indexes always fits in a frame.
     data.encode(&mut encoder, 1).map_or_else(|error| unreachable!("{error}"), |()| encoder.finish().into_bytes())
 }
 

@@ -1,4 +1,4 @@
-//! How a consumer takes part in its group's rebalances: each poll advances its membership.
+//! The consumer's side of group rebalances. Each poll advances the membership state machine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::{Consumer, RebalanceEvent};
 use crate::{ClientError, Result};
 
 impl Consumer {
-    /// Advances the membership, and applies the changes of the assignment.
+    /// Advances the membership and applies any assignment changes.
     pub(super) fn step(&mut self) -> Result<Vec<RebalanceEvent>> {
         if !self.has_last_commit_ended() {
             return Ok(Vec::new());
@@ -26,12 +26,12 @@ impl Consumer {
         let topics = self.subscription.topics(&view, self.config.exclude_internal);
         self.refresh_metadata(&view, &topics);
         self.report_denied_topic(&view, &topics)?;
-        // The caller has had the chance to commit these.
+        // The previous poll reported these partitions as revoked, so the caller has had a chance to commit them.
         for name in std::mem::take(&mut self.revoked) {
             self.assignment.lock().remove(&name);
         }
         let Some(group) = &mut self.group else { return Ok(Vec::new()) };
-        // The topics that match a pattern are not known before the first metadata.
+        // The topics that match a pattern are unknown until the first metadata response.
         let is_known = !view.brokers.is_empty() || !matches!(self.subscription, Subscription::Pattern(_));
         let step = group.poll(is_known.then_some(&topics), &view);
         if step.wants_metadata && self.network.age() >= self.config.retry.first {
@@ -44,7 +44,8 @@ impl Consumer {
         }
     }
 
-    /// Fails once for each topic that the user may not read. The group assigns none of its partitions, so no fetch would fail.
+    /// Fails once for each topic that the user is not authorized to read. The group never assigns such a topic's
+    /// partitions, so no fetch would surface the error.
     fn report_denied_topic(&mut self, view: &MetadataSnapshot, topics: &BTreeSet<String>) -> Result<()> {
         for topic in topics {
             match check_access(view, topic) {
@@ -56,7 +57,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Returns the subscribed topics that do not exist, for a caller that has read its assignment to the end.
+    /// Returns the subscribed topics that do not exist. Intended for a caller that has reached the end of its
+    /// assignment.
     ///
     /// # Errors
     /// TOPIC_AUTHORIZATION_FAILED if the user may not read a subscribed topic; the errors of the metadata request.
@@ -76,7 +78,7 @@ impl Consumer {
         })
     }
 
-    /// Adds and removes partitions. Revoked ones are removed by the next poll.
+    /// Applies rebalance events to the assignment. Revoked partitions are not removed until the next poll.
     fn apply(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
         {
             let mut assignment = self.assignment.lock();

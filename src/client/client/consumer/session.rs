@@ -31,7 +31,7 @@ pub(super) struct FetchSession {
     /// The epoch of the next request; 0 starts a session.
     epoch: i32,
     known: HashMap<TopicPartition, PartitionFetchParams>,
-    /// The offsets that the broker last returned for each partition: it returns them again only after a change.
+    /// The watermarks last returned for each partition. The broker resends them only when they change.
     marks: HashMap<TopicPartition, Watermarks>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Watermarks {
 impl FetchSession {
     /// Returns the next request, for these partitions.
     pub(super) fn next(&mut self, wanted: HashMap<TopicPartition, PartitionFetchParams>) -> FetchSessionRequest {
-        // A topic that was deleted and created again has the same name, so the session starts again too.
+        // A recreated topic has the same name but a new id, which requires a new session.
         if self.epoch > 0
             && wanted.iter().any(|(p, params)| self.known.get(p).is_some_and(|k| k.topic_id != params.topic_id))
         {
@@ -76,7 +76,7 @@ impl FetchSession {
         match code {
             ErrorCode::NONE if session_id == 0 => (self.id, self.epoch) = (0, 0),
             ErrorCode::NONE => {
-                // After the largest epoch comes 1, because 0 would start a session.
+                // The epoch wraps around to 1, because 0 would start a new session.
                 self.epoch =
                     if self.id == session_id && self.epoch > 0 { self.epoch.checked_add(1).unwrap_or(1) } else { 1 };
                 self.id = session_id;
@@ -86,12 +86,12 @@ impl FetchSession {
         }
     }
 
-    /// Stores a partition's offsets from a response.
+    /// Caches a partition's watermarks from a response.
     pub(super) fn note(&mut self, name: &TopicPartition, marks: Watermarks) {
         self.marks.insert(name.clone(), marks);
     }
 
-    /// Returns a partition's offsets from the last response that had them.
+    /// Returns a partition's watermarks from the last response that included the partition.
     pub(super) fn marks(&self, name: &TopicPartition) -> Option<Watermarks> {
         self.marks.get(name).copied()
     }

@@ -1,8 +1,8 @@
-//! A consumer's subscription, and its position in each partition: state without I/O.
+//! I/O-free state for a consumer's subscription and its position in each partition.
 //!
-//! A partition is first assigned without a position. It then gets one (committed, looked up, or set by a seek), and is
-//! fetched ahead of the records that the caller has received. Its `stamp` changes whenever its position is set from
-//! outside, so that responses to older requests are recognised and dropped.
+//! A newly assigned partition has no position. Once the position is known (from a committed offset, a lookup or a
+//! seek), records are prefetched ahead of the caller. A partition's `stamp` changes on every seek, so that responses to
+//! older requests can be recognized and dropped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,8 +18,7 @@ use super::batch::{FetchedBatch, FetchedPartition};
 use super::session::Watermarks;
 use crate::ClientError;
 
-/// The number of fetch results that are kept for one partition before fetching pauses: one to return, and one to
-/// follow.
+/// The number of fetch results buffered per partition before fetching pauses: the one being consumed, and the next.
 const MAX_BUFFERED_FETCHES: usize = 2;
 
 /// What the caller subscribed to.
@@ -28,16 +27,16 @@ pub(super) enum Subscription {
     /// Nothing.
     #[default]
     None,
-    /// These topics, with partitions from the group.
+    /// A set of topics, whose partitions the group assigns.
     Topics(BTreeSet<String>),
-    /// All matching topics, with partitions from the group.
+    /// All topics that match a pattern. The group assigns their partitions.
     Pattern(Regex),
-    /// These partitions, without a group.
+    /// Manually assigned partitions.
     Assigned,
 }
 
 impl Subscription {
-    /// Returns the matching topics of this cluster.
+    /// Returns the subscribed topics, resolving a pattern against `view`.
     pub(super) fn topics(&self, view: &MetadataSnapshot, exclude_internal: bool) -> BTreeSet<String> {
         match self {
             Subscription::None | Subscription::Assigned => BTreeSet::new(),
@@ -74,15 +73,15 @@ pub(super) struct AssignedPartition {
     pub(super) place: ConsumerPosition,
     /// The leader epoch of the record before the position; -1 if it is not known.
     pub(super) leader_epoch: LeaderEpoch,
-    /// Changes when the position is set from outside.
+    /// Changes on every seek, which invalidates in-flight requests.
     pub(super) stamp: u64,
     pub(super) paused: bool,
-    /// The `auto.offset.reset` that set its position, if there was no committed offset or it was out of range.
+    /// The `auto.offset.reset` strategy that set the position, if the committed offset was missing or out of range.
     pub(super) reset_by: Option<OffsetResetStrategy>,
     /// The next offset to fetch: the position, or ahead of it.
     pub(super) fetch_from: Offset,
     pub(super) fetching: bool,
-    /// Whether its position is being looked up.
+    /// Whether a position lookup is in progress.
     pub(super) locating: bool,
     /// The leader epoch of the record before `fetch_from`; -1 if it is not known.
     pub(super) fetched_epoch: LeaderEpoch,
@@ -91,42 +90,43 @@ pub(super) struct AssignedPartition {
     fetched: VecDeque<FetchedPartition>,
     /// Whether the next offset is out of range or corrupt, so fetching pauses until the buffered records are consumed.
     is_draining: bool,
-    /// From the last response; -1 before the first.
+    /// The watermarks from the last fetch response; -1 before the first response.
     pub(super) marks: Watermarks,
     /// The replica to read from instead of the leader, and until when (on the monotonic clock).
     pub(super) preferred: Option<(NodeId, Duration)>,
-    /// No request is sent for it before this time, on the monotonic clock.
+    /// The monotonic time before which no request is sent for this partition.
     pub(super) not_before: Duration,
     pub(super) failures: u32,
-    /// The topic in which its position was used so far; zero if there is none.
+    /// The id of the topic that the position refers to; zero if not yet known.
     pub(super) topic_id: Uuid,
-    /// The topic of the last records that the caller has received; zero if there are none since its last seek.
+    /// The topic id of the last records returned to the caller; zero if none were returned since the last seek.
     pub(super) read_from: Uuid,
-    /// Whether the caller has set its position since the last response. `topic_id` may then come from old metadata.
+    /// Whether the caller has seeked since the last fetch response, in which case `topic_id` may come from stale
+    /// metadata.
     pub(super) is_sought: bool,
 }
 
 /// Whether a leader's log diverges from the records that were read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogDivergence {
-    /// It does not, or only after the position.
+    /// The log does not diverge before the consumer's position.
     Nowhere,
-    /// It does, before this position.
+    /// The log diverges before the consumer's `position`.
     At { position: Offset },
 }
 
-/// The partitions of a consumer.
+/// A consumer's assigned partitions.
 #[derive(Debug, Default)]
 pub(super) struct Assignment {
     partitions: BTreeMap<TopicPartition, AssignedPartition>,
     stamps: u64,
-    /// The errors of partitions that the caller has yet to receive. Setting a position removes its error.
+    /// Per-partition errors not yet returned to the caller. A seek clears the partition's error.
     errors: BTreeMap<TopicPartition, ClientError>,
-    /// An error that concerns all partitions.
+    /// A pending error that applies to all partitions.
     error: Option<ClientError>,
-    /// Which partition's records are returned first; it rotates.
+    /// The index of the partition whose records are returned first. It rotates for fairness.
     turn: usize,
-    /// The topics of all records that were returned.
+    /// The ids of all topics from which records were returned.
     pub(super) read_topics: BTreeSet<Uuid>,
 }
 
@@ -183,8 +183,8 @@ impl Assignment {
         self.errors.clear();
     }
 
-    /// Gives up the position of a partition whose topic was created again. All records of the new topic are unread, so
-    /// it starts at the first one, unless the policy forbids a reset.
+    /// Resets the position of a partition whose topic was recreated. The new topic is entirely unread, so reading
+    /// restarts at its first record, unless `policy` forbids a reset.
     pub(super) fn created_again(&mut self, name: &TopicPartition, policy: OffsetResetStrategy) {
         match policy {
             OffsetResetStrategy::None => self.fail(name, ClientError::NoOffset(name.clone())),
@@ -195,14 +195,14 @@ impl Assignment {
         }
     }
 
-    /// Stores an error of a partition until the caller receives it, unless there is one already.
+    /// Stores a partition's error for the caller, unless one is already pending.
     pub(super) fn fail(&mut self, name: &TopicPartition, error: ClientError) {
         if self.partitions.contains_key(name) {
             self.errors.entry(name.clone()).or_insert(error);
         }
     }
 
-    /// Like [`Assignment::fail`], for an error that concerns all partitions.
+    /// Like [`Assignment::fail`], for an error that applies to all partitions.
     pub(super) fn fail_all(&mut self, error: ClientError) {
         self.error.get_or_insert(error);
     }
@@ -241,7 +241,7 @@ impl Assignment {
         self.partitions.values()
     }
 
-    /// Returns the partition, if its position was not set from outside since `stamp`.
+    /// Returns the partition if it is still assigned and no seek has changed its `stamp`.
     pub(super) fn unchanged(&mut self, name: &TopicPartition, stamp: u64) -> Option<&mut AssignedPartition> {
         self.partitions.get_mut(name).filter(|partition| partition.stamp == stamp)
     }
@@ -274,7 +274,7 @@ impl Assignment {
         })
     }
 
-    /// Takes up to `max_records` records, from one partition after the other, and advances their positions.
+    /// Takes up to `max_records` buffered records, one partition at a time, and advances the positions.
     pub(super) fn take(&mut self, max_records: usize) -> Vec<FetchedBatch> {
         let mut taken = Vec::new();
         let mut remaining = max_records;
@@ -301,7 +301,7 @@ impl Assignment {
                     taken.push(batch);
                 }
                 if fetched.is_empty() {
-                    // The position moves past the control batches and the aborted ones.
+                    // Advance the position past any trailing control batches and aborted batches.
                     partition.place = ConsumerPosition::At(fetched.next_offset());
                     partition.leader_epoch = fetched.leader_epoch().unwrap_or(partition.leader_epoch);
                     partition.fetched.pop_front();
@@ -316,7 +316,7 @@ impl Assignment {
 }
 
 impl AssignedPartition {
-    /// Returns whether more should be fetched, if its broker is idle.
+    /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
     pub(super) fn wants_more(&self, now: Duration) -> bool {
         let waits = self.is_draining && !self.fetched.is_empty();
         matches!(self.place, ConsumerPosition::At(_))
@@ -326,13 +326,13 @@ impl AssignedPartition {
             && now >= self.not_before
     }
 
-    /// Returns whether enough was fetched ahead.
+    /// Returns whether the prefetch buffer is full.
     pub(super) fn is_full(&self) -> bool {
         self.fetched.len() >= MAX_BUFFERED_FETCHES
     }
 
-    /// Handles a fetch of an offset that the leader does not have. Returns whether the position must be reset. Otherwise
-    /// the caller first gets the records that were fetched before, and then the offset is fetched again.
+    /// Handles `OFFSET_OUT_OF_RANGE`, and returns whether the position must be reset. If records are still buffered,
+    /// the caller receives them first, and the offset is then fetched again.
     pub(super) fn out_of_range(&mut self) -> bool {
         !self.drain_first()
     }
@@ -372,7 +372,7 @@ impl AssignedPartition {
         Ok(())
     }
 
-    /// Notes that its position is used in the topic with this id. Returns `false` if it is that of another topic.
+    /// Ties the position to the topic with this id. Returns `false` if the position belongs to a different topic id.
     pub(super) fn enter_topic(&mut self, id: Uuid) -> bool {
         if self.topic_id.is_zero() {
             self.topic_id = id;
@@ -380,17 +380,18 @@ impl AssignedPartition {
         id.is_zero() || self.topic_id == id
     }
 
-    /// Returns whether a leader of this epoch may lack records that were read from an earlier leader.
+    /// Returns whether a leader in `leader_epoch` may be missing records that were read from an earlier leader.
     pub(super) fn is_doubtful(&self, leader_epoch: LeaderEpoch) -> bool {
         self.fetched_epoch >= 0 && leader_epoch > self.fetched_epoch.max(self.compared_epoch)
     }
 
-    /// Handles the response of the leader of `leader_epoch`: the epoch of the record before `from` ends at `end` (-1:
-    /// unknown). Drops fetched records that the leader lacks.
+    /// Handles an OffsetForLeaderEpoch response from the leader in `leader_epoch`. `end` is the end offset of the epoch
+    /// of the record before `from`, or -1 if unknown. Drops the buffered records if the leader's log ends that epoch
+    /// before `from`.
     pub(super) fn compared(&mut self, from: Offset, leader_epoch: LeaderEpoch, end: Offset) -> LogDivergence {
         let ConsumerPosition::At(position) = self.place else { return LogDivergence::Nowhere };
         if from != self.fetch_from {
-            // A fetch in progress has moved it: the leader is asked again.
+            // An in-flight fetch has advanced `fetch_from`, so the validation must be repeated.
             return LogDivergence::Nowhere;
         }
         if end >= from {
@@ -402,8 +403,8 @@ impl AssignedPartition {
         if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 
-    /// Sets the position that a lookup found, and the leader epoch of the record before it. A time after the last
-    /// record means the end.
+    /// Sets the position found by a lookup, and the leader epoch of the preceding record. A negative `offset` means
+    /// that the timestamp is after the last record, so the end offset is looked up instead.
     pub(super) fn found(&mut self, offset: Offset, epoch: LeaderEpoch) {
         if offset < 0 {
             self.place = ConsumerPosition::Reset(LATEST);
@@ -511,7 +512,7 @@ mod tests {
         partition.arrived(fetched(0, 10, 5));
         assert!(!partition.out_of_range() && !partition.wants_more(Duration::ZERO));
         assert_eq!(assignment.take(99).iter().map(FetchedBatch::len).sum::<usize>(), 5);
-        // The offset is fetched again, because the leader may have it by now.
+        // The offset is fetched again, because the leader may have reached it in the meantime.
         let partition = assignment.get_mut(&name(0)).unwrap();
         assert!(partition.wants_more(Duration::ZERO) && partition.out_of_range());
     }

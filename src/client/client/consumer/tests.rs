@@ -1,4 +1,4 @@
-//! The consumer against a broker with a log and a scripted group coordinator.
+//! Consumer tests against a fake broker with a log and a scripted group coordinator.
 
 mod leaders;
 mod trouble;
@@ -43,7 +43,7 @@ pub(super) struct FakeState {
     generation: i32,
     /// The responses to the next heartbeats.
     heartbeat: Vec<ErrorCode>,
-    /// The assignment of this member, instead of the one that it computes as the leader.
+    /// If set, the partitions that SyncGroup returns instead of the assignment that the member computed as leader.
     share: Option<Vec<i32>>,
     owned: Vec<Vec<TopicPartition>>,
     commits: usize,
@@ -236,7 +236,7 @@ async fn poll(clock: &ManualClock, consumer: &mut Consumer) -> PollResult {
     while_time_passes(clock, consumer.poll(None, Duration::from_secs(10))).await.unwrap()
 }
 
-/// Polls until this number of records has arrived, or a poll returns none; the values are the offsets.
+/// Polls until at least `count` records have arrived or a poll returns none, and returns their offsets.
 async fn read(clock: &ManualClock, consumer: &mut Consumer, count: usize) -> Vec<i64> {
     let mut offsets = Vec::new();
     while offsets.len() < count {
@@ -327,7 +327,7 @@ async fn a_member_joins_reads_commits_and_leaves() {
     let polled = poll(&clock, &mut consumer).await;
     assert_eq!(polled.events, [RebalanceEvent::Assigned(vec![name(0), name(1)])]);
     assert_eq!(read(&clock, &mut consumer, 99).await.len(), 10);
-    // By auto-commit, every five seconds.
+    // Auto-commit runs every five seconds.
     assert!(state.lock().commits >= 1);
     assert_eq!(state.lock().committed, HashMap::from([(0, 8), (1, 8)]));
     consumer.commit(Some(HashMap::from([(name(0), CommittedOffset::new(3))]))).await.unwrap();
@@ -356,7 +356,7 @@ async fn an_eager_member_revokes_all_partitions_before_it_rejoins() {
     }
     let polled = poll(&clock, &mut consumer).await;
     assert_eq!(polled.events, [RebalanceEvent::Revoked(vec![name(0), name(1)])]);
-    // The positions are committed before, and the caller can still commit.
+    // The positions were committed before the event was returned, and the caller can still commit.
     assert_eq!(state.lock().committed, HashMap::from([(0, 8), (1, 8)]));
     assert_eq!(consumer.assignment().len(), 2);
     let polled = poll(&clock, &mut consumer).await;
@@ -393,7 +393,7 @@ async fn a_cooperative_member_reads_its_kept_partitions_during_a_rebalance() {
     assert_eq!(revoked, &RebalanceEvent::Revoked(vec![name(0)]));
     assert_eq!((assigned, again), (&RebalanceEvent::Assigned(vec![]), &RebalanceEvent::Assigned(vec![])));
     assert_eq!(consumer.assignment(), [name(1)]);
-    // The member reported its partitions, and after the revocation the remaining one.
+    // The member joined three times: with nothing, with both partitions, and with the one left after the revocation.
     assert_eq!(state.lock().owned, [vec![], vec![name(0), name(1)], vec![name(1)]]);
 }
 

@@ -16,8 +16,8 @@ impl Consumer {
     /// again, and reads them from their first record once they exist.
     ///
     /// # Errors
-    /// The errors of [`Consumer::assign`], and other errors of the metadata request. With a short
-    /// `default.api.timeout.ms` also the error for a topic that does not exist.
+    /// The errors of [`Consumer::assign`] and of the metadata request. A missing topic is an error only if
+    /// `default.api.timeout.ms` is very short.
     pub fn assign_topics<'a>(&'a mut self, topics: &'a [String]) -> BoxFuture<'a, Result<Vec<Arc<str>>>> {
         Box::pin(async move {
             let (create, within) = (self.config.allow_auto_create, self.config.api_timeout);
@@ -39,12 +39,12 @@ impl Consumer {
         })
     }
 
-    /// Returns the topics that are read whole but do not exist yet.
+    /// Returns the topics passed to `assign_topics` that do not exist yet.
     pub(super) fn missing(&self) -> impl Iterator<Item = &Arc<str>> {
         self.whole.iter().filter(|(_, assigned)| *assigned == 0).map(|(topic, _)| topic)
     }
 
-    /// Assigns the partitions that these topics have got since the last poll.
+    /// Assigns any partitions that were added to the `assign_topics` topics since the last poll.
     pub(super) fn assign_new_partitions(&mut self) {
         if self.whole.is_empty() {
             return;
@@ -54,7 +54,7 @@ impl Consumer {
             while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
                 let (name, mut assignment) = (TopicPartition::new(&**topic, *assigned as i32), self.assignment.lock());
                 assignment.add(name.clone());
-                // All its records are newer than this consumer.
+                // Start at the beginning, because all records in a new partition are newer than this consumer.
                 assignment.seek(&name, ConsumerPosition::Reset(EARLIEST));
                 *assigned += 1;
             }

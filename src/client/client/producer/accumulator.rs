@@ -1,7 +1,8 @@
-//! The queues of unsent records: for each partition an open batch, and batches that are full.
+//! Per-partition queues of unsent records. Each queue holds one open batch and any number of full batches.
 //!
-//! Any thread appends records; only the sender removes batches. A partition with unsent batches is on the sender's list
-//! once. Memory is counted by batch: `batch.size` is reserved when a batch is created and released when it is done.
+//! Any thread may append records, but only the sender removes batches. A partition with unsent batches appears exactly
+//! once in the sender's list. Memory is accounted per batch: `batch.size` is reserved when a batch is created, and
+//! released when the batch completes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -44,22 +45,22 @@ pub struct RecordAccumulator {
     /// Each record looks up its topic, and comparing a few names costs less than hashing one.
     topics: RwLock<BTreeMap<Arc<str>, Arc<TopicBatchQueues>>>,
     memory: BufferMemory,
-    /// `batch.size`, or the larger size that the batches of a table have had.
+    /// The largest batch size requested so far: `batch.size`, or more for a table's batches.
     largest_batch: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
     listed: Mutex<Vec<Arc<UnsentBatchQueue>>>,
     /// Wakes the sender.
     pub(crate) wake: Notify,
-    /// If this is not 0, batches are sent without waiting for `linger.ms`.
+    /// While nonzero, batches are sent without waiting for `linger.ms`.
     hurry: AtomicUsize,
-    /// If this is not 0, the time for which a quota keeps the client still does not count for `delivery.timeout.ms`.
+    /// While nonzero, time spent throttled by a quota does not count toward `delivery.timeout.ms`.
     patient: AtomicUsize,
     pub(crate) closed: AtomicBool,
-    /// Why the producer is closed, if its cluster has failed.
+    /// The reason for closing, if the producer was closed because its cluster failed.
     pub(crate) close_cause: OnceLock<Arc<str>>,
-    /// Begins when the producer has shut down, so that no send keeps waiting for metadata.
+    /// Triggered when the producer has shut down, to cancel sends that are waiting for metadata.
     pub(crate) stopped: Shutdown,
-    /// Every batch that is not done; a flush waits for them.
+    /// All incomplete batches, which a flush waits for.
     incomplete: Mutex<HashMap<usize, Arc<BatchDeliveryHandle>>>,
     pub(super) failures: Mutex<UnreportedSendFailures>,
     /// Set if the producer has a transactional id.
@@ -70,10 +71,10 @@ pub struct RecordAccumulator {
 #[derive(Debug)]
 pub(crate) struct TopicBatchQueues {
     id: Uuid,
-    /// How many partitions the topic has in the latest metadata.
+    /// The topic's partition count in the latest metadata.
     count: usize,
-    /// A queue is never removed. A second queue of a partition would repeat the sequence numbers of the first one, and
-    /// the broker would acknowledge its batches as duplicates without writing them.
+    /// Queues are never removed. A replacement queue would reuse the old queue's sequence numbers, and the broker would
+    /// acknowledge its batches as duplicates without writing them.
     partitions: Vec<Arc<UnsentBatchQueue>>,
     sticky: StickyPartitioner,
     ratio: Arc<CompressionRatio>,
@@ -87,7 +88,7 @@ struct BufferMemory {
 }
 
 impl RecordAccumulator {
-    /// Creates empty queues. The same `seed` leads to the same backoffs of the transaction's requests.
+    /// Creates an empty accumulator. `seed` makes the backoff of transactional requests deterministic.
     pub fn new(config: ProducerConfig, clock: SharedClock, seed: u64) -> RecordAccumulator {
         let transactional = config.transactional.as_ref();
         let transactions =
@@ -112,7 +113,7 @@ impl RecordAccumulator {
         }
     }
 
-    /// Accepts a record, or returns why not. Never waits.
+    /// Appends a record, or returns the reason for rejecting it. Never waits for memory or metadata.
     #[inline]
     pub fn append(
         &self,
@@ -145,8 +146,8 @@ impl RecordAccumulator {
         }
     }
 
-    /// Like [`RecordAccumulator::append`], for a topic that was looked up before, and batches of `batch_size` bytes. `taken` is
-    /// called under the partition's lock with the batch, the record's index in it and its timestamp.
+    /// Like [`RecordAccumulator::append`], for an already resolved topic and a given `batch_size`. `taken` is called
+    /// under the partition's lock with the batch, and with the record's index and timestamp.
     #[inline]
     pub(crate) fn append_to_topic<T>(
         &self,
@@ -190,7 +191,7 @@ impl RecordAccumulator {
         let mut inner = queue.inner.lock();
         // The transaction may have been closed since the first check.
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts()) {
-            // The sender locks the transaction first, and then the queue.
+            // Release the queue lock to avoid a deadlock: the sender locks the transaction before the queue.
             drop(inner);
             return Err(RecordAppendRejection::Never(transactions.refusal()));
         }
@@ -209,8 +210,7 @@ impl RecordAccumulator {
         }
         let Some(open) = &mut inner.open else { return Err(RecordAppendRejection::Memory) };
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
-        // With compression a batch can hold more than was reserved for it. The difference is counted, but never waited
-        // for.
+        // A compressed batch can outgrow its reservation. Account for the excess, but never wait for it.
         let over = open.builder.uncompressed_size().saturating_sub(open.reserved);
         if over > 0 {
             open.reserved += over;
@@ -238,7 +238,7 @@ impl RecordAccumulator {
         self.largest_batch.fetch_max(batch_size, Ordering::AcqRel);
         let size = batch_size.max(bound + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
-            // The open batches need not wait for more records, because none can be added for now.
+            // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
             self.wake.notify_one();
             return Err(RecordAppendRejection::Memory);
         }
@@ -246,8 +246,8 @@ impl RecordAccumulator {
         let transactional = self.transactions.is_some();
         let options = BatchOptions { compression, transactional, capacity: size, ..BatchOptions::default() };
         let mut builder = BatchBuilder::new(options);
-        // The next records may compress less. A grown batch must fit all the same, and with `acks` 0 a batch that is too large
-        // is lost in silence.
+        // The ratio is only an estimate, so do not rely on it for an enlarged batch, which must stay within the size
+        // limit, or with `acks=0`, where an oversized batch is silently lost.
         if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
             builder.set_expected_ratio(topic.ratio.get());
         }
@@ -275,7 +275,8 @@ impl RecordAccumulator {
         }
         let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
         let ratio = known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.ratio.clone());
-        // With the same id, a smaller count comes from a broker whose metadata is old.
+        // If the topic id is unchanged, a smaller count comes from stale metadata and does not mean that partitions
+        // were deleted.
         let is_new = known.is_some_and(|known| known.id != id);
         for (at, queue) in partitions.iter().enumerate().filter(|(at, _)| is_new || *at < count) {
             queue.is_deleted.store(at >= count, Ordering::Release);
@@ -294,16 +295,16 @@ impl RecordAccumulator {
         }
     }
 
-    /// Waits until each record that was accepted is in a batch. Later ones see that their transaction is closed.
+    /// Waits for in-progress appends to finish. Later appends see that the transaction is closed.
     pub(crate) fn finish_appends(&self) {
         for topic in self.topics.read().values() {
             topic.partitions.iter().for_each(|queue| drop(queue.inner.lock()));
         }
     }
 
-    /// Fails all calls of the transaction, and every batch that is not done, because the producer is closed.
+    /// Fails all pending transaction calls and all incomplete batches, because the producer is closed.
     pub(crate) fn shut_down(&self) {
-        // First, so that nothing is committed without these batches.
+        // Fail the transaction first, so that it cannot commit without these batches.
         if let Some(transactions) = &self.transactions {
             transactions.pass(|transaction| transaction.shut_down(self.closed_error()));
         }
@@ -317,7 +318,7 @@ impl RecordAccumulator {
         }
     }
 
-    /// Keeps a failed batch for the next report.
+    /// Queues a failed batch for the next failure report.
     pub(crate) fn note_failed(&self, batch: Arc<BatchDeliveryHandle>) {
         let mut failures = self.failures.lock();
         if failures.is_empty() {
@@ -327,7 +328,7 @@ impl RecordAccumulator {
         failures.push(self.clock.monotonic(), batch);
     }
 
-    /// Returns the number of records without a result, by topic.
+    /// Returns the number of incomplete records in each topic.
     pub(super) fn pending_records(&self) -> BTreeMap<String, usize> {
         let mut pending = BTreeMap::new();
         for batch in self.incomplete.lock().values() {
@@ -341,12 +342,12 @@ impl RecordAccumulator {
         self.topics.read().keys().cloned().collect()
     }
 
-    /// Returns the partitions that got unsent batches since the last call.
+    /// Takes the partitions that have received unsent batches since the last call.
     pub(crate) fn take_listed(&self) -> Vec<Arc<UnsentBatchQueue>> {
         std::mem::take(&mut *self.listed.lock())
     }
 
-    /// Returns whether partitions got unsent batches since the last call of [`RecordAccumulator::take_listed`].
+    /// Returns whether [`RecordAccumulator::take_listed`] would return any partitions.
     pub(crate) fn has_listed(&self) -> bool {
         !self.listed.lock().is_empty()
     }
@@ -358,7 +359,7 @@ impl RecordAccumulator {
             || self.memory.used.load(Ordering::Acquire) + self.largest_batch.load(Ordering::Acquire) > self.memory.limit
     }
 
-    /// Lets all batches be sent without waiting for `linger.ms` until the guard is dropped.
+    /// Disables `linger.ms` until the guard is dropped.
     pub(crate) fn hurry(&self) -> FlushInProgressGuard<'_> {
         self.hurry.fetch_add(1, Ordering::AcqRel);
         self.wake.notify_one();
@@ -376,7 +377,7 @@ impl RecordAccumulator {
         self.patient.load(Ordering::Acquire) > 0
     }
 
-    /// Returns every batch that is not done.
+    /// Returns a future for each incomplete batch.
     pub fn incomplete(&self) -> Vec<RecordDeliveryFuture> {
         self.incomplete.lock().values().map(|batch| batch.delivery(0, -1)).collect()
     }
@@ -385,7 +386,7 @@ impl RecordAccumulator {
         self.incomplete.lock().insert(Arc::as_ptr(batch) as usize, batch.clone());
     }
 
-    /// Removes a batch that is done, and releases its memory.
+    /// Stops tracking a completed batch and releases its memory.
     pub(crate) fn release(&self, batch: &Arc<BatchDeliveryHandle>, reserved: usize) {
         self.incomplete.lock().remove(&(Arc::as_ptr(batch) as usize));
         self.memory.used.fetch_sub(reserved, Ordering::AcqRel);
@@ -400,7 +401,7 @@ impl RecordAccumulator {
     }
 }
 
-/// The guard of [`RecordAccumulator::hurry`].
+/// The guard returned by [`RecordAccumulator::hurry`].
 pub(crate) struct FlushInProgressGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for FlushInProgressGuard<'_> {
@@ -409,7 +410,7 @@ impl Drop for FlushInProgressGuard<'_> {
     }
 }
 
-/// The guard of [`RecordAccumulator::patience`].
+/// The guard returned by [`RecordAccumulator::patience`].
 pub(super) struct LingerGuard<'a>(&'a RecordAccumulator);
 
 impl Drop for LingerGuard<'_> {

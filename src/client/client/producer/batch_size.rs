@@ -1,12 +1,13 @@
-//! The size of a table's batches. A request has one batch of a partition, so with the default `batch.size` most of the time
-//! of a large table would go into requests.
+//! Adaptive batch size for sending tables. A request carries only one batch per partition, so with the default
+//! `batch.size`, per-request overhead would dominate the time to send a large table.
 //!
-//! If `batch.size` is not set, the batches grow once a table has proved to be large. The configs of the topic and of its brokers
-//! are requested first, because a batch that a broker refuses is lost with `acks` 0, and can be overtaken without idempotence.
-//! The sending does not wait for the answers, and without one the size stays.
+//! If `batch.size` is not set, batches grow once a table turns out to be large. The topic and broker configs are
+//! fetched first, because a rejected batch is lost with `acks=0` and can be reordered without idempotence. Sending does
+//! not wait for the configs, and the size stays unchanged if they never arrive.
 //!
-//! An ordinary user may not read these configs. A producer that receives acknowledgements then assumes Kafka's default request
-//! limit. If it can split a rejected batch without reordering records, it also joins batches up to Kafka's default batch limit.
+//! Unprivileged users cannot read these configs. A producer that receives acknowledgements then assumes Kafka's default
+//! request limit. If the producer can split a rejected batch without reordering records, it also coalesces batches up
+//! to Kafka's default batch limit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,15 +24,15 @@ use tokio::task::JoinHandle;
 
 use super::Producer;
 
-/// The number of batches after which a table is large.
+/// The number of batches after which a table counts as large.
 const LARGE_TABLE_BATCHES: usize = 64;
-/// Larger batches gain little, and four of these fill a joined batch.
+/// The maximum grown batch size. Larger batches gain little, and four of this size fill a coalesced batch.
 const MAX_GROWN_BYTES: usize = MAX_JOINED_BYTES / 4;
-/// The largest joined batch, which leaves room for its request within Kafka's default limits.
+/// The maximum size of a coalesced batch. It leaves room for request overhead within Kafka's default limits.
 const MAX_JOINED_BYTES: usize = 1_000_000;
-/// The configs of a topic that limit a batch.
+/// The topic configs that limit the size of a batch.
 const BATCH_LIMITS: &[&str] = &["max.message.bytes", "segment.bytes"];
-/// The configs of a broker that limit a request.
+/// The broker configs that limit the size of a request.
 const REQUEST_LIMITS: &[&str] = &["socket.request.max.bytes"];
 
 /// Kafka's default for `max.message.bytes`.
@@ -57,7 +58,7 @@ impl AssumedLimits {
     }
 }
 
-/// See the module.
+/// The batch size for one bulk send, which grows once the table turns out to be large.
 pub(super) struct AdaptiveBatchSize {
     pub(super) bytes: usize,
     state: AdaptiveBatchSizeState,
@@ -69,7 +70,7 @@ enum AdaptiveBatchSizeState {
     Settled,
 }
 
-/// The largest sizes that all brokers of a topic take.
+/// The largest batch and request sizes that all of a topic's brokers accept.
 struct ProduceSizeLimits {
     batch: usize,
     request: usize,
@@ -83,12 +84,12 @@ impl AdaptiveBatchSize {
         }
     }
 
-    /// Lets the size grow if it is time, after this many batches. Never waits.
+    /// Grows the size once `batches` shows that the table is large and the limits have arrived. Never blocks.
     pub(super) fn adjust(&mut self, producer: &Producer, topic: &Arc<str>, partitions: usize, batches: usize) {
         match &mut self.state {
             AdaptiveBatchSizeState::Small if batches >= LARGE_TABLE_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
-                // Unlike the size of joined batches, this size does not shrink after a rejection.
+                // Assume no batch limit here: unlike the coalescing limit, this size does not shrink after a rejection.
                 let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
                 let ask = |brokers| producer.network.spawn(limits(admin, topic.clone(), brokers, assumed));
                 self.state = brokers(&producer.network.view(), topic)
@@ -115,13 +116,13 @@ impl Drop for AdaptiveBatchSize {
     }
 }
 
-/// Returns the size before compression up to which the batches of a topic may be joined; 0 if its limits are unknown.
+/// Returns the maximum uncompressed size of a topic's coalesced batches, or 0 if the limits are unknown.
 pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: ProducerConfig, topic: Arc<str>) -> usize {
     let Some(brokers) = brokers(&network.view(), &topic) else { return 0 };
     match limits(Admin::with_network(network, config.request_timeout), topic, brokers, AssumedLimits::new(&config))
         .await
     {
-        // Compression may add a little, and a request ends with the batch that takes it past `max.request.size`.
+        // Leave headroom: compression can add a little, and the last batch of a request can exceed `max.request.size`.
         Some(ProduceSizeLimits { batch, request }) if request / 2 >= config.max_request_size => {
             MAX_JOINED_BYTES.min(batch.min(config.max_request_size) / 32 * 31)
         }
@@ -129,13 +130,13 @@ pub(super) async fn largest_joined(network: Arc<NetworkClient>, config: Producer
     }
 }
 
-/// Returns the brokers that lead a partition of a topic, or may come to; `None` if one is down, and cannot be asked.
+/// Returns the brokers that host a replica of the topic, or `None` if any of them is down and cannot be queried.
 fn brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<NodeId>> {
     let replicas = view.topics.get(topic)?.partitions.iter().flat_map(|partition| &partition.replicas);
     replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }
 
-/// Returns `None` if a limit can be neither read nor assumed.
+/// Fetches the size limits of a topic and its brokers. Returns `None` if a limit can be neither read nor assumed.
 async fn limits(
     admin: Admin,
     topic: Arc<str>,
@@ -150,11 +151,11 @@ async fn limits(
         join_all(requests),
     )
     .await;
-    // `None` is less than any number.
+    // `None` sorts before every `Some`, so one unknown limit makes the minimum `None`.
     Some(ProduceSizeLimits { batch: batch?, request: requests.into_iter().min()?? })
 }
 
-/// Returns the least value of these configs, with `assumed` for each that the cluster does not disclose.
+/// Returns the minimum value of the named configs, substituting `assumed` for any that the cluster does not disclose.
 async fn min_config_value(
     admin: &Admin,
     resource: ConfigResource,
@@ -170,10 +171,10 @@ async fn min_config_value(
     names.iter().map(|name| value(name).or(assumed)).min()?
 }
 
-/// Returns the size within these limits. It is the size before compression, and leaves most of the memory for batches that are
-/// not open.
+/// Returns the grown uncompressed batch size that fits within `limits`. Open batches use at most a quarter of
+/// `buffer.memory`.
 fn grown(config: &ProducerConfig, limits: &ProduceSizeLimits, partitions: usize) -> usize {
-    // A request takes a batch of one partition after the other, until it has reached `max.request.size`.
+    // A request takes one batch from each partition until it reaches `max.request.size`.
     let any_request_fits = limits.request / 2 >= config.max_request_size;
     let request_share = limits.request / if any_request_fits { 1 } else { partitions.max(1) };
     let shares = [limits.batch, request_share, config.max_request_size, config.buffer_memory / partitions.max(1)];

@@ -1,13 +1,13 @@
 //! Sends many records to one topic, such as the rows of a table. Unlike `send`, it looks up the topic only once, and
 //! tracks the results by batch.
 //!
-//! For each record in flight it keeps only eight bytes: the record's index in the batch, and its number, which the
-//! caller assigns. So a caller that calls `harvest` regularly uses no more memory than `buffer.memory` allows, however
-//! many records there are.
+//! Each in-flight record costs only eight bytes: its index in the batch, and its caller-assigned number. As long as the
+//! caller calls `harvest` regularly, memory use is therefore bounded by `buffer.memory`, regardless of the number of
+//! records.
 //!
-//! It works on the caller's own thread, in steps. A step that may have to wait gets a deadline, and continues where it
-//! was when it is called again. So the caller can check for Ctrl-C in between, and can stop at any step: the records
-//! that were accepted by then are sent, and no others.
+//! All work runs on the caller's thread. Each call that may block takes a deadline, and resumes when called again. The
+//! caller can therefore check for Ctrl-C between calls and stop at any point, in which case only the records already
+//! accepted are sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,29 +22,29 @@ use super::failures::{TopicSendFailureSummary, is_same_kind};
 use super::{Producer, ProducerRecord, RecordDeliveryFuture};
 use crate::{ClientError, Result};
 
-/// Sends many records to one topic; see the module.
+/// Sends many records to one topic, tracking the results by batch.
 pub struct BulkProducer<'a> {
     producer: &'a Producer,
     topic: Arc<str>,
     queues: Arc<TopicBatchQueues>,
-    /// Whether the number of partitions was requested since the last harvest.
+    /// Whether the partition count has been refreshed since the last harvest.
     learnt: bool,
-    /// Since when `buffer.memory` has been used up, on the monotonic clock.
+    /// The monotonic time at which `buffer.memory` became exhausted.
     full_since: Option<Duration>,
-    /// Set from the first [`BulkProducer::finish`] on, also between its steps.
+    /// Disables `linger.ms` from the first call to [`BulkProducer::finish`] onward, including between calls.
     hurry: Option<FlushInProgressGuard<'a>>,
-    /// A quota makes the sending slower, and does not fail records.
+    /// Makes quota throttling slow the send down instead of failing records.
     _patience: LingerGuard<'a>,
     runs: BulkDeliveryTracker,
     batch_size: AdaptiveBatchSize,
 }
 
-/// The results of the records.
+/// The outcome of a bulk send.
 #[derive(Debug, Clone, Default)]
 pub struct BulkSendReport {
     /// The written records, by partition.
     pub written: BTreeMap<i32, PartitionWriteSummary>,
-    /// The numbers of the failed records, in order, each with the reason.
+    /// The number and error of each failed record, in order.
     pub failed: Vec<(u64, ClientError)>,
     /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
     deliveries: Vec<RecordDeliveryFuture>,
@@ -74,14 +74,15 @@ impl BulkSendReport {
         Some(parts.join("; "))
     }
 
-    /// Returns the first record that failed on its own account, or else the first failed record.
+    /// Returns the first record that failed with its own error rather than a collateral one, or else the first failed
+    /// record.
     pub fn first_cause(&self) -> Option<&(u64, ClientError)> {
         let cause = self.failed.iter().find(|(_, error)| !matches!(error, ClientError::Collateral(_)));
         cause.or(self.failed.first())
     }
 }
 
-/// The state of the records that a [`BulkProducer`] has received so far.
+/// Counts of the records passed to a [`BulkProducer`] so far, by state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BulkSendCounts {
     /// Records that were written.
@@ -97,31 +98,31 @@ pub struct BulkSendCounts {
 pub struct PartitionWriteSummary {
     /// The number of records.
     pub count: u64,
-    /// The smallest offset; `None` if the broker did not return it: with `acks` 0.
+    /// The smallest offset; `None` if the broker returned no offsets, as with `acks=0`.
     pub first_offset: Option<Offset>,
     /// The largest offset.
     pub last_offset: Option<Offset>,
 }
 
-/// The accepted records by batch, and the results of the batches that are done.
+/// Tracks the accepted records by batch, and collects the results of completed batches.
 #[derive(Default)]
 struct BulkDeliveryTracker {
     /// The newest batch of each partition.
     open: Vec<Option<BulkProducerBatchRecords>>,
     closed: Vec<BulkProducerBatchRecords>,
-    /// The number of batches so far.
+    /// The number of batches started so far.
     begun: usize,
     /// Empty lists for reuse.
     spare: Vec<Vec<(u32, u32)>>,
     report: BulkSendReport,
 }
 
-/// Records of one batch.
+/// The bulk send's records in one batch.
 struct BulkProducerBatchRecords {
     batch: Arc<BatchDeliveryHandle>,
-    /// The number of the first record.
+    /// The caller-assigned number of the first record.
     first: u64,
-    /// For each record its index in the batch, and the distance of its number from the first.
+    /// Each record's index in the batch, and its number relative to `first`.
     records: Vec<(u32, u32)>,
 }
 
@@ -166,12 +167,12 @@ impl<'a> BulkProducer<'a> {
         self.producer
     }
 
-    /// Accepts a record of the topic with the caller's number; waits up to `deadline` (on the monotonic clock) for
-    /// memory. Returns `true` if the record was accepted or has failed permanently, which the report then contains.
+    /// Appends a record under the caller-assigned `number`, waiting for memory until the monotonic `deadline`. Returns
+    /// `true` if the record was accepted, or if it failed permanently and was added to the report.
     ///
     /// # Errors
-    /// Errors that end all sending: [`ClientError::Closed`]; [`ClientError::BufferFull`] if there was no memory for
-    /// `max.block.ms`; the error of the metadata request for the topic's partitions.
+    /// Errors that stop the whole send: [`ClientError::Closed`], [`ClientError::BufferFull`] if no memory was available
+    /// for `max.block.ms`, or a failure to fetch the topic's metadata.
     #[inline]
     pub fn send(&mut self, number: u64, record: &ProducerRecord<'_>, deadline: Duration) -> Result<bool> {
         match self.append(number, record) {
@@ -183,7 +184,7 @@ impl<'a> BulkProducer<'a> {
         }
     }
 
-    /// Records that a record cannot be sent.
+    /// Marks record `number` as failed without sending it.
     pub fn refuse(&mut self, number: u64, error: ClientError) {
         self.runs.report.deliveries.push(self.producer.failed(&self.topic, None, error.clone()));
         self.runs.report.failed.push((number, error));
@@ -288,12 +289,12 @@ impl<'a> BulkProducer<'a> {
         }
     }
 
-    /// Lets the batches grow if the table is large. Never waits.
+    /// Grows the batch size if the table is large. Never blocks.
     pub fn adjust_batch_size(&mut self) {
         self.batch_size.adjust(self.producer, &self.topic, self.queues.partition_count(), self.runs.begun);
     }
 
-    /// Collects the results of the batches that are done. Never waits.
+    /// Collects the results of completed batches. Never blocks.
     pub fn harvest(&mut self) {
         self.learnt = false;
         self.look_up();
@@ -314,7 +315,7 @@ impl<'a> BulkProducer<'a> {
         self.runs.close_all();
         loop {
             self.runs.harvest();
-            // The newest batch is usually done last.
+            // Wait on the newest batch, which usually completes last.
             let Some(run) = self.runs.closed.last() else {
                 self.runs.report.failed.sort_by_key(|(number, _)| *number);
                 return true;
@@ -336,7 +337,7 @@ impl<'a> BulkProducer<'a> {
         }
     }
 
-    /// Returns the results: of all records if [`BulkProducer::finish`] has returned `true`.
+    /// Returns the report, which is complete only if [`BulkProducer::finish`] has returned `true`.
     pub fn into_report(self) -> BulkSendReport {
         self.runs.report
     }
@@ -349,10 +350,10 @@ impl std::fmt::Debug for BulkProducer<'_> {
 }
 
 impl BulkDeliveryTracker {
-    /// Notes that the record `number` is in `batch`.
+    /// Tracks record `number` as being at `index` in `batch`.
     #[inline]
     fn note(&mut self, batch: &Arc<BatchDeliveryHandle>, index: u32, number: u64) {
-        // The partition of an accepted record exists.
+        // An accepted record always has a valid partition, so the cast is safe.
         let at = batch.partition() as usize;
         if let Some(Some(run)) = self.open.get_mut(at)
             && Arc::ptr_eq(&run.batch, batch)
@@ -402,7 +403,7 @@ impl BulkDeliveryTracker {
         self.closed = waiting;
     }
 
-    /// Collects the results of a batch that is done.
+    /// Adds a completed batch's results to the report.
     fn settle(&mut self, mut run: BulkProducerBatchRecords) {
         let written = self.report.written.entry(run.batch.partition());
         match (run.batch.written(), &run.records[..]) {
@@ -421,7 +422,7 @@ impl BulkDeliveryTracker {
                             self.report.failed.push((run.first + u64::from(*distance), error));
                             self.report.deliveries.push(delivery);
                         }
-                        // It is done, so there is a result.
+                        // Unreachable, because the batch is complete.
                         None => {}
                     }
                 }

@@ -1,5 +1,5 @@
-//! Connects the state machine of the [transactions](super::transaction) with the calls of the program, which wait for
-//! their results, and with the coordinators, which get its requests.
+//! Connects the [transaction](super::transaction) state machine to the application, whose calls wait for results, and
+//! to the coordinators, which receive its requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::transaction::{TxnOperationId, TxnRequest, TxnResponse, TxnStateMachine, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
-/// The transactions of a producer with a transactional id.
+/// Manages the transactions of a producer with a transactional id.
 #[derive(Debug)]
 pub struct TransactionManager {
     id: Str,
@@ -55,7 +55,7 @@ impl TransactionManager {
         if self.accepts() { Ok(()) } else { Err(self.refusal()) }
     }
 
-    /// Returns why no record can be accepted.
+    /// Returns the error that explains why records are currently rejected.
     #[cold]
     pub(crate) fn refusal(&self) -> ClientError {
         self.state.lock().machine.refusal()
@@ -69,7 +69,8 @@ impl TransactionManager {
         result
     }
 
-    /// Passes a call of the program to the state machine, and returns the receiver of its result. The sender must be woken.
+    /// Passes an application call to the state machine, and returns a receiver for its result. The caller must then
+    /// wake the sender task.
     pub fn call(&self, call: impl FnOnce(&mut TxnStateMachine) -> TxnOperationId) -> oneshot::Receiver<Result<()>> {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
@@ -83,18 +84,18 @@ impl TransactionManager {
         self.accepts.store(state.machine.accepts(), Ordering::Release);
         for (ticket, result) in state.machine.take_results() {
             if let Some(waiting) = state.waiting.remove(&ticket) {
-                // The program may have stopped waiting.
+                // The application may have stopped waiting.
                 let _ = waiting.send(result);
             }
         }
     }
 
-    /// Returns whether a call of the program waits for its result.
+    /// Returns whether any application call is waiting for its result.
     pub(crate) fn is_busy(&self) -> bool {
         !self.state.lock().waiting.is_empty()
     }
 
-    /// Sends a request of the state machine, and returns the answer.
+    /// Sends one of the state machine's requests and returns the response.
     pub(crate) async fn send(&self, network: &NetworkClient, mut call: VersionedTxnRequest) -> Result<TxnResponse> {
         let (request, timeout) = (&mut call.request, network.config().request_timeout);
         if let TxnRequest::Features(request) = request {
@@ -134,7 +135,7 @@ impl TransactionManager {
         response
     }
 
-    /// Returns a connection to the coordinator of the transactional id, or of the group for its offsets.
+    /// Returns a connection to the transaction coordinator, or to the group coordinator for an offset commit.
     async fn connection(&self, network: &NetworkClient, request: &TxnRequest) -> Result<Arc<Connection>> {
         if let TxnRequest::CommitOffsets(commit) = request {
             let node = network.coordinator(&commit.group_id).await?;

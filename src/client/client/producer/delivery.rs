@@ -1,8 +1,8 @@
-//! The results of records: one state for a batch, and a handle for each record.
+//! Delivery results: one shared state per batch, and a handle per record.
 //!
-//! A [`RecordDeliveryFuture`] consists of the batch's state and the record's index in it; a record needs no allocation. A batch
-//! that is too large or contains invalid records is split, and its state then points to the states of its two parts. The state
-//! of a batch that was joined to an earlier batch points to that batch's state.
+//! A [`RecordDeliveryFuture`] is a reference to the batch's state plus the record's index, so it needs no allocation.
+//! When a batch is split because it is too large or contains invalid records, its state points to the states of its two
+//! parts. When a batch is merged into an earlier batch, its state points to that batch's state.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -47,14 +47,14 @@ pub struct RecordDeliveryFuture {
 /// The result of a batch.
 #[derive(Debug, Clone)]
 pub(crate) enum BatchDeliveryOutcome {
-    /// The broker has written it.
+    /// The broker has written the batch.
     Written {
         /// The offset of its first record, if the broker returned it.
         base_offset: Option<Offset>,
         /// The broker's timestamp for all records, if the topic has log append time.
         append_time: Option<Timestamp>,
     },
-    /// It was not written, or the result is unknown.
+    /// The batch was not written, or its outcome is unknown.
     Failed {
         /// The reason.
         error: ClientError,
@@ -73,7 +73,7 @@ impl BatchDeliveryOutcome {
 pub(crate) struct BatchDeliveryHandle {
     topic: Arc<str>,
     partition: i32,
-    /// The number of its records.
+    /// The number of records in the batch.
     records: AtomicU32,
     state: Mutex<BatchDeliveryState>,
 }
@@ -113,10 +113,10 @@ enum BatchDeliveryState {
         wakers: Vec<Waker>,
         callbacks: Vec<DeliveryCallback>,
     },
-    /// The result, and the indexes of the failed records whose errors the program has observed.
+    /// The outcome, and the indexes of the failed records whose errors the application has observed.
     Done(BatchDeliveryOutcome, BTreeSet<u32>),
     Split(BatchSplitPoint, [Arc<BatchDeliveryHandle>; 2]),
-    /// The batch that has its records, and the index of the first one there.
+    /// The batch into which these records were merged, and the index of the first record in that batch.
     Joined(Arc<BatchDeliveryHandle>, u32),
 }
 
@@ -132,7 +132,7 @@ impl BatchDeliveryHandle {
         self.records.store(records, Ordering::Relaxed);
     }
 
-    /// Calls `visit` with the topic and error of each failed record that the program has not observed.
+    /// Calls `visit` with the topic and error of each failed record that the application has not observed.
     pub(crate) fn for_each_unobserved(&self, mut visit: impl FnMut(&Arc<str>, &ClientError)) {
         let state = self.state.lock();
         let BatchDeliveryState::Done(BatchDeliveryOutcome::Failed { error, culprits }, observed) = &*state else {
@@ -159,7 +159,7 @@ impl BatchDeliveryHandle {
         self.records.load(Ordering::Relaxed)
     }
 
-    /// Returns the partition of its records.
+    /// Returns the batch's partition.
     pub(crate) fn partition(&self) -> i32 {
         self.partition
     }
@@ -175,8 +175,8 @@ impl BatchDeliveryHandle {
         parts.iter().all(|part| part.is_done())
     }
 
-    /// Returns the offset of the first record (`None` if the broker did not return it), if the batch was written as a
-    /// whole. Otherwise each record has its own result.
+    /// Returns `Some(base_offset)` if the batch was written as a whole; the base offset is `None` if the broker did not
+    /// return it. Returns `None` if the records' results must be checked individually.
     pub(crate) fn written(&self) -> Option<Option<Offset>> {
         match &*self.state.lock() {
             BatchDeliveryState::Done(BatchDeliveryOutcome::Written { base_offset, .. }, _) => Some(*base_offset),
@@ -205,7 +205,7 @@ impl BatchDeliveryHandle {
         parts
     }
 
-    /// Notes that its records are those of `whole` from the index `start` on.
+    /// Records that this batch was merged into `whole`, starting at index `start`.
     pub(crate) fn join(&self, whole: &Arc<BatchDeliveryHandle>, start: u32) {
         let callbacks = self.settle(BatchDeliveryState::Joined(whole.clone(), start));
         callbacks.into_iter().for_each(|callback| whole.on_done(callback));
@@ -282,8 +282,8 @@ impl RecordDeliveryFuture {
         self.look(true, |_| ())
     }
 
-    /// Runs `callback` once the record's whole batch is done: at once if it is done already, otherwise on the
-    /// producer's own task, which it must not block. Records of one batch need only one callback: see
+    /// Runs `callback` when the record's whole batch is complete: immediately if it already is, and otherwise on the
+    /// producer's task, which the callback must not block. Records of the same batch need only one callback; see
     /// [`RecordDeliveryFuture::same_batch`].
     pub fn on_batch_done(&self, callback: impl FnOnce() + Send + 'static) {
         self.batch.on_done(Box::new(callback));
@@ -294,8 +294,8 @@ impl RecordDeliveryFuture {
         Arc::ptr_eq(&self.batch, &other.batch)
     }
 
-    /// Returns the result, or calls `on_pending` with the list of wakers. `mark_observed` says whether the program will see the
-    /// result.
+    /// Returns the result, or calls `on_pending` with the list of wakers if there is none yet. `mark_observed` marks an
+    /// error as observed by the application.
     fn look(&self, mark_observed: bool, on_pending: impl FnOnce(&mut Vec<Waker>)) -> Option<Result<DeliveredRecord>> {
         let (mut batch, mut index) = (self.batch.clone(), self.index);
         loop {

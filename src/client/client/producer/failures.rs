@@ -1,7 +1,7 @@
-//! Reports failed records whose errors the program has not observed.
+//! Logs failed records whose errors the application has not observed.
 //!
-//! The program has [`OBSERVATION_WINDOW`] to check a delivery. After that the sender logs the failure, at most once per
-//! [`LOG_INTERVAL`], with one line per topic and error code. No record is reported twice.
+//! The application has [`OBSERVATION_WINDOW`] to check a delivery. After that, the sender logs the failure, at most
+//! once per [`LOG_INTERVAL`], with one line per topic and error code. No record is reported twice.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,13 +12,13 @@ use std::time::Duration;
 use super::delivery::BatchDeliveryHandle;
 use crate::ClientError;
 
-/// How long the program has to observe an error before it is logged.
+/// How long the application has to observe an error before it is logged.
 pub const OBSERVATION_WINDOW: Duration = Duration::from_secs(1);
 /// An extra delay before a report, so that a burst of failures is logged as one line.
 const BURST: Duration = Duration::from_millis(500);
 /// The minimum time between two periodic reports.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// How many bulk sends may log their own summary within the window.
+/// The maximum number of bulk send summaries logged per `SUMMARY_WINDOW`.
 const MAX_SUMMARIES: usize = 5;
 const SUMMARY_WINDOW: Duration = Duration::from_secs(60);
 
@@ -93,7 +93,7 @@ impl UnreportedSendFailures {
         self.take(|_, _| true)
     }
 
-    /// Takes the failures that the program can never observe, because it has dropped their deliveries.
+    /// Takes the failures that the application can never observe, because it has dropped their delivery futures.
     pub fn take_abandoned(&mut self) -> Vec<TopicSendFailureSummary> {
         self.take(|_, batch| Arc::strong_count(batch) == 1)
     }

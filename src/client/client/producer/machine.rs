@@ -1,17 +1,17 @@
-//! The producer without its I/O: it connects the queues of records with the state machines of the
-//! [partitions](super::partitions) and the [transaction](super::transaction). The sender drives it with real connections; a
-//! simulation can do the same with others.
+//! The I/O-free core of the producer. It connects the record queues to the [partition](super::partitions) and
+//! [transaction](super::transaction) state machines. The sender drives it with real connections, and tests can drive it
+//! with simulated ones.
 //!
 //! ```text
 //! turn ──> requests, until there are none ──> identity_request, transaction_call ──> wake_at
 //!                │                                     │
 //!             answered                    identified, transaction_answered
 //! ```
-//! A turn is due after each event, when the accumulator wakes the sender, and at the time of `wake_at`.
+//! Call `turn` after each event, whenever the accumulator wakes the sender, and at the time returned by `wake_at`.
 //!
-//! Rules
-//!   - A batch that is done goes through `finish`. So each failure reaches the transaction, before the program sees it.
-//!   - The waiting batches of a transaction that can only be aborted fail, and it gets no new ones.
+//! Invariants:
+//! - Every completed batch goes through `finish`, so the transaction sees each failure before the application does.
+//! - Once a transaction can only be aborted, its waiting batches fail and it accepts no new batches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,44 +30,44 @@ use super::partitions::{CompletedBatch, InFlightBatch, ProduceBatchScheduler, Pr
 use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
-/// The last version of Produce with the protocol before `transaction.version` 2.
+/// The last Produce version that predates `transaction.version` 2.
 const LAST_TXN_V1_PRODUCE_VERSION: i16 = 11;
 
-/// Batches for one broker.
+/// A produce request for one broker.
 pub struct OutgoingProduceRequest {
     pub node: NodeId,
     pub request: ProduceRequest,
-    /// The highest version in which it can be sent.
+    /// The highest Produce version that may be used for this request.
     pub most: i16,
-    /// The batches in it, to be returned with the answer.
+    /// The request's batches, to be passed back with the response.
     pub sent: Vec<InFlightBatch>,
 }
 
-/// What the sender should know.
+/// Events and requests for the sender to act on.
 #[derive(Default)]
 pub struct ProducerStateMachineOutput {
-    /// Partitions that cannot be written, each with the reason; `None` if one works again.
+    /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
-    /// The topics for which [`ProducerStateMachine::set_largest_batch`] is wanted.
+    /// The topics whose size limit the sender should fetch and pass to [`ProducerStateMachine::set_largest_batch`].
     pub wants_limits: Vec<Arc<str>>,
-    /// Whether the cluster's metadata seems to be old.
+    /// Whether the cluster metadata appears to be stale.
     pub wants_metadata: bool,
 }
 
-/// A producer without connections.
+/// The producer's state machine, which performs no I/O.
 pub struct ProducerStateMachine {
     accumulator: Arc<RecordAccumulator>,
     partitions: ProduceBatchScheduler,
     news: ProducerStateMachineOutput,
-    /// Whether a record of a transaction has failed in this turn.
+    /// Whether a batch has failed in this turn.
     has_failed: bool,
-    /// A rule that a simulation breaks on purpose: the transaction does not learn of failed records.
+    /// A bug that simulations inject on purpose: failed records are not reported to the transaction.
     #[cfg(any(test, feature = "test-util"))]
     pub forgets_failures: bool,
 }
 
 impl ProducerStateMachine {
-    /// Creates a producer that sends the records of `accumulator`. The same `seed` leads to the same backoffs.
+    /// Creates a state machine that sends the records in `accumulator`. `seed` makes the backoff deterministic.
     pub fn new(accumulator: Arc<RecordAccumulator>, config: ProducerConfig, seed: u64) -> ProducerStateMachine {
         let partitions = ProduceBatchScheduler::new(config, seed);
         ProducerStateMachine {
@@ -85,24 +85,24 @@ impl ProducerStateMachine {
         self.partitions.is_idle()
     }
 
-    /// Returns what has happened since the last call.
+    /// Takes the output accumulated since the last call.
     pub fn take_news(&mut self) -> ProducerStateMachineOutput {
         std::mem::take(&mut self.news)
     }
 
-    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, it counts from the end of a quota's delay or
-    /// from the partition's last successful write, so that neither a quota nor a slow link fails rows.
+    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, the timeout runs from the end of quota
+    /// throttling or from the partition's last successful write, so that neither a quota nor a slow link fails rows.
     pub(crate) fn set_bulk_mode(&mut self, muted_until: Option<Duration>) {
         self.partitions.set_bulk_mode(muted_until);
     }
 
-    /// Sets the size up to which the batches of a topic may be joined.
+    /// Sets the maximum size of a topic's coalesced batches.
     pub fn set_largest_batch(&mut self, topic: &str, size: usize) {
         self.partitions.set_largest_batch(topic, size);
     }
 
-    /// Begins a turn: takes new batches, and fails those whose time is over. `cause` returns why a partition could not be
-    /// written; it is given the partition and its last error.
+    /// Starts a turn by collecting new batches and failing expired ones. Given a partition and its last error, `cause`
+    /// returns why the partition could not be written.
     pub fn turn(
         &mut self,
         now: Duration,
@@ -113,7 +113,8 @@ impl ProducerStateMachine {
         self.deliver(now);
         let Some(transactions) = &self.accumulator.transactions else { return };
         let partitions = &mut self.partitions;
-        // The transaction cannot end meanwhile, so no batch of the next one fails.
+        // The lock keeps the transaction from ending here, so no batch of the next transaction can be failed by
+        // mistake.
         transactions.pass(|transaction| {
             if let Some(error) = transaction.failure() {
                 partitions.fail_waiting(&error, transaction.keeps_sent());
@@ -124,7 +125,7 @@ impl ProducerStateMachine {
         self.has_failed = false;
     }
 
-    /// Returns the next request for each broker that `may_send` allows, until there are none.
+    /// Returns the next request for each broker that `may_send` allows. Call repeatedly until the result is empty.
     pub fn requests(
         &mut self,
         now: Duration,
@@ -138,7 +139,7 @@ impl ProducerStateMachine {
         };
         let raises_epoch = transactions.pass(|transaction| transaction.raises_epoch());
         let may_write = |topic: &str, partition| {
-            // With the newer protocol, the first record adds its partition.
+            // With transaction version 2, producing to a partition adds it to the transaction implicitly.
             raises_epoch || {
                 let partition = TopicPartition::new(topic, partition);
                 transactions.pass(|transaction| transaction.may_write(&partition))
@@ -158,7 +159,7 @@ impl ProducerStateMachine {
         OutgoingProduceRequest { node, request, most: max_version, sent }
     }
 
-    /// Handles the answer to a request, or the reason why there is none. With `acks` 0 the answer is empty.
+    /// Handles the response to a request, or the request's failure. With `acks=0`, the response is empty.
     pub fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         self.partitions.answered(now, sent, answer);
         self.deliver(now);
@@ -170,30 +171,30 @@ impl ProducerStateMachine {
         self.deliver(now);
     }
 
-    /// Returns the request for the id of an idempotent producer, if it is needed and due.
+    /// Returns the InitProducerId request of an idempotent producer, if one is needed and due.
     pub fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
         self.partitions.identity_request(now)
     }
 
-    /// Handles the answer to [`ProducerStateMachine::identity_request`].
+    /// Handles the response to [`ProducerStateMachine::identity_request`].
     pub fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.partitions.identified(now, answer);
         self.deliver(now);
     }
 
-    /// Returns the next request of the transaction, if one is due.
+    /// Returns the next transactional request, if one is due.
     pub fn transaction_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
         self.accumulator.transactions.as_ref()?.pass(|transaction| transaction.next_call(now))
     }
 
-    /// Handles the answer to [`ProducerStateMachine::transaction_call`].
+    /// Handles the response to [`ProducerStateMachine::transaction_call`].
     pub fn transaction_answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         if let Some(transactions) = &self.accumulator.transactions {
             transactions.pass(|transaction| transaction.answered(now, answer));
         }
     }
 
-    /// Ends a turn: returns when the next one is due, unless something happens before.
+    /// Ends a turn and returns the deadline for the next one.
     pub fn wake_at(&mut self, now: Duration) -> Option<Duration> {
         self.deliver(now);
         let transactions = self.accumulator.transactions.as_ref();
@@ -218,7 +219,7 @@ impl ProducerStateMachine {
         }
     }
 
-    /// Returns the transactions, which learn of each failed record.
+    /// Returns the transaction manager to which failed records must be reported.
     fn transactions_to_notify(&self) -> Option<&TransactionManager> {
         #[cfg(any(test, feature = "test-util"))]
         if self.forgets_failures {
@@ -236,7 +237,7 @@ impl ProducerStateMachine {
                 *error = transactions.pass(|transaction| transaction.record_failed(error.clone(), was_sent, now));
             }
         }
-        // The memory is released first, because a task that the result wakes may send at once.
+        // Release the memory first, because a task woken by the result may send immediately.
         self.accumulator.release(&delivery, reserved);
         if matches!(outcome, BatchDeliveryOutcome::Failed { .. }) {
             self.accumulator.note_failed(delivery.clone());

@@ -14,8 +14,8 @@
 //! | [`bulk`] | many records to one topic, such as the rows of a table |
 //! | [`record_queue`] | queues for callers that must not wait, while there is no memory or metadata |
 //!
-//! `send` appends to the batch of its partition under that partition's lock, and allocates only the batch. Like Kafka's
-//! producer it waits only for a topic's metadata and for memory, up to `max.block.ms`.
+//! `send` appends to the partition's open batch under that partition's lock, and allocates only when it starts a batch.
+//! Like Kafka's producer, it blocks only for topic metadata and buffer memory, for up to `max.block.ms`.
 
 #[doc(hidden)]
 pub mod accumulator;
@@ -67,22 +67,22 @@ use transaction::{TxnOperationId, TxnStateMachine};
 pub struct ProducerRecord<'a> {
     /// The topic.
     pub topic: &'a str,
-    /// The partition; if `None`, the key selects it, or the producer if there is no key.
+    /// The partition. If `None`, the partitioner chooses one, based on the key if there is one.
     pub partition: Option<i32>,
-    /// Its timestamp, in milliseconds since 1970; if `None`, the current time.
+    /// The timestamp in Unix milliseconds. If `None`, the current time is used.
     pub timestamp: Option<Timestamp>,
-    /// Its key.
+    /// The record key.
     pub key: Option<&'a [u8]>,
-    /// Its value; `None` is a tombstone.
+    /// The record value; `None` is a tombstone.
     pub value: Option<&'a [u8]>,
-    /// Its headers.
+    /// The record headers.
     pub headers: &'a [Header<'a>],
 }
 
 /// Why [`Producer::try_send`] did not accept a record.
 #[derive(Debug, Clone)]
 pub enum ProducerTrySendError {
-    /// It would have to wait for metadata or memory.
+    /// The call would have to wait for metadata or memory.
     WouldBlock,
     /// Retrying will not help.
     Failed(ClientError),
@@ -95,15 +95,16 @@ pub struct Producer {
     network: Arc<NetworkClient>,
     config: ProducerConfig,
     sender: Mutex<Option<JoinHandle<()>>>,
-    /// Ends the sender, also while another call of `close` waits for it.
+    /// Aborts the sender task, even while another call to `close` holds its join handle.
     stop: AbortHandle,
     /// The records of the open transaction that could not be encoded.
     encoding_failures: Mutex<Vec<Arc<BatchDeliveryHandle>>>,
 }
 
 impl Producer {
-    /// Creates a producer with the configuration `values` (of [`ConfigScope::Producer`](strandline_config::ConfigScope::Producer)). The
-    /// first request opens the first connection.
+    /// Creates a producer from configuration `values` in
+    /// [`ConfigScope::Producer`](strandline_config::ConfigScope::Producer). Connections are opened lazily, by the first
+    /// request.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for invalid values.
@@ -134,17 +135,17 @@ impl Producer {
         })
     }
 
-    /// Returns its configuration.
+    /// Returns the producer's configuration.
     pub fn config(&self) -> &ProducerConfig {
         &self.config
     }
 
-    /// Returns the connections to its cluster.
+    /// Returns the producer's network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.network
     }
 
-    /// Accepts a record if that is possible at once.
+    /// Accepts a record if that is possible without blocking.
     ///
     /// # Errors
     /// [`ProducerTrySendError::WouldBlock`] while the topic is not known or `buffer.memory` is used up.
@@ -159,12 +160,12 @@ impl Producer {
         })
     }
 
-    /// Accepts a record; waits up to `max.block.ms` for the topic's metadata and for memory. Must not be called on a
-    /// task: there [`Producer::send_async`] waits without blocking the thread.
+    /// Accepts a record, blocking for up to `max.block.ms` for topic metadata and buffer memory. In an async task, use
+    /// [`Producer::send_async`] instead.
     ///
     /// # Errors
-    /// [`ClientError::BufferFull`], the topic's error, MESSAGE_TOO_LARGE for a record over `max.request.size`, and
-    /// [`ClientError::Invalid`] for an invalid record or if it would have to wait on a task.
+    /// [`ClientError::BufferFull`], the topic's metadata error, `MESSAGE_TOO_LARGE` for a record over
+    /// `max.request.size`, and [`ClientError::Invalid`] for an invalid record or if the call would block an async task.
     #[inline]
     pub fn send(&self, record: &ProducerRecord<'_>) -> Result<RecordDeliveryFuture> {
         match self.append(record) {
@@ -224,7 +225,7 @@ impl Producer {
         let known = topic.partitions.len();
         match record.partition {
             Some(partition) if usize::try_from(partition).is_ok_and(|at| at >= known) => {
-                // Partitions may have been added since.
+                // Partitions may have been added since the metadata was cached.
                 let view = self
                     .network
                     .refresh(MetadataRequestScope::Topics(std::slice::from_ref(&topic.name)), false)
@@ -259,7 +260,8 @@ impl Producer {
         Ok(topic)
     }
 
-    /// Sends all accepted records without waiting for `linger.ms`, and returns when each was written or has failed.
+    /// Sends all accepted records without waiting for `linger.ms`, and waits until every record has been written or has
+    /// failed.
     pub async fn flush(&self) {
         let _hurry = self.accumulator.hurry();
         for batch in self.accumulator.incomplete() {
@@ -285,13 +287,13 @@ impl Producer {
             return result;
         }
         self.accumulator.wake.notify_one();
-        // The sender sets all results, also when it ends.
+        // The sender completes every call, even when it shuts down.
         let result = result.await.unwrap_or_else(|_| Err(self.accumulator.closed_error()));
         result.map_err(|error| error.because(self.network.trouble()))
     }
 
-    /// Begins a transaction. The first call fences the earlier producers with the same `transactional.id`, and aborts
-    /// what they left open.
+    /// Begins a transaction. The first call fences earlier producers with the same `transactional.id`, and aborts any
+    /// transaction they left open.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] without a `transactional.id` or while a transaction is open; the coordinator's error after
@@ -302,10 +304,10 @@ impl Producer {
         )
     }
 
-    /// Adds the offsets of a group to the transaction. They take effect together with its records.
+    /// Adds a group's offsets to the transaction, so that they are committed atomically with its records.
     ///
     /// # Errors
-    /// The error of the coordinator, or of the group. The transaction can then only be aborted.
+    /// An error from the transaction or group coordinator. The transaction can then only be aborted.
     pub fn send_offsets<'a>(
         &'a self,
         committer: &'a ConsumerGroupMetadata,
@@ -314,8 +316,8 @@ impl Producer {
         Box::pin(async move { self.call(|transaction, now| transaction.send_offsets(committer, offsets, now)).await })
     }
 
-    /// Sends all accepted records, and commits the transaction. After a timeout the outcome is not known: call it again,
-    /// or begin the next transaction, which aborts this one if it is not committed.
+    /// Flushes all accepted records and commits the transaction. After a timeout, the outcome is unknown: either retry
+    /// the commit, or begin the next transaction, which aborts this one unless it was committed.
     ///
     /// # Errors
     /// TRANSACTION_ABORTABLE if a record was not written, or if the transaction was open for longer than
@@ -330,12 +332,12 @@ impl Producer {
         })
     }
 
-    /// Returns whether a transaction is open that can only be aborted.
+    /// Returns whether the open transaction can only be aborted.
     pub fn must_abort(&self) -> bool {
         self.transactions().is_ok_and(|transactions| transactions.pass(|transaction| transaction.must_abort()))
     }
 
-    /// Accepts no more records in this transaction, which is about to end.
+    /// Closes the transaction to new records, in preparation for a commit or abort.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] if no transaction is open.
@@ -361,7 +363,8 @@ impl Producer {
         })
     }
 
-    /// Notes that a record was not accepted. Without it, the other records of its transaction are not committed either.
+    /// Fails the open transaction because a record was rejected, so that the remaining records are not committed
+    /// without it.
     fn note_refused(&self, error: &ClientError) {
         if let Some(transactions) = &self.accumulator.transactions
             && transactions.check_accepts().is_ok()
@@ -372,8 +375,8 @@ impl Producer {
         }
     }
 
-    /// Returns the error of a record that was not accepted. An invalid argument does not affect the transaction, because
-    /// there was no record to send.
+    /// Reports a rejected record to the transaction and returns `error`. An invalid argument does not affect the
+    /// transaction, because there was no record to send.
     #[cold]
     fn refused(&self, error: ClientError) -> ClientError {
         if !matches!(error, ClientError::Invalid(_)) {
@@ -382,14 +385,14 @@ impl Producer {
         error
     }
 
-    /// Returns the delivery of a record that was never accepted.
+    /// Returns an already failed delivery for a record that was never accepted.
     fn failed(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
         self.note_refused(&error);
         self.failed_batch(topic, partition, error).delivery(0, -1)
     }
 
-    /// Returns the delivery of a record that could not be encoded. Like an invalid argument, the error does not affect the
-    /// transaction, provided that the program observes it before the commit.
+    /// Returns an already failed delivery for a record that could not be encoded. Like an invalid argument, the error
+    /// does not affect the transaction, provided that the application observes it before the commit.
     fn failed_to_encode(&self, topic: &str, partition: Option<i32>, error: ClientError) -> RecordDeliveryFuture {
         let batch = self.failed_batch(topic, partition, error);
         if self.transactions().is_ok_and(|transactions| transactions.check_accepts().is_ok()) {
@@ -398,7 +401,7 @@ impl Producer {
         batch.delivery(0, -1)
     }
 
-    /// Fails the open transaction if the program has not observed one of its encoding errors.
+    /// Fails the open transaction if any of its encoding errors has gone unobserved by the application.
     fn check_encoding_failures(&self) {
         let batches = std::mem::take(&mut *self.encoding_failures.lock());
         let mut unobserved = None;
@@ -428,7 +431,7 @@ impl Producer {
         self.accumulator.close_cause.get_or_init(|| cause.into());
     }
 
-    /// Accepts no more records, sends the accepted ones for up to `timeout`, and fails the rest.
+    /// Stops accepting records, flushes the accepted records for up to `timeout`, and fails the rest.
     pub fn close(&self, timeout: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.accumulator.closed.store(true, Ordering::Release);

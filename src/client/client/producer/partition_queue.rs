@@ -10,7 +10,7 @@ use strandline_record::BatchBuilder;
 
 use super::delivery::BatchDeliveryHandle;
 
-/// The recent compression ratio of a topic's batches; the bits of an f32.
+/// The recent compression ratio of a topic's batches, stored as the bits of an `f32`.
 #[derive(Debug)]
 pub(super) struct CompressionRatio(AtomicU32);
 
@@ -22,7 +22,7 @@ pub struct UnsentBatchQueue {
     pub(super) inner: Mutex<UnsentBatchQueueState>,
     /// The index of the sender's state for this partition.
     pub(crate) slot: OnceLock<usize>,
-    /// Whether the topic was created again without this partition.
+    /// Whether the topic was recreated without this partition.
     pub(super) is_deleted: AtomicBool,
     /// The size for a batch that directly follows a full batch, or 0 for `batch.size`. The sender sets it.
     pub(super) busy_batch_size: AtomicUsize,
@@ -40,11 +40,11 @@ pub(super) struct UnsentBatchQueueState {
 pub(crate) struct UnsentBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
-    /// When it was created, on the monotonic clock.
+    /// The monotonic time at which the batch was created.
     pub(crate) created: Duration,
-    /// The memory that is reserved for it, in bytes.
+    /// The bytes of buffer memory reserved for the batch.
     pub(crate) reserved: usize,
-    /// The size at which it is full.
+    /// The size at which the batch is full.
     pub(super) batch_size: usize,
 }
 
@@ -65,8 +65,8 @@ impl CompressionRatio {
 
     fn note(&self, uncompressed: usize, compressed: usize) {
         let (seen, known) = (compressed as f32 / uncompressed.max(1) as f32, self.get());
-        // The ratio decreases slowly and increases at once: a batch that becomes too large costs more than one that is
-        // not full.
+        // The estimate falls slowly but rises immediately, because an oversized batch costs more than an underfilled
+        // one.
         let next = if seen > known { seen } else { known * 0.9 + seen * 0.1 };
         self.0.store(next.clamp(0.02, 1.2).to_bits(), Ordering::Relaxed);
     }
@@ -88,12 +88,12 @@ impl UnsentBatchQueue {
         inner.open.take_if(|open| hurry || now >= open.created + linger)
     }
 
-    /// Moves the records of the next full batches into `first`, as long as it stays within `size` bytes. Returns the states of
-    /// those batches, which refer to that of `first` then.
+    /// Merges the following full batches into `first` for as long as it stays within `size` bytes. Returns the merged
+    /// batches' delivery handles, which then point to the handle of `first`.
     pub(crate) fn join(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDeliveryHandle>> {
         let mut joined = Vec::new();
         loop {
-            // The records are copied without the lock. Only the sender removes batches.
+            // Copying outside the lock is safe, because only the sender removes batches.
             let Some(next) = self.inner.lock().full.pop_front() else { return joined };
             let start = first.builder.record_count().unsigned_abs();
             if !first.builder.append_all(&next.builder, size) {
@@ -107,13 +107,13 @@ impl UnsentBatchQueue {
         }
     }
 
-    /// Returns whether several full batches wait.
+    /// Returns whether more than one full batch is waiting.
     pub(crate) fn has_backlog(&self) -> bool {
         self.inner.lock().full.len() > 1
     }
 
-    /// Returns when [`UnsentBatchQueue::take`] will have a batch; `None` if there is none, and then the queue is off the
-    /// list.
+    /// Returns the time at which [`UnsentBatchQueue::take`] will return a batch. If the queue is empty, marks it as off
+    /// the sender's list and returns `None`.
     pub(crate) fn due(&self, linger: Duration, hurry: bool) -> Option<Duration> {
         let mut inner = self.inner.lock();
         if !inner.full.is_empty() || (hurry && inner.open.is_some()) {

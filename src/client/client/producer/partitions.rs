@@ -1,5 +1,5 @@
-//! The state machine of a producer's partitions. It decides which batches are sent to which broker and when, and what
-//! becomes of them. [`partition`] has the rules of a single partition.
+//! The producer's batch scheduler. This state machine decides when each batch is sent, to which broker, and how its
+//! result is handled. [`partition`] contains the rules for a single partition.
 //!
 //! ```text
 //! collect          new batches in the queues of some partitions
@@ -11,16 +11,16 @@
 //! wake_at          when there is more to do, unless something happens before
 //! take_results     the results since the last call
 //! ```
-//! Time is an argument, on the monotonic clock. A request must be sent before those of the next call of `requests`, on
-//! the same connection, so that the batches of a partition arrive in order.
+//! The current monotonic time is an argument. A request must be sent before those from the next call to `requests`, on
+//! the same connection, so that a partition's batches arrive in order.
 //!
-//! Rules
-//!   - A partition without a leader waits, and asks for new metadata. If its topic was recreated without it, its
-//!     batches fail.
-//!   - An idempotent producer has one id for all partitions. If a partition needs a new epoch, the producer raises its own;
-//!     the other partitions follow when all their numbered batches are done.
-//!   - A transactional producer gets its identity from its transaction, and has none while no new batch may be sent.
-//!     Batches that are already numbered are still repeated.
+//! Rules:
+//! - A leaderless partition waits and requests a metadata refresh. If its topic was recreated without it, its batches
+//!   fail.
+//! - An idempotent producer has one id for all partitions. If a partition needs a new epoch, the producer bumps its own
+//!   epoch. Each other partition switches once all of its sequenced batches have completed.
+//! - A transactional producer gets its id and epoch from the transaction, and has none while no new batch may be sent.
+//!   Batches that already have sequence numbers are still retried.
 
 mod coalescing;
 pub(crate) mod partition;
@@ -48,11 +48,11 @@ const TOPIC_IDS: i16 = 13;
 
 /// A batch in a request.
 pub struct InFlightBatch {
-    /// The index of its partition.
+    /// The index of the partition's state in the scheduler.
     slot: usize,
-    /// The id of its topic; [`Uuid::ZERO`] if it has none, with brokers before Kafka 2.8.
+    /// The topic id, or [`Uuid::ZERO`] with brokers before Kafka 2.8.
     topic_id: Uuid,
-    /// When it was sent.
+    /// When the batch was sent.
     at: Duration,
     pub(crate) sealed: SealedBatch,
 }
@@ -60,30 +60,30 @@ pub struct InFlightBatch {
 /// The final result of a batch.
 pub(crate) struct CompletedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
-    /// The memory that was reserved for it.
+    /// The bytes of buffer memory reserved for the batch.
     pub(crate) reserved: usize,
     pub(crate) outcome: BatchDeliveryOutcome,
-    /// Whether it was sent to a broker.
+    /// Whether the batch was sent to a broker.
     pub(crate) was_sent: bool,
 }
 
-/// What has happened since the last call of [`ProduceBatchScheduler::take_results`].
+/// The output accumulated since the last call to [`ProduceBatchScheduler::take_results`].
 #[derive(Default)]
 pub(crate) struct BatchSchedulerOutput {
     pub(crate) done: Vec<CompletedBatch>,
     /// Batches that were split, and their parts.
     pub(crate) split: Vec<(Arc<BatchDeliveryHandle>, Vec<Arc<BatchDeliveryHandle>>)>,
-    /// Batches whose records were moved into an earlier one, with their memory.
+    /// Batches whose records and memory reservation were merged into an earlier batch.
     pub(crate) joined: Vec<Arc<BatchDeliveryHandle>>,
-    /// The topics for which [`ProduceBatchScheduler::set_largest_batch`] is wanted.
+    /// The topics whose size limit should be fetched and passed to [`ProduceBatchScheduler::set_largest_batch`].
     pub(crate) wants_limits: Vec<Arc<str>>,
-    /// Partitions that cannot be written, each with the reason; `None` if one works again.
+    /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
     pub(crate) troubles: Vec<(String, Option<ClientError>)>,
-    /// Whether the cluster's metadata seems to be old.
+    /// Whether the cluster metadata appears to be stale.
     pub(crate) wants_metadata: bool,
 }
 
-/// The circumstances of a call.
+/// The inputs to [`ProduceBatchScheduler::requests`].
 #[derive(Clone, Copy)]
 pub(crate) struct ProducerSendContext<'a> {
     /// The time on the monotonic clock.
@@ -94,14 +94,14 @@ pub(crate) struct ProducerSendContext<'a> {
     pub(crate) hurry: bool,
 }
 
-/// The partitions of a producer.
+/// Schedules the batches of all of a producer's partitions.
 pub(crate) struct ProduceBatchScheduler {
     config: ProducerConfig,
     jitter: BackoffJitter,
     all: Vec<PartitionProduceState>,
-    /// The partitions with batches.
+    /// The indexes in `all` of the partitions that have batches.
     active: Vec<usize>,
-    /// Which partition is served first; it rotates.
+    /// The position in `active` that is served first. It rotates for fairness.
     first: usize,
     identity: Option<ProducerIdAndEpoch>,
     identifying: ProducerIdRequest,
@@ -113,7 +113,7 @@ pub(crate) struct ProduceBatchScheduler {
     results: BatchSchedulerOutput,
 }
 
-/// The request for a producer id.
+/// The state of the InitProducerId request.
 #[derive(Default)]
 struct ProducerIdRequest {
     is_needed: bool,
@@ -123,7 +123,7 @@ struct ProducerIdRequest {
 }
 
 impl ProduceBatchScheduler {
-    /// Creates the state of a producer without batches. The same `seed` leads to the same backoffs.
+    /// Creates an empty scheduler. `seed` makes the backoff deterministic.
     pub(crate) fn new(config: ProducerConfig, seed: u64) -> ProduceBatchScheduler {
         ProduceBatchScheduler {
             config,
@@ -140,18 +140,18 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Returns what has happened since the last call.
+    /// Takes the output accumulated since the last call.
     pub(crate) fn take_results(&mut self) -> BatchSchedulerOutput {
         std::mem::take(&mut self.results)
     }
 
-    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, it counts from the end of a quota's delay or
-    /// from the partition's last successful write, so that neither a quota nor a slow link fails rows.
+    /// Extends `delivery.timeout.ms` while a table is being sent. With `Some`, the timeout runs from the end of quota
+    /// throttling or from the partition's last successful write, so that neither a quota nor a slow link fails rows.
     pub(crate) fn set_bulk_mode(&mut self, muted_until: Option<Duration>) {
         self.bulk_muted_until = muted_until;
     }
 
-    /// Returns when a partition's batch of this age fails.
+    /// Returns the expiry time of a batch in partition `slot` that was created at `created`.
     fn expires_at(&self, slot: usize, created: Duration) -> Duration {
         let progress = self.bulk_muted_until.map(|muted_until| muted_until.max(self.all[slot].written_at));
         created.max(progress.unwrap_or_default()) + self.config.delivery_timeout
@@ -162,7 +162,7 @@ impl ProduceBatchScheduler {
         self.active.is_empty()
     }
 
-    /// Adds partitions that got new batches.
+    /// Activates partitions that have received new batches.
     pub(crate) fn collect(&mut self, queues: Vec<Arc<UnsentBatchQueue>>) {
         for queue in queues {
             let slot = *queue.slot.get_or_init(|| {
@@ -183,8 +183,8 @@ impl ProduceBatchScheduler {
         self.wake_at = Some(self.wake_at.map_or(at, |known| known.min(at)));
     }
 
-    /// Fails batches that have waited for longer than `delivery.timeout.ms`. `cause` returns why a partition could not be
-    /// written; it is given the partition and its last error.
+    /// Fails batches that have waited for longer than `delivery.timeout.ms`. Given a partition and its last error,
+    /// `cause` returns why the partition could not be written.
     pub(crate) fn expire(
         &mut self,
         now: Duration,
@@ -206,7 +206,7 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Fails all batches that are not in flight; with `keeps_sent` only those that were never sent.
+    /// Fails all batches that are not in flight. With `keeps_sent`, fails only batches that were never sent.
     pub(crate) fn fail_waiting(&mut self, error: &ClientError, keeps_sent: bool) {
         for slot in self.active.clone() {
             self.fail_older(slot, Duration::MAX, error, keeps_sent);
@@ -238,8 +238,8 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Continues under a new epoch in the partitions that need one, and raises the producer's epoch for them if the
-    /// producer `may_raise` it.
+    /// Restarts partitions with a sequence gap under a new epoch. If they already use the current epoch, bumps it
+    /// first, provided that `may_raise` is set.
     fn close_gaps(&mut self, may_raise: bool) {
         if !std::mem::take(&mut self.has_gaps) {
             return;
@@ -271,8 +271,8 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Returns the next request for each broker that `may_send` allows, until there are none. `may_write` says whether a
-    /// partition may get batches, which it may not before it is in the transaction.
+    /// Returns the next request for each broker that `may_send` allows. Call repeatedly until the result is empty.
+    /// `may_write` holds a partition back until it has been added to the transaction.
     pub(crate) fn requests(
         &mut self,
         turn: &ProducerSendContext<'_>,
@@ -326,7 +326,7 @@ impl ProduceBatchScheduler {
         requests.into_iter().map(|(node, (_, sent))| (node, sent)).collect()
     }
 
-    /// Sets the size up to which the batches of a topic may be joined.
+    /// Sets the maximum size of a topic's coalesced batches.
     pub(crate) fn set_largest_batch(&mut self, topic: &str, size: usize) {
         let partitions = self.all.iter_mut().filter(|partition| *partition.queue.topic == *topic);
         partitions.for_each(|partition| partition.joining.set_limit(size));
@@ -352,8 +352,7 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Ends a turn: returns when the next one is due, unless something happens before. `hurry` says whether batches are
-    /// sent without waiting for `linger.ms`.
+    /// Ends a turn and returns the deadline for the next one. With `hurry`, batches do not wait for `linger.ms`.
     pub(crate) fn wake_at(&mut self, hurry: bool) -> Option<Duration> {
         self.first = self.first.wrapping_add(1);
         let linger = self.config.linger;
@@ -369,7 +368,7 @@ impl ProduceBatchScheduler {
         self.wake_at.take()
     }
 
-    /// Returns the message for batches of one broker, and the highest version in which it can be sent.
+    /// Builds the produce request for one broker's batches, and returns it with the highest version that it may use.
     pub(crate) fn message(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
         let (mut topics, mut max_version) = (Vec::<TopicProduceData>::new(), i16::MAX);
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
@@ -402,7 +401,7 @@ impl ProduceBatchScheduler {
         (request, max_version)
     }
 
-    /// Returns the request for the id of an idempotent producer, if it is needed and due.
+    /// Returns the InitProducerId request of an idempotent producer, if one is needed and due.
     pub(crate) fn identity_request(&mut self, now: Duration) -> Option<InitProducerIdRequest> {
         let ProducerIdRequest { is_needed, is_sent, not_before, .. } = self.identifying;
         if !is_needed || is_sent || self.config.transactional.is_some() {
@@ -416,7 +415,7 @@ impl ProduceBatchScheduler {
         Some(InitProducerIdRequest { transaction_timeout_ms: i32::MAX, ..InitProducerIdRequest::default() })
     }
 
-    /// Handles the answer to [`ProduceBatchScheduler::identity_request`].
+    /// Handles the response to [`ProduceBatchScheduler::identity_request`].
     pub(crate) fn identified(&mut self, now: Duration, answer: Result<InitProducerIdResponse>) {
         self.identifying.is_sent = false;
         let answer = answer.and_then(|response| match response.error_code {

@@ -1,13 +1,13 @@
-//! Queues records that cannot be accepted at once, in order and without blocking the caller.
+//! A non-blocking, order-preserving backlog for records that the producer cannot accept immediately.
 //!
-//! A caller that must not wait, such as an event loop, passes its records to [`ProducerBacklog::send`]. Usually a record is
-//! accepted at once. While its topic's metadata is unknown, or `buffer.memory` is used up, a copy of the record is
-//! queued in its topic's line. All later records to that topic are queued too, so that the order is kept. A task sends
-//! the queued records as memory becomes free. A record waits at most `max.block.ms` from the call of `send`. Topics do
-//! not block each other.
+//! A caller that must not block, such as an event loop, passes its records to [`ProducerBacklog::send`]. A record is
+//! usually accepted immediately. If its topic's metadata is unknown or `buffer.memory` is exhausted, the record is
+//! copied to a per-topic queue. Later records for that topic are queued behind it to preserve the order. A background
+//! task drains the queue as memory becomes available. A record waits at most `max.block.ms` from the call to `send`.
+//! Topics do not block each other.
 //!
-//! The size of all queued records together is limited to `buffer.memory` as well. Beyond that a record is refused at
-//! once, because the caller sends without ever waiting.
+//! The total size of the queued records is also limited to `buffer.memory`. Beyond that, records are rejected
+//! immediately, because the caller never waits and so gets no other backpressure.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -24,10 +24,10 @@ use tokio::sync::{Notify, watch};
 use super::{Producer, ProducerRecord, ProducerTrySendError, RecordDeliveryFuture};
 use crate::{ClientError, Result};
 
-/// Called with the delivery of a queued record, once it was accepted or has failed permanently.
+/// Called with a queued record's delivery future once the record has been accepted or has failed permanently.
 pub type RecordAcceptedCallback = Box<dyn FnOnce(RecordDeliveryFuture) + Send>;
 
-/// The size that a record counts for until it is encoded, in bytes.
+/// The assumed payload size of a record that has not been encoded yet, in bytes.
 const DEFERRED_SIZE: usize = 128;
 
 /// An encoded key and value.
@@ -42,18 +42,18 @@ pub struct SerializedKeyValue {
 /// Encodes a record. It is first polled when the record reaches the front of its queue.
 pub type SerializedKeyValueFuture = BoxFuture<'static, Result<SerializedKeyValue>>;
 
-/// A producer, and the records that wait for memory or metadata; see the module.
+/// A producer, plus the queues of records that are waiting for memory or metadata.
 pub struct ProducerBacklog {
     producer: Producer,
     lines: Mutex<ProducerBacklogState>,
     emptied: Notify,
-    /// Set when closing ends: records that are still queued then fail.
+    /// Set at the end of `close`, to fail the records that are still queued.
     ended: watch::Sender<bool>,
 }
 
 #[derive(Default)]
 struct ProducerBacklogState {
-    /// A topic is removed after the last record of its line was accepted.
+    /// The queue of each topic. An entry is removed only after its last record has been accepted.
     by_topic: HashMap<String, VecDeque<BackloggedProducerRecord>>,
     bytes: usize,
 }
@@ -67,7 +67,7 @@ struct BackloggedProducerRecord {
     headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// Provides `key` and `value`, if the record is not encoded yet.
     deferred: Option<SerializedKeyValueFuture>,
-    /// On the monotonic clock.
+    /// The monotonic time at which `max.block.ms` expires for this record.
     deadline: Duration,
     taken: RecordAcceptedCallback,
 }
@@ -97,11 +97,13 @@ impl ProducerBacklog {
         &self.producer
     }
 
-    /// Accepts a record if that is possible at once, and otherwise queues it; never waits. A queued record has no
-    /// delivery yet: `taken` returns the function that will get it, on a task that it must not block.
+    /// Accepts a record immediately if possible, and otherwise queues it and returns `None`. Never blocks. For a queued
+    /// record, `taken` supplies the callback that later receives the delivery future. The callback runs on a task and
+    /// must not block.
     ///
     /// # Errors
-    /// The errors of [`Producer::send`] that are known at once; [`ClientError::BufferFull`] if the queues are full too.
+    /// The errors of [`Producer::send`] that are known immediately, and [`ClientError::BufferFull`] if the backlog is
+    /// full too.
     #[inline]
     pub fn send(
         self: &Arc<Self>,
@@ -151,7 +153,8 @@ impl ProducerBacklog {
             headers: record.headers.iter().map(|h| (h.key.to_vec(), h.value.map(<[u8]>::to_vec))).collect(),
             deferred,
             deadline: network.connector().clock.monotonic() + config.max_block,
-            // Not under the lock: it may run the caller's code, such as Python's garbage collector, which may send too.
+            // Call this outside the lock: it may run user code, such as Python's garbage collector, which may also
+            // send.
             taken: taken(),
         };
         let (size, limit) = (held.size(), config.buffer_memory);
@@ -233,17 +236,17 @@ impl ProducerBacklog {
         self.producer.send_by(&record, held.deadline).await
     }
 
-    /// Returns the number of records without a result by topic, including the queued records.
+    /// Returns the number of incomplete records in each topic, including queued records.
     pub fn pending_records(&self) -> BTreeMap<String, usize> {
         let mut pending = self.producer.accumulator.pending_records();
         for (topic, queue) in &self.lines.lock().by_topic {
-            // The task that drains a line holds one more record.
+            // Add one for the record that the drain task has already popped.
             *pending.entry(topic.clone()).or_default() += queue.len() + 1;
         }
         pending
     }
 
-    /// Returns once no record is queued.
+    /// Waits until no record is queued.
     pub async fn empty(&self) {
         loop {
             let emptied = self.emptied.notified();

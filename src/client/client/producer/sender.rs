@@ -1,8 +1,9 @@
 //! The sender: one task that drives the producer's [state machine](super::machine), and sends its requests.
 //!
-//! In each turn it sends what can be sent, with up to `max.in.flight.requests.per.connection` requests in flight to a
-//! broker. It then waits for the first of: an answer, a new or full batch, the end of a linger time, backoff or delivery
-//! timeout. Requests are queued to a connection in the order in which the state machine returns them.
+//! In each turn, the sender sends everything that is ready, keeping up to `max.in.flight.requests.per.connection`
+//! requests in flight per broker. It then waits for a response, a new or full batch, or the end of a linger time,
+//! backoff or delivery timeout. Requests are queued on a connection in the order in which the state machine returns
+//! them.
 
 mod brokers;
 
@@ -42,13 +43,13 @@ enum SenderEvent {
     },
     Refreshed(Result<Arc<MetadataSnapshot>>),
     Identified(Result<InitProducerIdResponse>),
-    /// The size up to which the batches of a topic may be joined.
+    /// The maximum size of a topic's coalesced batches.
     Limited(Arc<str>, usize),
-    /// The answer to a request of the transaction.
+    /// The response to a transactional request.
     Coordinated(Result<TxnResponse>),
 }
 
-/// The requests for metadata.
+/// The state of the metadata refresh.
 #[derive(Default)]
 struct MetadataRefresh {
     is_needed: bool,
@@ -115,7 +116,7 @@ impl ProducerSender {
 
     /// Returns whether the producer is closed, and all its batches and calls are done.
     pub(super) fn is_finished(&self) -> bool {
-        // In this order: a record that was accepted before the closing is listed by now.
+        // Check `closed` first: any record accepted before the close is then already listed.
         self.accumulator.closed.load(std::sync::atomic::Ordering::Acquire)
             && !self.accumulator.has_listed()
             && self.machine.is_idle()
@@ -123,7 +124,7 @@ impl ProducerSender {
             && self.accumulator.transactions.as_ref().is_none_or(|transactions| !transactions.is_busy())
     }
 
-    /// Sends everything that can be sent now, and returns when there may be more.
+    /// Sends everything that is ready, and returns the deadline for the next turn.
     fn turn(&mut self, now: Duration) -> Option<Duration> {
         let view = self.network.view();
         self.machine.set_bulk_mode(self.accumulator.is_patient().then(|| self.network.muted_until()));
@@ -135,7 +136,7 @@ impl ProducerSender {
             cause.or_else(|| trouble.cloned()).or_else(|| self.network.trouble())
         });
         self.brokers.begin_turn();
-        // Several rounds, because a partition may have more batches than one request takes.
+        // Loop, because a request carries only one batch per partition.
         loop {
             let (brokers, network) = (&mut self.brokers, &self.network);
             let requests = self.machine.requests(now, &view, |node| brokers.may_send(network, node, now));
@@ -235,8 +236,7 @@ impl ProducerSender {
                         self.refreshing.is_needed = true;
                     }
                 }
-                // Even a successful response may say that a partition has no leader, so the next request is delayed
-                // too.
+                // Back off even after a success, because the response may still report a partition without a leader.
                 self.refreshing.not_before = now + self.config.retry.after(self.refreshing.failures.max(1));
             }
             SenderEvent::Identified(answer) => self.machine.identified(now, answer),
@@ -245,7 +245,7 @@ impl ProducerSender {
         }
     }
 
-    /// Fails the waiting batches if a login was refused, or TLS is not possible.
+    /// Fails the waiting batches if authentication or TLS setup has failed.
     fn fail_if_refused(&mut self, now: Duration, error: &ClientError) {
         if error.is_refusal() {
             self.machine.fail_waiting(now, error);
@@ -273,7 +273,7 @@ impl ProducerSender {
         for topic in &response.responses {
             for result in topic.partition_responses.iter().filter(|result| result.current_leader.leader_id >= 0) {
                 let view = self.network.view();
-                // Topics have an id or a name, depending on the version.
+                // Topics are identified by id or by name, depending on the version.
                 let known = view.topic_name(topic.topic_id).filter(|_| topic.name.is_empty());
                 let name = known.map_or(&*topic.name, |name| name);
                 let leader = &result.current_leader;
@@ -302,7 +302,7 @@ impl ProducerSender {
         }
     }
 
-    /// Requests metadata if that is needed; if it is too early, returns when to do so.
+    /// Refreshes the metadata if needed. If the refresh is still backing off, returns the time to try again.
     fn refresh(&mut self, now: Duration) -> Option<Duration> {
         let is_old = self.network.age() >= self.network.config().metadata_max_age;
         if !(self.refreshing.is_needed || is_old) || self.refreshing.is_sent {
@@ -325,9 +325,9 @@ impl ProducerSender {
 }
 
 impl Drop for ProducerSender {
-    /// All deliveries and calls get a result, even if the sender ended unexpectedly.
+    /// Completes all deliveries and calls, even if the sender stopped unexpectedly.
     fn drop(&mut self) {
-        // After a panic, the supervisor does this, with the cause.
+        // After a panic, the supervisor shuts the accumulator down and supplies the cause.
         if std::thread::panicking() {
             return;
         }
@@ -350,7 +350,7 @@ async fn identify(
         _ => network.troubles().passed(SUBJECT),
     }
     match response.error_code {
-        // Brokers give an id to everyone who may write to any topic.
+        // Brokers grant a producer id to any user who may write to at least one topic.
         ErrorCode::CLUSTER_AUTHORIZATION_FAILED => Err(ClientError::may_not_write(network.user(), topics)),
         _ => Ok(response),
     }

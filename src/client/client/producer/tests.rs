@@ -1,4 +1,4 @@
-//! The producer against a broker that checks sequences as Kafka's does, and fails on purpose.
+//! Producer tests against a fake broker that checks sequence numbers like Kafka and injects failures.
 
 mod bulk;
 mod line;
@@ -22,11 +22,11 @@ use strandline_record::{Batch, batches};
 
 use super::*;
 
-/// The records in the broker's partitions, and its producer state for each.
+/// The values and the producer state of each of the broker's partitions.
 #[derive(Default)]
 struct Log {
     values: HashMap<i32, Vec<String>>,
-    /// Epoch, next sequence.
+    /// The producer epoch and next expected sequence number, by partition.
     producers: HashMap<i32, (i16, i32)>,
     batches: usize,
 }
@@ -73,8 +73,8 @@ fn serve(broker: &FakeBroker, mut fail: Verdict) -> Arc<Mutex<Log>> {
 }
 
 impl Log {
-    /// Appends as Kafka does: checks epoch and sequence, if the batch has them. For an unknown producer it accepts any
-    /// first sequence.
+    /// Appends a batch as Kafka does, checking the epoch and sequence number if present. An unknown producer may start
+    /// at any sequence number.
     fn append(&mut self, partition: i32, batch: &Batch<'_>) -> (ErrorCode, i64) {
         if batch.has_producer_id() {
             let next = match self.producers.get(&partition) {
@@ -143,7 +143,8 @@ async fn records_are_written_in_the_order_of_the_calls() {
     assert!(matches!(send(&producer, "late", None).await, Err(ClientError::Closed(_))));
 }
 
-/// The sender may look for new batches just before the last record, and for the closing just after it.
+/// Covers the race in which the last record arrives after the sender checks for new batches but before it checks
+/// `closed`.
 #[tokio::test]
 async fn sender_does_not_finish_before_record_sent_just_before_close() {
     let broker = FakeBroker::new(1);
@@ -167,7 +168,7 @@ async fn sender_does_not_finish_before_record_sent_just_before_close() {
 async fn the_first_batch_is_sent_alone_until_it_succeeds() {
     let broker = FakeBroker::new(1);
     let mut calls = 0;
-    // Apache Kafka answers like this between advertising that it leads a new partition and leading it.
+    // Apache Kafka returns this error when it advertises itself as a new partition's leader before it has become one.
     let log = serve(
         &broker,
         Box::new(move |_, _| {
@@ -191,7 +192,7 @@ async fn keys_choose_the_partition_as_in_java() {
     let record = ProducerRecord { topic: "t", key: Some(b"foobar"), value: Some(b"v"), ..ProducerRecord::default() };
     let delivery = while_time_passes(&clock, producer.send_async(&record)).await.unwrap();
     while_time_passes(&clock, delivery.clone()).await.unwrap();
-    // murmur2("foobar") is -790332482, whose positive form ends in 6.
+    // murmur2("foobar") is -790332482, which is 6 modulo 10 after clearing the sign bit.
     assert_eq!((delivery.partition(), log.lock().values.keys().copied().collect::<Vec<_>>()), (6, vec![6]));
 }
 

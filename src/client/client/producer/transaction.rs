@@ -13,25 +13,26 @@
 //! | the time of `wake_at`, or any event | `next_call`: the request to send, if there is one |
 //! | the request was answered, or there is no answer | `answered` |
 //!
-//! Rules
-//!   - There is one request at a time, so EndTxn is sent after the answers to all other requests of its transaction.
-//!   - A request is repeated after a temporary error, as long as a call of the program waits for it (`max.block.ms`).
-//!     Partitions are added until their records fail.
-//!   - After a failed record or offset, the transaction can only be aborted.
-//!   - If a commit gets no answer, its outcome is not known. The program can repeat the commit. If it begins the next
-//!     transaction instead, the last one is aborted first, unless it was committed.
-//!   - An old epoch is refused for two reasons: another producer has taken over, or the coordinator has aborted a
-//!     transaction that was open for too long. With `transaction.version` 2, an EndTxn that aborts shows which: it is
-//!     refused only in the first case. With the older protocol, the time since the beginning must do.
+//! Rules:
+//! - Only one request is in flight at a time, so EndTxn is sent after all other requests of its transaction have
+//!   completed.
+//! - A request is retried after a transient error for as long as an application call is waiting for it
+//!   (`max.block.ms`). AddPartitionsToTxn is retried until the partition's records fail.
+//! - After a failed record or offset commit, the transaction can only be aborted.
+//! - If a commit gets no response, its outcome is unknown, and the application can retry it. If the application begins
+//!   the next transaction instead, the previous transaction is aborted first, unless it was committed.
+//! - An epoch is rejected as stale for one of two reasons: another producer has taken over, or the coordinator has
+//!   aborted a transaction that timed out. With `transaction.version` 2, an aborting EndTxn tells them apart, because
+//!   it is rejected only in the first case. With the older protocol, the transaction's age is the only evidence.
 //!
-//! With `transaction.version` 2, the first record adds its partition, and EndTxn returns the epoch for the next
-//! transaction, so that late requests of this one are refused. With the older protocol:
-//!   - Partitions and groups are added by requests of their own, before the first record or offset.
-//!   - The epoch stays. After a transaction with a request or batch that may still arrive, the next one begins with
-//!     another EndTxn, which aborts what a late request has begun, and an InitProducerId, which raises the epoch. This also
-//!     closes gaps in the sequence numbers of failed batches.
-//!   - Brokers before Kafka 2.5 only raise the epoch for a producer that initializes as a new one. The EndTxn just before
-//!     shows that no other producer has taken over.
+//! With `transaction.version` 2, the first record adds its partition implicitly, and EndTxn returns the epoch for the
+//! next transaction, so that late requests from the previous transaction are rejected. With the older protocol:
+//! - Partitions and groups are added by separate requests, before the first record or offset.
+//! - The epoch does not change between transactions. If a request or batch of a finished transaction may still arrive,
+//!   the next transaction starts with an extra EndTxn, which aborts anything that a late request has started, and an
+//!   InitProducerId, which bumps the epoch. This also clears the sequence gaps left by failed batches.
+//! - Brokers before Kafka 2.5 bump the epoch only for a producer that initializes as a new producer. The preceding
+//!   EndTxn confirms that no other producer has taken over.
 
 mod requests;
 mod responses;
@@ -51,20 +52,21 @@ pub use requests::{TxnOffsets, TxnRequest, TxnResponse, VersionedTxnRequest};
 use strandline_network::config::{Backoff, BackoffJitter, ProducerConfig};
 use strandline_network::offsets::ConsumerGroupMetadata;
 
-/// The first delay while the coordinator completes the last transaction.
+/// The initial backoff after `CONCURRENT_TRANSACTIONS`, while the coordinator completes the previous transaction.
 const SOON: Duration = Duration::from_millis(20);
-/// The first delay of offsets, which wait only while the coordinator adds the partitions of this transaction's records.
+/// The shorter initial backoff for offset commits, which wait only for the coordinator to add this transaction's
+/// partitions.
 const SOONER: Duration = Duration::from_millis(2);
 
-/// A call of the program.
+/// Identifies an application call, such as a begin or a commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TxnOperationId(pub u64);
 
-/// A call that waits for its result.
+/// An application call that is waiting for its result.
 #[derive(Debug, Clone, Copy)]
 struct PendingTxnOperation {
     ticket: TxnOperationId,
-    /// On the monotonic clock.
+    /// The monotonic time at which the call times out.
     deadline: Duration,
 }
 
@@ -73,12 +75,12 @@ enum TransactionPhase {
     Idle,
     Beginning(PendingTxnOperation),
     Open,
-    /// Without a waiting call, the outcome is not known, because there was no answer in time.
+    /// The transaction is ending. If `waiting` is `None`, the call has failed or timed out, and the outcome is unknown.
     Ending {
         committed: bool,
         waiting: Option<PendingTxnOperation>,
     },
-    /// The answer arrived when no call was waiting.
+    /// The transaction ended while no call was waiting for the result.
     Ended {
         committed: bool,
     },
@@ -95,28 +97,28 @@ enum InFlightTxnRequest {
     End { committed: bool },
 }
 
-/// The state of one transaction. Each begins with a new value, so nothing of the last one is left.
+/// The state of one transaction. Each transaction starts from a fresh value, so that no state carries over.
 #[derive(Debug, Default)]
 struct CurrentTransaction {
-    /// Since when the coordinator may know of it, on the monotonic clock.
+    /// The monotonic time since which the coordinator may know about the transaction.
     since: Option<Duration>,
-    /// With the older protocol: partitions to add, and those that were added.
+    /// With the older protocol, the partitions that still have to be added. `added` holds the confirmed partitions.
     to_add: BTreeSet<TopicPartition>,
     added: HashSet<TopicPartition>,
     offsets: VecDeque<PendingTxnOffsetCommit>,
-    /// Whether a request or batch of it may arrive after its end.
+    /// Whether one of the transaction's requests or batches may arrive after it has ended.
     has_strays: bool,
-    /// Whether an EndTxn had no answer.
+    /// Whether an EndTxn got no conclusive response.
     is_unclear: bool,
-    /// Whether it accepts no more records and offsets, because it is about to end.
+    /// Whether new records and offsets are rejected because the transaction is about to end.
     is_closed: bool,
-    /// Whether its EndTxn aborts, to find out why it cannot be committed.
+    /// Whether EndTxn aborts instead of committing, to distinguish a timeout from being fenced.
     is_examined: bool,
-    /// Why it can only be aborted.
+    /// The error because of which the transaction can only be aborted.
     failure: Option<ClientError>,
-    /// Whether that is the error of a record.
+    /// Whether `failure` came from a record.
     is_failed_by_record: bool,
-    /// Whether the coordinator has aborted it, because it was open for too long.
+    /// Whether the coordinator has aborted the transaction because it timed out.
     is_late: bool,
 }
 
@@ -125,11 +127,11 @@ struct PendingTxnOffsetCommit {
     waiting: PendingTxnOperation,
     committer: ConsumerGroupMetadata,
     offsets: TxnOffsets,
-    /// Whether the group was added.
+    /// Whether the group has been added to the transaction.
     is_added: bool,
 }
 
-/// The transactions of a producer.
+/// The transaction state machine of one producer.
 #[derive(Debug)]
 pub struct TxnStateMachine {
     id: Str,
@@ -140,16 +142,16 @@ pub struct TxnStateMachine {
     phase: TransactionPhase,
     current: CurrentTransaction,
     identity: Option<ProducerIdAndEpoch>,
-    /// Whether the protocol is that of `transaction.version` 2.
+    /// Whether the cluster uses `transaction.version` 2, in which every EndTxn bumps the epoch.
     raises_epoch: bool,
-    /// Whether the protocol was requested since the last InitProducerId.
+    /// Whether `transaction.version` has been fetched since the last InitProducerId.
     knows_protocol: bool,
-    /// The EndTxn to send before the next transaction, because the coordinator may have one that is open. It commits
-    /// only what was committed before.
+    /// If the coordinator may still have an open transaction, the `committed` flag of an EndTxn to send before the next
+    /// transaction. It is `true` only to repeat a commit that has already happened.
     to_settle: Option<bool>,
-    /// Whether the next transaction needs another epoch from InitProducerId.
+    /// Whether the next transaction needs a new epoch from InitProducerId.
     is_stale: bool,
-    /// Why the producer cannot be used any more.
+    /// The error that has made the producer permanently unusable.
     fatal: Option<ClientError>,
     /// The request in flight, and when it was sent.
     sent: Option<(InFlightTxnRequest, Duration)>,
@@ -162,7 +164,7 @@ pub struct TxnStateMachine {
 }
 
 impl TxnStateMachine {
-    /// Creates the state of a producer that is not initialized. The same `seed` leads to the same backoffs.
+    /// Creates the state of an uninitialized producer. `seed` makes the backoff deterministic.
     pub(crate) fn new(id: &str, timeout_ms: i32, config: &ProducerConfig, seed: u64) -> TxnStateMachine {
         TxnStateMachine {
             id: id.into(),
@@ -187,7 +189,7 @@ impl TxnStateMachine {
         }
     }
 
-    /// Returns the results of the calls that have ended since the last time.
+    /// Takes the results of the application calls that have completed.
     pub(crate) fn take_results(&mut self) -> Vec<(TxnOperationId, Result<()>)> {
         std::mem::take(&mut self.results)
     }
@@ -197,7 +199,7 @@ impl TxnStateMachine {
         self.is_sound() && !self.current.is_closed
     }
 
-    /// Returns whether a transaction is open that can be committed.
+    /// Returns whether a transaction is open and can still be committed.
     fn is_sound(&self) -> bool {
         matches!(self.phase, TransactionPhase::Open) && self.current.failure.is_none()
     }
@@ -207,29 +209,29 @@ impl TxnStateMachine {
         matches!(self.phase, TransactionPhase::Open) && self.current.failure.is_some()
     }
 
-    /// Returns whether the protocol is that of `transaction.version` 2.
+    /// Returns whether the cluster uses `transaction.version` 2.
     pub(crate) fn raises_epoch(&self) -> bool {
         self.raises_epoch
     }
 
-    /// Returns the identity for new batches; `None` if none may be sent.
+    /// Returns the producer id and epoch for new batches; `None` if no new batch may be sent.
     pub(crate) fn identity(&self) -> Option<ProducerIdAndEpoch> {
         self.identity.filter(|_| self.is_sound())
     }
 
-    /// Returns why the waiting batches of the transaction must fail, if they must.
+    /// Returns the error with which the transaction's waiting batches must fail, if any.
     pub(crate) fn failure(&self) -> Option<ClientError> {
         let record_error = self.current.failure.clone().filter(|_| self.current.is_failed_by_record);
         self.fatal.clone().or(record_error.map(responses::for_other_records)).or_else(|| self.current.failure.clone())
     }
 
-    /// Returns whether batches that were sent are still repeated after a failure, until it is known what became of them.
-    /// Otherwise the next epoch makes them harmless.
+    /// Returns whether batches that were already sent are still retried after a failure, until their outcome is known.
+    /// With `transaction.version` 2 this is unnecessary, because the next epoch fences them.
     pub(crate) fn keeps_sent(&self) -> bool {
         !self.raises_epoch && self.fatal.is_none()
     }
 
-    /// Returns why no record is accepted.
+    /// Returns the error that explains why records are currently rejected.
     pub(crate) fn refusal(&self) -> ClientError {
         self.failure().unwrap_or_else(|| {
             ClientError::invalid("no transaction is open: with a transactional.id, records are sent in a transaction")
@@ -260,7 +262,7 @@ impl TxnStateMachine {
         waiting.ticket
     }
 
-    /// Adds the offsets of a group to the transaction. They take effect together with its records.
+    /// Adds a group's offsets to the transaction, so that they are committed atomically with its records.
     pub fn send_offsets(
         &mut self,
         committer: &ConsumerGroupMetadata,
@@ -280,10 +282,10 @@ impl TxnStateMachine {
         waiting.ticket
     }
 
-    /// Accepts no more records and offsets in the transaction.
+    /// Closes the transaction to new records and offsets.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] if none is open.
+    /// [`ClientError::Invalid`] if no transaction is open.
     pub fn close(&mut self) -> Result<()> {
         match self.phase {
             TransactionPhase::Idle | TransactionPhase::Beginning(_) => Err(self.fatal.clone().unwrap_or_else(not_open)),
@@ -294,14 +296,14 @@ impl TxnStateMachine {
         }
     }
 
-    /// Notes that the transaction is about to be aborted, so that its waiting batches fail.
+    /// Marks the transaction as about to be aborted, so that its waiting batches fail.
     pub fn abandon(&mut self) {
         if matches!(self.phase, TransactionPhase::Open) {
             self.fail(ClientError::invalid("the transaction was aborted"));
         }
     }
 
-    /// Ends the transaction. All its batches must be done.
+    /// Commits or aborts the transaction. All of its batches must have completed.
     pub fn end(&mut self, committed: bool, now: Duration) -> TxnOperationId {
         let waiting = self.waiting_call(now);
         if !committed {
@@ -350,7 +352,8 @@ impl TxnStateMachine {
         self.results.push((waiting.ticket, result));
     }
 
-    /// Returns whether a partition may get batches. If it must be added to the transaction first, that is requested.
+    /// Returns whether batches may be sent to a partition. If the partition must first be added to the transaction,
+    /// schedules that request.
     pub(crate) fn may_write(&mut self, partition: &TopicPartition) -> bool {
         let may_write = self.raises_epoch || self.current.added.contains(partition);
         if !may_write && self.is_sound() && !self.current.to_add.contains(partition) {
@@ -359,13 +362,13 @@ impl TxnStateMachine {
         may_write
     }
 
-    /// Notes that batches are sent.
+    /// Records that a batch was sent, after which the coordinator may know about the transaction.
     pub(crate) fn batch_sent(&mut self, now: Duration) {
         self.current.since.get_or_insert(now);
     }
 
-    /// Handles a record that was not written: the transaction can only be aborted. `was_sent` says whether a broker may
-    /// have it. Returns the error, with the reason if the transaction knows it.
+    /// Handles a record that was not written, after which the transaction can only be aborted. `was_sent` indicates
+    /// that the record may have reached a broker. Returns the error, with its underlying cause if known.
     pub(crate) fn record_failed(&mut self, error: ClientError, was_sent: bool, now: Duration) -> ClientError {
         // Batches in flight behind a rejected batch are out of sequence, which is only a symptom.
         let is_symptom = error.code() == Some(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
@@ -389,7 +392,7 @@ impl TxnStateMachine {
         self.current.failure.get_or_insert(error);
     }
 
-    /// Ends all calls, because the producer is closed.
+    /// Fails all pending calls, because the producer is closed.
     pub(crate) fn shut_down(&mut self, closed: ClientError) {
         self.fail(closed.clone());
         if let Some(waiting) = self.waiting() {

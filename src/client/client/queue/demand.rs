@@ -1,82 +1,82 @@
-//! How many records are locked ahead, and which broker is asked for them. A state machine without I/O.
+//! Decides how many records to prefetch, and from which broker. An I/O-free state machine.
 //!
-//! A record that is locked here waits for this member, even if other members have nothing to do. So no more are locked than
-//! are taken within a moment, or than callers wait for.
+//! A prefetched record is locked for this member even while other members are idle. Prefetching is therefore limited to
+//! the number of records taken recently, plus the number of waiting callers.
 //!
-//! Several brokers may have records. Those that had some are asked in turn, so that one worker does not lock a record at each
-//! of them. The others are all asked, and answer when a record arrives.
+//! Brokers that recently returned records are fetched from in turn, so that a single worker does not lock a record on
+//! each of them. All other brokers get a long-polling fetch, which returns when a record arrives.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use strandline_common::ids::NodeId;
 
-/// The time for which records are locked ahead.
+/// The prefetch window: about as many records are locked ahead as callers took in this time.
 const PREFETCH_WINDOW: Duration = Duration::from_millis(250);
-/// How long after the last call the caller seems to need no more records.
+/// How long after its last call the caller is assumed to need no more records.
 const DEMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The records that callers want, and those that brokers were asked for.
+/// Tracks the callers' demand for records and the outstanding fetches.
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchDemand {
-    /// The number of callers that wait for a record.
+    /// The number of callers waiting for a record.
     waiting: usize,
     /// When a caller last waited for a record, or took one.
     last: Duration,
-    /// How many records were taken recently, with the time.
+    /// The times and counts of recently taken records.
     taken: VecDeque<(Duration, usize)>,
-    /// The brokers whose last answer had records, the one that was asked first in front, with the number of records that
-    /// it was asked for and did not return yet.
+    /// The brokers whose last response contained records, in round-robin order. Each entry holds the number of records
+    /// requested from that broker and not yet returned.
     rich: VecDeque<(NodeId, usize)>,
 }
 
-/// What a broker is asked for.
+/// The limits for one ShareFetch request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShareFetchRequestLimits {
     pub(super) records: usize,
-    /// Whether it waits for a record if it has none.
+    /// Whether the broker should wait for records if it has none.
     pub(super) waits: bool,
 }
 
 impl ShareFetchDemand {
-    /// Notes that a caller begins to wait.
+    /// Records that a caller has started waiting.
     pub(super) fn begin(&mut self) {
         self.waiting += 1;
     }
 
-    /// Notes that a caller does not wait any more.
+    /// Records that a caller has stopped waiting.
     pub(super) fn end(&mut self, now: Duration) {
         self.waiting -= 1;
         self.last = now;
     }
 
-    /// Returns whether somebody waits for a record.
+    /// Returns whether any caller is waiting for a record.
     pub(super) fn is_urgent(&self) -> bool {
         self.waiting > 0
     }
 
-    /// Returns the number of callers that wait for a record.
+    /// Returns the number of callers waiting for a record.
     pub(super) fn waiting(&self) -> usize {
         self.waiting
     }
 
-    /// Returns when the caller seems to need no more records, if it takes no further one.
+    /// Returns when demand lapses unless another record is taken; `None` while a caller is waiting.
     pub(super) fn over_at(&self) -> Option<Duration> {
         (self.waiting == 0).then(|| self.last + DEMAND_TIMEOUT)
     }
 
-    /// Notes that a record was taken.
+    /// Records that a caller has taken a record.
     pub(super) fn taken(&mut self, now: Duration) {
         self.last = now;
         match self.taken.back_mut() {
-            // The exact time does not matter.
+            // Merge nearby samples, because the exact time does not matter.
             Some((at, count)) if now.saturating_sub(*at) < PREFETCH_WINDOW / 25 => *count += 1,
             _ => self.taken.push_back((now, 1)),
         }
     }
 
-    /// Returns what to ask a broker for, when `ready` records are left and `max_records` may be locked ahead; `None` if there are
-    /// enough, or if it is another broker's turn.
+    /// Returns the limits for the next fetch from `node`, given `ready` buffered records and a prefetch limit of
+    /// `max_records`. Returns `None` if enough records are buffered or it is another broker's turn.
     pub(super) fn ask(
         &mut self,
         node: NodeId,
@@ -92,7 +92,7 @@ impl ShareFetchDemand {
         let position = self.rich.iter().position(|(rich, _)| *rich == node);
         let requested: usize = if position.is_some() { self.rich.iter().map(|(_, want)| want).sum() } else { 0 };
         let available = ready + requested;
-        // Half of it is left when the next answer arrives.
+        // Refill only once less than half of the target is buffered or requested.
         if 2 * available >= wanted {
             return None;
         }
@@ -103,7 +103,7 @@ impl ShareFetchDemand {
                 return None;
             }
             self.rich.remove(position);
-            // If no other broker is known to have records, this one may wait for some as well.
+            // Disable long polling only if another broker is known to have records.
             if !self.rich.is_empty() {
                 self.rich.push_back((node, records));
                 waits = false;
@@ -112,7 +112,7 @@ impl ShareFetchDemand {
         Some(ShareFetchRequestLimits { records, waits })
     }
 
-    /// Notes the answer of a broker.
+    /// Records whether a broker's response contained records.
     pub(super) fn answered(&mut self, node: NodeId, has_records: bool) {
         let position = self.rich.iter().position(|(rich, _)| *rich == node);
         match (position, has_records) {

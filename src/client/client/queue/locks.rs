@@ -1,4 +1,4 @@
-//! The records that are locked for this member, and what was decided about them. A state machine without I/O.
+//! Tracks the records locked for this member and their pending acknowledgements. An I/O-free state machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use strandline_common::runs::OffsetRangeMap;
 
 use super::{PartitionId, ShareRecordOutcome};
 
-/// How long before its end a lock is renewed, as a part of its duration.
+/// A lock is renewed after its duration divided by this value.
 const RENEWAL_DIVISOR: u32 = 2;
 
-/// What is reported about a record.
+/// The acknowledgement to send for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AcknowledgeType {
     /// There is no record at this offset.
@@ -25,7 +25,7 @@ pub(super) enum AcknowledgeType {
 }
 
 impl AcknowledgeType {
-    /// Returns Kafka's number for it.
+    /// Returns the acknowledge type's code in the Kafka protocol.
     pub(super) fn code(self) -> i8 {
         match self {
             AcknowledgeType::Gap => 0,
@@ -49,7 +49,7 @@ impl From<ShareRecordOutcome> for AcknowledgeType {
     }
 }
 
-/// Neighbouring records with the same report.
+/// A range of consecutive offsets with the same acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct AcknowledgedRange {
     pub(super) partition: PartitionId,
@@ -62,13 +62,13 @@ pub(super) struct AcknowledgedRange {
 #[derive(Debug, Default)]
 pub(super) struct AcquisitionLocks {
     partitions: BTreeMap<(NodeId, PartitionId), PartitionAcquisitionLocks>,
-    /// How long a lock holds.
+    /// The lock duration.
     duration: Duration,
 }
 
 #[derive(Debug, Default)]
 struct PartitionAcquisitionLocks {
-    /// When each lock is to be renewed.
+    /// The unacknowledged offsets, each with the time at which its lock is due for renewal.
     open: OffsetRangeMap<Duration>,
     decided: OffsetRangeMap<AcknowledgeType>,
 }
@@ -88,12 +88,12 @@ impl AcquisitionLocks {
         locked.open.set(first, last, now + duration / RENEWAL_DIVISOR);
     }
 
-    /// Decides about a record. Returns `false` if it is not locked.
+    /// Queues an acknowledgement for a record. Returns `false` if the record is not locked.
     pub(super) fn decide(&mut self, partition: PartitionId, offset: Offset, kind: AcknowledgeType) -> bool {
         self.decide_all(partition, (offset, offset), kind)
     }
 
-    /// Decides about neighbouring records. Returns `false` if the first is not locked.
+    /// Queues an acknowledgement for a range of offsets. Returns `false` if the first offset is not locked.
     pub(super) fn decide_all(
         &mut self,
         partition: PartitionId,
@@ -117,12 +117,12 @@ impl AcquisitionLocks {
         }
     }
 
-    /// Returns whether there are decisions that were not sent yet.
+    /// Returns whether any acknowledgements are waiting to be sent.
     pub(super) fn has_decisions(&self) -> bool {
         self.partitions.values().any(|locked| !locked.decided.is_empty())
     }
 
-    /// Returns whether no record is locked, and no report is left.
+    /// Returns whether there are no locked records and no unsent acknowledgements.
     pub(super) fn is_empty(&self) -> bool {
         self.partitions.values().all(|locked| locked.open.is_empty() && locked.decided.is_empty())
     }
@@ -133,7 +133,7 @@ impl AcquisitionLocks {
         partition_locks.any(|(_, locked)| locked.open.within(offset, offset).next().is_some())
     }
 
-    /// Reports something again, because the broker could not store it.
+    /// Requeues an acknowledgement that the broker could not store.
     pub(super) fn repeat(&mut self, node: NodeId, report: AcknowledgedRange) {
         let locked = self.partitions.entry((node, report.partition)).or_default();
         locked.decided.set(report.first, report.last, report.kind);
@@ -145,7 +145,7 @@ impl AcquisitionLocks {
         partition_locks.for_each(|(_, locked)| locked.open.change(offset, offset, |run| *run.value = Duration::ZERO));
     }
 
-    /// Returns the reports for a broker. With `may_renew` they include the locks that are to be renewed.
+    /// Takes the acknowledgements to send to a broker. With `may_renew`, they include the renewals that are due.
     pub(super) fn take(&mut self, node: NodeId, may_renew: bool, now: Duration) -> Vec<AcknowledgedRange> {
         let mut reports = Vec::new();
         for ((_, partition), locked) in self.of_node(node) {
@@ -159,7 +159,7 @@ impl AcquisitionLocks {
                 let due: Vec<(Offset, Offset)> =
                     locked.open.from(0).filter(|run| *run.value <= now).map(|run| (run.first, run.last)).collect();
                 for (first, last) in due {
-                    // Until the answer is there, it is not renewed again.
+                    // Do not renew the lock again until the response arrives.
                     locked.open.change(first, last, |run| *run.value = Duration::MAX);
                     reports.push(AcknowledgedRange { partition, first, last, kind: AcknowledgeType::Renew });
                 }
@@ -170,7 +170,7 @@ impl AcquisitionLocks {
         reports
     }
 
-    /// Handles the answer to a renewal. A lock that was not renewed is lost.
+    /// Handles the response to a renewal. A lock that was not renewed is lost.
     pub(super) fn renewed(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
         let due = now + self.duration / RENEWAL_DIVISOR;
         if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
@@ -181,14 +181,15 @@ impl AcquisitionLocks {
         }
     }
 
-    /// Returns when the next lock of a broker is to be renewed.
+    /// Returns when the next lock on a broker is due for renewal.
     pub(super) fn next_renewal(&self, node: NodeId) -> Option<Duration> {
         let node_locks = self.partitions.iter().filter(|((known, _), _)| *known == node);
         let due = node_locks.flat_map(|(_, locked)| locked.open.from(0).map(|run| *run.value));
         due.min().filter(|due| *due != Duration::MAX)
     }
 
-    /// Forgets the locks of a broker: the session with it has ended. Returns how many decisions it never learned.
+    /// Drops a broker's locks because its session has ended. Returns the number of offsets whose acknowledgements were
+    /// never sent.
     pub(super) fn lose(&mut self, node: NodeId) -> u64 {
         let mut lost = 0;
         self.partitions.retain(|(known, _), locked| {
@@ -201,7 +202,7 @@ impl AcquisitionLocks {
         u64::try_from(lost).unwrap_or(0)
     }
 
-    /// Returns whether a broker has locks for this member, or reports for it are left.
+    /// Returns whether this member has any locks or unsent acknowledgements on a broker.
     pub(super) fn has(&self, node: NodeId) -> bool {
         self.partitions.keys().any(|(known, _)| *known == node)
     }

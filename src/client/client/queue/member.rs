@@ -1,4 +1,4 @@
-//! The heartbeats of this member, and which partitions it reads from which broker.
+//! Share group membership: sends heartbeats, and starts a reader for each broker that leads assigned partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -15,11 +15,11 @@ use crate::{ClientError, Result};
 
 /// The epoch with which a member leaves.
 const LEAVE_EPOCH: i32 = -1;
-/// How long a member tries to leave at most. After its session timeout, the coordinator removes it anyway.
+/// The maximum time spent leaving the group. The coordinator removes the member after its session timeout anyway.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The rest of a member that has left.
+/// How long a member that has left sleeps, unless it is woken earlier.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
-/// How long the leaders of partitions are not exchange for again.
+/// The delay between metadata refreshes while a partition's leader is unknown.
 const LEADER_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends heartbeats until the queue is closed or fails.
@@ -31,9 +31,10 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut news = inner.news.subscribe();
             if inner.state.lock().is_over() {
-                // A broker releases the records of a member that has left, so the last reports come first.
+                // Wait for the readers' final acknowledgements first, because a broker releases the records of a member
+                // that has left.
                 let readers = std::mem::take(&mut inner.state.lock().readers);
-                // The supervisor reports their panics.
+                // Ignore join errors: the supervisor reports the readers' panics.
                 futures_util::future::join_all(readers.into_values()).await;
                 inner.leave(&member).await;
                 inner.has_left.send_replace(true);
@@ -75,24 +76,26 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
     })
 }
 
-/// What the coordinator knows of this member.
+/// The member's state in its share group.
 #[derive(Debug, Default)]
 struct ShareMembership {
-    /// 0 before it has joined.
+    /// The member epoch; 0 before joining.
     epoch: i32,
     /// When the next heartbeat is due.
     next_beat: Duration,
-    /// Whether the group has a start.
+    /// Whether the group's start position has been configured.
     is_prepared: bool,
-    /// Whether it has subscribed to no topics, so that other members read its partitions.
+    /// Whether the member has cleared its subscription, so that other members get its partitions.
     is_unsubscribed: bool,
 }
 
 impl ShareConsumerInner {
-    /// Sends a heartbeat if one is due, and finds the leaders of the partitions. Returns how long to wait.
+    /// Sends a heartbeat if one is due, and resolves the partition leaders. Returns how long to wait before the next
+    /// call.
     ///
-    /// While no job is taken, other members should read this member's partitions. Without any job it leaves. With a job, which
-    /// takes long, it stays, because it would lose the lock; if it has only some of the partitions, it unsubscribes.
+    /// While the caller takes no jobs, other members should read this member's partitions. A member that holds no locks
+    /// therefore leaves the group. A member with a long-running job stays to keep its lock, but unsubscribes unless it
+    /// is assigned all partitions.
     async fn advance(self: &Arc<Self>, member: &mut ShareMembership) -> Result<Duration> {
         let clock = &self.network.connector().clock;
         let (over_at, has_locks, assigned) = {
@@ -127,11 +130,11 @@ impl ShareConsumerInner {
     }
 
     async fn beat(&self, member: &mut ShareMembership, unsubscribes: bool) -> Result<()> {
-        // A member joins with topics.
+        // A member cannot join with an empty subscription.
         let unsubscribes = unsubscribes && member.epoch != 0;
         if member.epoch == 0 {
             for topic in &self.config.topics {
-                // An error names the topic.
+                // Look each topic up first, so that an error identifies the topic.
                 self.network.topic(&Arc::from(topic.as_str()), true, self.network.config().request_timeout).await?;
             }
             if !member.is_prepared {
@@ -193,7 +196,7 @@ impl ShareConsumerInner {
         Ok(())
     }
 
-    /// Starts a reader for each broker that leads assigned partitions and has none. Returns whether all leaders are known.
+    /// Starts any missing readers for the brokers that lead assigned partitions. Returns whether all leaders are known.
     async fn read_from_leaders(self: &Arc<Self>) -> Result<bool> {
         let is_stale = std::mem::take(&mut self.state.lock().is_stale);
         let mut leaders = self.leaders();
@@ -213,7 +216,7 @@ impl ShareConsumerInner {
         Ok(leaders.values().all(Option::is_some))
     }
 
-    /// Returns the leaders of the assigned partitions, as far as they are known.
+    /// Returns the leader of each assigned partition, or `None` where it is unknown.
     pub(super) fn leaders(&self) -> BTreeMap<PartitionId, Option<NodeId>> {
         let (view, assigned) = (self.network.view(), self.state.lock().assigned.clone());
         let leader = |(topic, index): &PartitionId| {

@@ -1,4 +1,4 @@
-//! Queues: a member of a share group (KIP-932) that takes records one by one, for any Kafka from 4.2 on.
+//! The queue client: a share group member (KIP-932) that consumes records individually. Requires Kafka 4.2 or later.
 //!
 //! | file | what is in it |
 //! |---|---|
@@ -12,8 +12,8 @@
 //! | `demand` | how many records are locked ahead: state without I/O |
 //! | [`redrive`] | sends dead letters back to their topics |
 //!
-//! A broker locks a record for this member, and gives it to another one if nothing is reported in time. The lock of a job
-//! that takes longer is renewed.
+//! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
+//! in time. The locks of long-running jobs are renewed automatically.
 
 mod demand;
 mod locks;
@@ -41,10 +41,10 @@ use super::consumer::FetchedBatch;
 use crate::{ClientError, ConnectionFactory, Result};
 use state::ShareConsumerState;
 
-/// How often a caller looks whether the group was joined, or whether a suspect may be taken.
+/// How often a waiting caller rechecks whether the group has been joined or a suspect job can be taken.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A partition by the id of its topic.
+/// A topic id and a partition index.
 type PartitionId = (Uuid, i32);
 
 /// The configuration of a queue.
@@ -54,14 +54,14 @@ pub struct ShareConsumerConfig {
     pub group_id: String,
     /// The topics.
     pub topics: BTreeSet<String>,
-    /// The value of `share.auto.offset.reset` that the group gets: where it begins. By default the group keeps its own
-    /// value, and a group without one gets `earliest`.
+    /// The `share.auto.offset.reset` value to set on the group. If `None`, the group keeps its current value, or gets
+    /// `earliest` if it has none.
     pub start: Option<String>,
-    /// The most records that are locked ahead.
+    /// The maximum number of prefetched records.
     pub max_records: usize,
-    /// The most bytes in one response.
+    /// The maximum size of a fetch response, in bytes.
     pub max_bytes: i32,
-    /// How long a broker waits for records before it answers.
+    /// How long a broker waits for records before responding.
     pub max_wait: Duration,
 }
 
@@ -79,33 +79,36 @@ impl ShareConsumerConfig {
     }
 }
 
-/// What became of a job.
+/// The outcome of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareRecordOutcome {
-    /// It is done.
+    /// The job succeeded.
     Accept,
-    /// It may be tried again, by any member.
+    /// The job may be retried by any member.
     Release,
-    /// It cannot be done. The group gives it up.
+    /// The job cannot be processed, and the group does not redeliver it.
     Reject,
-    /// The member stops, or has not begun with it. It is released, and Strandline's brokers do not count the delivery.
+    /// The member is stopping or has not started the job. The job is released, and Strandline brokers do not count the
+    /// delivery.
     HandBack,
-    /// It is in a dead-letter topic. It is accepted, and Strandline's brokers count it as given up.
+    /// The job was written to a dead-letter topic. It is accepted, and Strandline brokers count it as given up.
     DeadLetter,
 }
 
 /// A record that is locked for this member.
 #[derive(Debug, Clone)]
 pub struct ShareConsumerRecord {
-    /// The record: the only one of this part of its batch.
+    /// The record, as a single-record slice of its batch.
     pub record: FetchedBatch,
-    /// How often it was delivered, this time included.
+    /// The delivery count, including this delivery.
     pub deliveries: i16,
-    /// Whether it has used up half of its deliveries. It may be the reason why members crash, so it should be processed alone.
+    /// Whether the record has used half of its delivery attempts. It may be crashing members, so it should be processed
+    /// in isolation.
     pub is_suspect: bool,
-    /// Whether this is its last delivery: if it is released, or its member crashes, the group gives it up.
+    /// Whether this is the last delivery attempt. If the record is released or its member crashes, it is not
+    /// redelivered.
     pub is_last: bool,
-    /// Its id in this queue.
+    /// The job's id in this queue.
     pub id: ShareConsumerRecordId,
 }
 
@@ -116,31 +119,31 @@ pub struct ShareConsumerRecordId {
     offset: Offset,
 }
 
-/// What a wait for a job has ended with.
+/// The result of waiting for a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareConsumerPollStatus {
     /// A job has arrived.
     Job,
-    /// No job has arrived for some time.
+    /// No job arrived within the idle timeout.
     Nothing,
     /// The queue was closed.
     Closed,
 }
 
-/// How many jobs were decided.
+/// Counts of acknowledged jobs, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShareRecordOutcomeCounts {
-    /// Accepted ones.
+    /// The number of accepted jobs.
     pub accepted: u64,
-    /// Released ones.
+    /// The number of released jobs.
     pub released: u64,
-    /// Rejected ones.
+    /// The number of rejected jobs.
     pub rejected: u64,
-    /// Those whose decision came too late: another member gets them, or has got them.
+    /// The number of jobs acknowledged too late, which may be redelivered to another member.
     pub late: u64,
 }
 
-/// A member of a share group. Clones share it.
+/// A member of a share group. Clones refer to the same member.
 #[derive(Debug, Clone)]
 pub struct ShareConsumer {
     inner: Arc<ShareConsumerInner>,
@@ -152,21 +155,22 @@ struct ShareConsumerInner {
     config: ShareConsumerConfig,
     member_id: String,
     state: Mutex<ShareConsumerState>,
-    /// Wakes the callers that wait for a job.
+    /// Wakes the callers that are waiting for a job.
     arrived: Notify,
-    /// Wakes the callers that wait until the brokers have confirmed all decisions.
+    /// Wakes the callers that are waiting for the brokers to confirm all acknowledgements.
     confirmed: Notify,
-    /// Whether the member has ended its sessions and left its group.
+    /// Whether the member has closed its sessions and left its group.
     has_left: watch::Sender<bool>,
-    /// Increases when there is something new for the readers or for the heartbeats.
+    /// Incremented to wake the reader and heartbeat tasks after a state change.
     news: watch::Sender<u64>,
 }
 
-/// Counts a caller that waits for a job.
+/// Counts a caller as waiting for a job until the guard is dropped.
 struct ShareConsumerPollGuard<'a>(&'a ShareConsumerInner);
 
 impl ShareConsumer {
-    /// Creates a queue, with a configuration that all clients have. It joins its group when the first job is asked for.
+    /// Creates a queue. `values` holds the configuration common to all clients. The queue joins its group when the
+    /// first job is requested.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
@@ -202,7 +206,7 @@ impl ShareConsumer {
         Ok(ShareConsumer { inner })
     }
 
-    /// Returns the connections to its cluster.
+    /// Returns the queue's network client.
     pub fn network(&self) -> &Arc<NetworkClient> {
         &self.inner.network
     }
@@ -234,18 +238,18 @@ impl ShareConsumer {
         Some(job)
     }
 
-    /// Notes that the caller writes each job with its last delivery to a dead-letter topic, without processing it. Strandline's
-    /// brokers then repeat that delivery until the caller has decided about the job.
+    /// Declares that the caller writes every job on its last delivery to a dead-letter topic instead of processing it.
+    /// Strandline brokers then repeat that delivery until the caller has acknowledged the job.
     pub fn keep_last_deliveries(&self) {
         self.inner.state.lock().has_dead_letters = true;
     }
 
-    /// Returns a job that has arrived with its last delivery, also after [`ShareConsumer::stop`].
+    /// Returns a buffered job that is on its last delivery, even after [`ShareConsumer::stop`].
     pub fn take_last(&self) -> Option<ShareConsumerRecord> {
         self.inner.state.lock().take_last()
     }
 
-    /// Waits until the brokers have answered all decisions so far, so that a crash does not undo them.
+    /// Waits until the brokers have responded to all acknowledgements so far, so that a crash cannot undo them.
     pub async fn flush(&self) {
         loop {
             let mut confirmed = std::pin::pin!(self.inner.confirmed.notified());
@@ -257,10 +261,11 @@ impl ShareConsumer {
         }
     }
 
-    /// Waits until [`ShareConsumer::take`] has a job, or until none has arrived for the time `idle`. The first call joins the group.
+    /// Waits until [`ShareConsumer::take`] would return a job, or until no job has arrived for `idle`. The first call
+    /// joins the group.
     ///
     /// # Errors
-    /// The group or its topics cannot be read. The queue has ended then.
+    /// Fails if the group or its topics cannot be read. The queue is then unusable.
     pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ShareConsumerPollStatus>> {
         Box::pin(async move {
             let (inner, clock) = (&*self.inner, &self.inner.network.connector().clock);
@@ -268,7 +273,7 @@ impl ShareConsumer {
             let mut waiting = None;
             loop {
                 let mut arrived = std::pin::pin!(inner.arrived.notified());
-                // What arrives from here on wakes this caller.
+                // Register before checking the state, so that no notification is missed.
                 arrived.as_mut().enable();
                 let until = {
                     let mut state = inner.state.lock();
@@ -288,7 +293,7 @@ impl ShareConsumer {
                         state.demand.begin();
                         waiting = Some(ShareConsumerPollGuard(inner));
                     }
-                    // Joining the group takes a moment, in which no job can arrive.
+                    // Start the idle timeout only once fetching has begun, because no job can arrive while joining.
                     let until = idle.map(|idle| state.reads_since.map(|since| since.max(began) + idle));
                     if state.ready.is_empty() { until } else { Some(None) }
                 };
@@ -310,13 +315,14 @@ impl ShareConsumer {
         })
     }
 
-    /// Reports what became of a job. Returns `false` if it was not locked any more: another member gets it, or has got it.
+    /// Acknowledges a job. Returns `false` if its lock has been lost, in which case the job may be redelivered to
+    /// another member.
     pub fn decide(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
             let is_in_time = state.locks.decide(job.partition, job.offset, decision.into());
             state.suspects.remove(&job);
-            // A closed queue has released the job.
+            // Do not count the job as late if closing the queue has already released it.
             state.counts.late +=
                 u64::from(!is_in_time && !state.is_closing && decision != ShareRecordOutcome::HandBack);
             is_in_time
@@ -325,35 +331,35 @@ impl ShareConsumer {
         is_in_time
     }
 
-    /// Renews the lock of a job now. Without this call, it is renewed in time.
+    /// Renews a job's lock now. Locks are also renewed automatically before they expire.
     pub fn renew(&self, job: ShareConsumerRecordId) {
         self.inner.state.lock().locks.renew_soon(job.partition, job.offset);
         self.inner.wake_tasks();
     }
 
-    /// Returns how many jobs were decided so far, as the brokers have confirmed it.
+    /// Returns the number of jobs with each outcome, as confirmed by the brokers.
     pub fn counts(&self) -> ShareRecordOutcomeCounts {
         self.inner.state.lock().counts
     }
 
-    /// Returns the group and the topics.
+    /// Returns the queue's configuration.
     pub fn config(&self) -> &ShareConsumerConfig {
         &self.inner.config
     }
 
-    /// Returns no more jobs. Those that were taken can still be decided.
+    /// Stops returning jobs. Jobs that were already taken can still be acknowledged.
     pub fn stop(&self) {
         self.inner.state.lock().is_stopped = true;
         self.inner.arrived.notify_waiters();
     }
 
-    /// Returns whether the queue returns no more jobs.
+    /// Returns whether the queue has stopped returning jobs.
     pub fn is_over(&self) -> bool {
         let state = self.inner.state.lock();
         state.is_stopped || state.is_over()
     }
 
-    /// Hands all jobs back that are not decided, also those that were taken, and returns no more.
+    /// Hands back all unacknowledged jobs, including those already taken, and stops returning jobs.
     pub fn hand_back(&self) {
         {
             let mut state = self.inner.state.lock();
@@ -364,8 +370,8 @@ impl ShareConsumer {
         self.inner.wake_tasks();
     }
 
-    /// Reports what was decided, releases the jobs that were taken, hands the others back, and leaves the group. A second call
-    /// waits for the first.
+    /// Sends the pending acknowledgements, releases the jobs that were taken, hands back the rest, and leaves the
+    /// group. A concurrent call waits for the same shutdown.
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let has_joined = {
@@ -378,7 +384,7 @@ impl ShareConsumer {
             self.inner.confirmed.notify_waiters();
             self.inner.wake_tasks();
             if has_joined {
-                // The sender is in this queue.
+                // This cannot fail, because `self` owns the channel's sender.
                 let _ = self.inner.has_left.subscribe().wait_for(|has_left| *has_left).await;
             }
         })
@@ -386,12 +392,12 @@ impl ShareConsumer {
 }
 
 impl ShareConsumerInner {
-    /// Wakes the readers and the heartbeats.
+    /// Wakes the reader and heartbeat tasks.
     fn wake_tasks(&self) {
         self.news.send_modify(|news| *news = news.wrapping_add(1));
     }
 
-    /// Ends the queue with an error.
+    /// Fails the queue permanently.
     fn fail(&self, error: ClientError) {
         self.state.lock().failed.get_or_insert(error);
         self.arrived.notify_waiters();
@@ -410,7 +416,7 @@ impl Drop for ShareConsumerPollGuard<'_> {
 impl Drop for ShareConsumerInner {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        // The broker releases the locks when the connection ends.
+        // The broker releases the locks when the connection closes.
         state.readers.values().chain(&state.heartbeats).for_each(JoinHandle::abort);
         self.network.close();
     }

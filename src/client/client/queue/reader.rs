@@ -1,7 +1,8 @@
-//! Reads from one broker: locks records, and reports what became of them.
+//! The per-broker task that fetches records and sends acknowledgements.
 //!
-//! A fetch waits at the broker until there are records. Reports do not wait for it: they follow on the same connection, in the
-//! order of the session. If the connection breaks, the broker releases the records, and some member gets them again.
+//! A fetch waits at the broker until records are available. Acknowledgements do not wait for its response: they are
+//! pipelined on the same connection, in session epoch order. If the connection breaks, the broker releases the records
+//! for redelivery.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -22,13 +23,13 @@ use super::state::PrefetchedShareRecords;
 use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
 
-/// The first version of both requests that knows renewals and strict limits.
+/// The first version of ShareFetch and ShareAcknowledge that supports lock renewal and strict record limits.
 const RENEW_VERSION: i16 = 2;
 
-/// A request without a response so far.
+/// The pending response to an in-flight request, if there is one.
 type InFlightShareRequest<T> = Option<BoxFuture<'static, Result<T>>>;
 
-/// Starts reading from a broker. The task ends when this member has no partitions there any more.
+/// Starts reading from a broker. The task exits when this member has no partitions left on that broker.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle<()> {
     let (weak, network) = (Arc::downgrade(inner), inner.network.clone());
     let what = format!("group {} at broker {node}", inner.config.group_id);
@@ -50,7 +51,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
             }
             drop(inner);
             let first_backoff = network.config().retry.after(1);
-            // A session that lasted for a while has nothing to do with the failures before it.
+            // Reset the failure count if the session stayed healthy for a while.
             failures =
                 if network.connector().clock.monotonic() - started_at > 10 * first_backoff { 1 } else { failures + 1 };
             network.note_trouble(&what, &error);
@@ -59,7 +60,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
     })
 }
 
-/// Returns whether the broker does not know the session, so that the member begins a new one.
+/// Returns whether `code` means that the broker has no session for this member, so a new one must be started.
 fn is_session_lost(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -70,7 +71,7 @@ fn is_session_lost(code: ErrorCode) -> bool {
     )
 }
 
-/// The partitions of a broker, as long as neither the assignment nor the leaders change.
+/// Caches the assigned partitions that a broker leads, until the assignment or the metadata changes.
 #[derive(Default)]
 struct ShareFetchPartitionCache {
     known: Option<(Arc<BTreeSet<PartitionId>>, Arc<MetadataSnapshot>)>,
@@ -106,7 +107,8 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         InFlightShareRequest<ShareAcknowledgeResponse>,
     ) = (None, None);
     let (mut reported, mut partitions) = (Vec::new(), ShareFetchPartitionCache::default());
-    // Whether a request has followed the current fetch, which ends its wait on Strandline's brokers.
+    // Whether another request was sent after the current fetch. On Strandline brokers, this makes the fetch return
+    // early.
     let mut is_overtaken = false;
     loop {
         let Some(inner) = weak.upgrade() else { return Ok(()) };
@@ -124,7 +126,8 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
             if reporting.is_none() && session.is_open() {
                 let may_renew = version >= RENEW_VERSION && !state.is_over();
                 let reports = state.locks.take(node, may_renew, now);
-                // The records of an unanswered fetch would lose a delivery with the session.
+                // Make a pending fetch return first: closing the session under it would cost its records a delivery
+                // attempt.
                 let ends_fetch = fetching.is_some() && !is_overtaken && (is_done || state.is_isolating());
                 if is_done && fetching.is_none() {
                     last = Some(reports);
@@ -187,7 +190,7 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
     }
 }
 
-/// Notes whether a broker has a request to answer.
+/// Adds `node` to `brokers` while it has a request in flight, and removes it otherwise.
 fn set_pending(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
     match is_pending {
         true => brokers.insert(node),
@@ -195,7 +198,7 @@ fn set_pending(brokers: &mut BTreeSet<NodeId>, node: NodeId, is_pending: bool) {
     };
 }
 
-/// Waits for a response; forever if there is no request.
+/// Waits for the pending response, or forever if there is none.
 async fn answered<T>(pending: &mut InFlightShareRequest<T>) -> Result<T> {
     match pending {
         Some(pending) => pending.await,
@@ -211,7 +214,7 @@ async fn sleep(network: &NetworkClient, delay: Option<Duration>) {
 }
 
 impl ShareConsumerInner {
-    /// Handles the records of a response.
+    /// Handles a ShareFetch response.
     fn fetched(&self, node: NodeId, response: ShareFetchResponse) -> Result<()> {
         if response.error_code != ErrorCode::NONE {
             let what = format!("share group {}", self.config.group_id);
@@ -251,12 +254,12 @@ impl ShareConsumerInner {
         if has_records {
             self.arrived.notify_waiters();
         }
-        // Another broker may be asked.
+        // Wake the other readers, because it may now be another broker's turn.
         self.wake_tasks();
         Ok(())
     }
 
-    /// Handles records that are locked for this member. Returns whether there are any.
+    /// Buffers a partition's newly acquired records and tracks their locks. Returns whether they include any jobs.
     fn locked(&self, node: NodeId, id: PartitionId, topic: &str, data: &PartitionData, lock: Duration) -> bool {
         if data.acquired_records.is_empty() {
             return false;
@@ -300,7 +303,7 @@ impl ShareConsumerInner {
         self.state.lock().is_stale = true;
     }
 
-    /// Handles the answer to reports. Returns whether some could not be stored, and will be repeated.
+    /// Handles a ShareAcknowledge response. Returns whether any acknowledgements failed transiently and were requeued.
     fn reported(
         &self,
         node: NodeId,
@@ -359,7 +362,7 @@ impl ShareConsumerInner {
         repeats
     }
 
-    /// Forgets the records that a broker had locked for this member.
+    /// Drops this member's locks and pending requests on a broker whose session has ended.
     fn lose(&self, node: NodeId, is_stale: bool) {
         let mut state = self.state.lock();
         let lost = state.locks.lose(node);

@@ -1,8 +1,8 @@
-//! Sends the dead letters of a group back to the partitions that they came from.
+//! Redrives a group's dead letters: sends them back to the partitions they came from.
 //!
-//! A letter names its origin in the headers `__dlq.errors.*`, whether a worker or the broker wrote it. The consumer group
-//! `GROUP.redrive` stores how far the dead-letter topic was sent back, so a second call sends only new letters. Each call
-//! is a member of that group, so calls at the same time share the partitions.
+//! A dead letter records its origin in the `__dlq.errors.*` headers, whether a worker or the broker wrote it. Progress
+//! through the dead-letter topic is committed to the consumer group `GROUP.redrive`, so a later call sends only new
+//! letters. Each call joins that group, so concurrent calls share the partitions.
 //!
 //! Crash: the offset is committed after the brokers have acknowledged the records. The last letters may be sent twice.
 
@@ -22,23 +22,25 @@ use crate::consumer::{Consumer, FetchedBatch, RebalanceEvent};
 use crate::producer::{Producer, ProducerRecord};
 use crate::{ClientError, Result};
 
-/// How the headers begin that a dead letter has in addition to those of its record.
+/// The prefix of the headers that a dead letter adds to the original record's headers.
 const PREFIX: &[u8] = b"__dlq.errors.";
-/// The configs of the consumer of [`redrive`].
+/// The consumer configuration for [`redrive`].
 pub const CONSUMER: [(&str, &str); 6] = [
     ("auto.offset.reset", "earliest"),
     ("enable.auto.commit", "false"),
     ("allow.auto.create.topics", "false"),
     ("isolation.level", "read_committed"),
-    // The next call waits this long for one that was interrupted.
+    // After an interrupted call, the next call waits this long for the old member's session to expire.
     ("session.timeout.ms", "10000"),
     ("heartbeat.interval.ms", "500"),
 ];
-/// The configs of a producer that writes dead letters. Only the topic limits the size of a record.
+/// The configuration for a producer of dead letters. The limits are high, so that only the topic restricts the record
+/// size.
 pub const LETTERS: [(&str, &str); 2] = [("max.request.size", "104857600"), ("buffer.memory", "134217728")];
-/// The configs of the producer of [`redrive`]. A record may fit its topic only compressed, and every client reads gzip.
+/// The producer configuration for [`redrive`]. A record may fit its topic's size limit only when compressed, and every
+/// client supports gzip.
 pub const PRODUCER: [(&str, &str); 4] = [LETTERS[0], LETTERS[1], ("compression.type", "gzip"), ("linger.ms", "0")];
-/// The errors with which a topic refuses one record, at each attempt.
+/// Errors with which a topic permanently rejects a single record.
 const REFUSALS: [ErrorCode; 3] =
     [ErrorCode::MESSAGE_TOO_LARGE, ErrorCode::RECORD_LIST_TOO_LARGE, ErrorCode::INVALID_RECORD];
 
@@ -47,20 +49,21 @@ const REFUSALS: [ErrorCode; 3] =
 pub struct DeadLetterRedriveReport {
     /// The number of letters that were sent back.
     pub sent: u64,
-    /// The number of letters that were not: their partition is deleted or refuses them, or they lack their record and it
-    /// is deleted.
+    /// The number of letters that were skipped, because their partition was deleted or rejected them, or because they
+    /// contain no copy of their record and the original was deleted.
     pub skipped: u64,
 }
 
-/// Returns the id of the consumer group that stores how far the dead letters of `group` were sent back.
+/// Returns the id of the consumer group that tracks the redrive progress of `group`.
 pub fn progress_group(group: &str) -> String {
     format!("{group}.redrive")
 }
 
-/// Sends the letters that `topic` has from `group` back. `consumer` has the configs [`CONSUMER`] and the id [`progress_group`].
+/// Sends the dead letters of `group` in `topic` back to their origins. `consumer` must use the [`CONSUMER`]
+/// configuration and the group id from [`progress_group`].
 ///
 /// # Errors
-/// The errors of reading, writing and committing. The next call continues after the last commit.
+/// Any error from reading, writing or committing. The next call resumes after the last commit.
 pub fn redrive<'a>(
     admin: &'a Admin,
     consumer: &'a mut Consumer,
@@ -77,7 +80,7 @@ pub fn redrive<'a>(
             ));
         };
         let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), strandline_network::offsets::LATEST));
-        // Letters that arrive meanwhile stay, so that a job that fails again does not circulate.
+        // Stop at the current end offsets, so that a job that fails again is not redriven in a loop.
         let ends = consumer.list_offsets(&latest.collect()).await?;
         let ends = ends.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
         let mut call =
@@ -96,13 +99,13 @@ struct DeadLetterRedrive<'a> {
     group: &'a str,
     /// The number of partitions of each topic.
     counts: HashMap<String, i32>,
-    /// The ends of the dead-letter topic when the call began.
+    /// The end offsets of the dead-letter topic when the call started.
     ends: HashMap<TopicPartition, Offset>,
     redriven: DeadLetterRedriveReport,
 }
 
 impl DeadLetterRedrive<'_> {
-    /// Sends the letters of the partitions that the group assigns to this member.
+    /// Redrives the letters in the partitions assigned to this member.
     async fn run(&mut self, consumer: &mut Consumer) -> Result<()> {
         let mut is_assigned = false;
         while !(is_assigned && self.is_at_end(consumer).await?) {
@@ -112,7 +115,7 @@ impl DeadLetterRedrive<'_> {
             }
             let mut passed = HashMap::new();
             let sent = self.send_all(&polled.batches, &mut passed).await;
-            // Also after an error, so that the next call does not repeat the letters before it.
+            // Commit even after an error, so that the next call does not resend the letters that succeeded.
             if !passed.is_empty() {
                 consumer.commit(Some(passed)).await?;
             }
@@ -134,7 +137,7 @@ impl DeadLetterRedrive<'_> {
         Ok(true)
     }
 
-    /// Sends the letters one after the other, so that none is sent after one that fails. `passed` gets the offsets to commit.
+    /// Sends the letters one at a time, stopping at the first failure. Adds the offsets to commit to `passed`.
     async fn send_all(
         &mut self,
         batches: &[FetchedBatch],
@@ -181,26 +184,28 @@ async fn partition_counts(admin: &Admin) -> Result<HashMap<String, i32>> {
     Ok(view.topics.values().map(|topic| (topic.name.to_string(), count(topic.partitions.len()))).collect())
 }
 
-/// Returns the index at which a letter's own headers begin. Its record may be a letter too, with such headers before them.
+/// Returns the index of the first header that this letter added. If the original record was itself a dead letter,
+/// earlier headers have the same prefix.
 fn own_headers(letter: &RecordView<'_>) -> usize {
     let keys: Vec<&[u8]> = letter.headers.map(|header| header.key).collect();
     keys.iter().rposition(|key| key.strip_prefix(PREFIX) == Some("topic".as_bytes())).unwrap_or(0)
 }
 
-/// Returns the text of a letter's own header `__dlq.errors.NAME`.
+/// Returns the value of the header `__dlq.errors.NAME` that this letter added.
 fn header<'a>(letter: &RecordView<'a>, name: &str) -> Option<&'a str> {
     let own = letter.headers.skip(own_headers(letter));
     let headers = own.filter(|header| header.key.strip_prefix(PREFIX) == Some(name.as_bytes()));
     std::str::from_utf8(headers.last()?.value?).ok()
 }
 
-/// Returns the partition and the offset of a letter's record.
+/// Returns the partition and offset of a letter's original record.
 fn origin(letter: &RecordView<'_>) -> Option<(TopicPartition, Offset)> {
     let partition = TopicPartition::new(header(letter, "topic")?, header(letter, "partition")?.parse().ok()?);
     Some((partition, header(letter, "offset")?.parse().ok()?))
 }
 
-/// Sends a letter's record. If the letter lacks it, it is read from its topic. Returns `false` if it is not there any more.
+/// Resends a letter's original record, reading it from its topic if the letter has no complete copy. Returns `false` if
+/// there is no copy and the original no longer exists.
 async fn send_back(
     admin: &Admin,
     producer: &Producer,
@@ -209,10 +214,10 @@ async fn send_back(
 ) -> Result<bool> {
     let Some((partition, offset)) = origin else { return Ok(false) };
     let has_copy = header(letter, "omitted").is_none() && (letter.key.is_some() || letter.value.is_some());
-    // A broker copies only the key and the value. Its reasons begin with this word, and those of workers do not.
+    // A broker's dead letters omit the original headers. Only a broker's messages start with "Offset ".
     let lacks_headers = header(letter, "message").is_some_and(|reason| reason.starts_with("Offset "));
     let batch = if has_copy && !lacks_headers { None } else { batch_at(admin, &partition, offset).await? };
-    // In a topic that was deleted and created again, another record has this offset.
+    // If the topic was recreated, a different record may be at this offset.
     let timestamp = header(letter, "timestamp").and_then(|text| text.parse::<i64>().ok());
     let is_original = |record: &RecordView<'_>| {
         let is_copied = !has_copy || (record.key, record.value) == (letter.key, letter.value);
@@ -232,7 +237,7 @@ async fn send_back(
     Ok(has_copy)
 }
 
-/// Returns the records of a batch from `offset` on; `None` if the log lacks that offset.
+/// Returns the records of one batch starting at `offset`, or `None` if the log does not contain that offset.
 async fn batch_at(admin: &Admin, partition: &TopicPartition, offset: Offset) -> Result<Option<FetchedBatch>> {
     let fetch = FetchBatchesRequest {
         partition: partition.clone(),

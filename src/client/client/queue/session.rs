@@ -1,6 +1,6 @@
-//! The session of this member with one broker: its requests, and the records of a response. A state machine without I/O.
+//! The share session with one broker: builds requests and extracts the records from responses, without I/O.
 //!
-//! Fetches and acknowledgements share one count, and the broker must get them in its order.
+//! Fetches and acknowledgements share one epoch counter, and must reach the broker in epoch order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use super::locks::{AcknowledgeType, AcknowledgedRange};
 use super::{PartitionId, ShareConsumerConfig};
 use crate::consumer::FetchedBatch;
 
-/// The epoch of the last request.
+/// The epoch that closes a session.
 const FINAL_EPOCH: i32 = -1;
-/// The mode in which a broker locks no more records than asked for.
+/// The acquire mode in which a broker locks no more records than requested.
 const RECORD_LIMIT: i8 = 1;
 
-/// A session.
+/// The client's state of a share session with one broker.
 #[derive(Debug)]
 pub(super) struct ShareSession {
     group_id: Str,
@@ -41,12 +41,12 @@ impl ShareSession {
         ShareSession { group_id, member_id, epoch: 0, partitions: BTreeSet::new() }
     }
 
-    /// Returns whether the broker knows the session.
+    /// Returns whether a request has been sent to open the session.
     pub(super) fn is_open(&self) -> bool {
         self.epoch != 0
     }
 
-    /// Returns a request for records of these partitions.
+    /// Builds a ShareFetch request for these partitions.
     pub(super) fn fetch(
         &mut self,
         partitions: &BTreeSet<PartitionId>,
@@ -84,7 +84,8 @@ impl ShareSession {
         request
     }
 
-    /// Returns a request with reports only. The last one of a session also releases all records of this member.
+    /// Builds a ShareAcknowledge request. With `is_last`, it closes the session, which releases all of this member's
+    /// records.
     pub(super) fn acknowledge(&mut self, reports: &[AcknowledgedRange], is_last: bool) -> ShareAcknowledgeRequest {
         let mut listed: BTreeMap<PartitionId, Vec<acknowledge::AcknowledgementBatch>> = BTreeMap::new();
         for report in reports {
@@ -132,15 +133,15 @@ fn by_topic<T>(partitions: impl IntoIterator<Item = (PartitionId, T)>) -> BTreeM
 /// The records of one partition in a response.
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchedRecords {
-    /// The records that are locked for this member, with their number of deliveries.
+    /// The records locked for this member, with their delivery counts.
     pub(super) jobs: Vec<(FetchedBatch, i16)>,
-    /// Locked offsets without a record.
+    /// Ranges of locked offsets that contain no record.
     pub(super) gaps: Vec<(Offset, Offset)>,
-    /// Locked offsets whose batch is damaged.
+    /// Ranges of locked offsets whose batch is corrupt.
     pub(super) damaged: Vec<(Offset, Offset, BatchError)>,
 }
 
-/// Returns the records in `acquired`. The response may contain others.
+/// Extracts the records in the `acquired` ranges. The response may also contain records that were not acquired.
 pub(super) fn delivered(
     partition: &Arc<TopicPartition>,
     records: &Bytes,
@@ -148,7 +149,7 @@ pub(super) fn delivered(
 ) -> ShareFetchedRecords {
     let mut found = ShareFetchedRecords::default();
     let mut at = 0;
-    // The first offset that is not found yet, for each range.
+    // For each range, the first offset that has not been accounted for yet.
     let mut next: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
     for batch in batches(records).map_while(std::result::Result::ok) {
         let bytes = records.slice(at..at + batch.size_in_bytes());

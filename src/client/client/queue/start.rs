@@ -1,5 +1,6 @@
-//! Where a new group begins. A queue should process the jobs that were there before its first worker, but Kafka's share groups
-//! begin at the end of their topics. This is a config of the group, so it is set before the first member joins.
+//! Sets the start position of a new share group. A queue should process the jobs that predate its first worker, but
+//! Kafka's share groups start at the end of their topics. The start position is a group config, so it is set before the
+//! first member joins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,21 +16,21 @@ use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, De
 use super::ShareConsumerConfig;
 use crate::Result;
 
-/// The config of a group with its start.
+/// The group config that sets the start position.
 const KEY: &str = "share.auto.offset.reset";
-/// The config with the number of deliveries.
+/// The group config that limits the number of deliveries.
 const LIMIT: &str = "share.delivery.count.limit";
-/// The start that a group without one gets.
+/// The start position for a group that has none configured.
 const DEFAULT: &str = "earliest";
-/// Kafka's number for values that a group has itself.
+/// Kafka's config source code for a value that is set on the group itself.
 const GROUP_CONFIG_SOURCE: i8 = 8;
-/// Kafka's number for groups as resources.
+/// Kafka's resource type code for groups.
 const GROUP: i8 = 32;
-/// How long the brokers may take to learn the new value.
+/// The maximum time to wait for a new value to propagate to the brokers.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Sets the start of the group, unless it has one. Returns how often the group delivers a record at most; 0 if that is unknown.
+/// Sets the group's start position if necessary. Returns the group's delivery count limit, or 0 if it is unknown.
 pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let mut limit = 0;
@@ -47,7 +48,8 @@ pub(super) async fn prepare(network: &Arc<NetworkClient>, config: &ShareConsumer
     Ok(limit)
 }
 
-/// Returns whether the value was changed.
+/// Sets the start position if necessary, and stores the delivery count limit in `limit`. Returns whether the config was
+/// changed.
 async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Result<bool> {
     let group = ConfigResource::Group(config.group_id.clone());
     let wanted = config.start.as_deref().unwrap_or(DEFAULT);
@@ -70,7 +72,7 @@ async fn set(admin: &Admin, config: &ShareConsumerConfig, limit: &mut i16) -> Re
     Ok(true)
 }
 
-/// Waits until the brokers know the new value that use it: the leaders of the topics and the coordinator of the group.
+/// Waits until the new value has reached the brokers that use it: the partition leaders and the group coordinator.
 async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerConfig) {
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + PROPAGATION_TIMEOUT;
@@ -91,7 +93,7 @@ async fn wait_for_propagation(network: &NetworkClient, config: &ShareConsumerCon
         let answers = join_all(nodes.iter().map(|node| async { (*node, network.call(*node, &request).await) })).await;
         for (node, answer) in answers {
             let configs = answer.iter().flat_map(|answer| &answer.results).flat_map(|result| &result.configs);
-            // A broker that does not answer serves no member.
+            // Skip an unresponsive broker, because it cannot serve members either.
             if answer.is_err() || configs.into_iter().any(|config| config.config_source == GROUP_CONFIG_SOURCE) {
                 nodes.remove(&node);
             }

@@ -1,7 +1,8 @@
-//! The records that no caller has taken yet, and which of them is next. A state machine without I/O.
+//! Buffers prefetched records and chooses the next job. An I/O-free state machine.
 //!
-//! If a member crashes, each record that it has locked loses a delivery. A record that crashes its members would thus take the
-//! others with it. So a *suspect*, a record that has used up half of its deliveries, is isolated:
+//! When a member crashes, every record it has locked loses a delivery attempt, so a poison record would exhaust the
+//! attempts of other records too. A *suspect*, meaning a record that has used half of its attempts, is therefore
+//! isolated:
 //!
 //! ```text
 //! when it arrives      nothing more is fetched, and the other records that were locked ahead are handed back
@@ -22,9 +23,9 @@ use super::{PartitionId, ShareConsumerRecord, ShareConsumerRecordId, ShareRecord
 use crate::ClientError;
 use crate::consumer::FetchedBatch;
 
-/// How long a locked record waits for a caller. Then another member gets it.
+/// How long a prefetched record waits for a caller before it is handed back to the group.
 const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a suspect waits for the answers of slow brokers.
+/// The maximum time a suspect is held back while waiting for slow brokers to respond.
 const ISOLATION_TIMEOUT: Duration = Duration::from_millis(750);
 /// Kafka's default of `share.delivery.count.limit`, for a group whose configs cannot be read.
 const DEFAULT_LIMIT: i16 = 5;
@@ -33,42 +34,42 @@ const DEFAULT_LIMIT: i16 = 5;
 pub(super) struct ShareConsumerState {
     /// The assigned partitions.
     pub(super) assigned: Arc<BTreeSet<PartitionId>>,
-    /// Whether the leaders of some may have changed.
+    /// Whether the leaders of the assigned partitions may have changed.
     pub(super) is_stale: bool,
     pub(super) locks: AcquisitionLocks,
-    /// The records that no caller has taken yet. Suspects are in front, and the most delivered one is first.
+    /// The prefetched records. Suspects come first, in descending order of delivery count.
     pub(super) ready: VecDeque<PrefetchedShareRecords>,
     /// The suspects that callers have taken.
     pub(super) suspects: HashSet<ShareConsumerRecordId>,
-    /// Whether the last record that was taken is a suspect. Then its neighbours probably are too.
+    /// Whether the last record taken was a suspect, in which case its neighbors probably are too.
     was_suspect: bool,
     pub(super) demand: ShareFetchDemand,
-    /// The brokers that have not answered a fetch yet.
+    /// The brokers with a fetch in flight.
     pub(super) fetching: BTreeSet<NodeId>,
-    /// The brokers that have not answered a report yet.
+    /// The brokers with an acknowledgement in flight.
     pub(super) reporting: BTreeSet<NodeId>,
-    /// How often the group delivers a record; 0 until that is known.
+    /// The group's delivery count limit; 0 until it is known.
     pub(super) delivery_limit: i16,
-    /// Whether the caller writes the jobs with their last delivery to a dead-letter topic.
+    /// Whether the caller writes jobs on their last delivery to a dead-letter topic.
     pub(super) has_dead_letters: bool,
-    /// When the first broker was asked for records.
+    /// When the first fetch was sent.
     pub(super) reads_since: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeats: Option<JoinHandle<()>>,
     pub(super) counts: ShareRecordOutcomeCounts,
-    /// The error with which the queue has ended.
+    /// The error with which the queue has failed.
     pub(super) failed: Option<ClientError>,
     pub(super) is_stopped: bool,
     pub(super) is_closing: bool,
 }
 
-/// Neighbouring records that no caller has taken yet.
+/// Consecutive records that no caller has taken yet.
 #[derive(Debug)]
 pub(super) struct PrefetchedShareRecords {
     pub(super) records: FetchedBatch,
     pub(super) deliveries: i16,
     pub(super) topic: Uuid,
-    /// When they were locked.
+    /// When the records were acquired.
     pub(super) since: Duration,
 }
 
@@ -77,7 +78,7 @@ impl ShareConsumerState {
         if self.delivery_limit > 0 { self.delivery_limit } else { DEFAULT_LIMIT }
     }
 
-    /// Returns the delivery with which a job goes to the caller's dead-letter topic; 0 without that topic.
+    /// Returns the delivery count at which the caller dead-letters a job, or 0 if it has no dead-letter topic.
     pub(super) fn dead_letter_delivery(&self) -> i16 {
         if self.has_dead_letters { self.limit() } else { 0 }
     }
@@ -91,12 +92,12 @@ impl ShareConsumerState {
         self.ready.front().is_some_and(|next| self.is_suspect(next.deliveries))
     }
 
-    /// Returns whether the brokers have answered all decisions, or the queue has ended.
+    /// Returns whether the brokers have responded to all acknowledgements, or the queue is shutting down.
     pub(super) fn is_confirmed(&self) -> bool {
         self.is_over() || (self.reporting.is_empty() && !self.locks.has_decisions())
     }
 
-    /// Returns whether the queue has ended, or is about to.
+    /// Returns whether the queue is closing or has failed.
     pub(super) fn is_over(&self) -> bool {
         self.is_closing || self.failed.is_some()
     }
@@ -121,7 +122,8 @@ impl ShareConsumerState {
         }
     }
 
-    /// Returns what to request from a broker, if anything. `max_records` records may be locked ahead.
+    /// Returns the limits for the next fetch from `node`, if one is needed. At most `max_records` records are
+    /// prefetched.
     pub(super) fn ask(&mut self, node: NodeId, max_records: usize, now: Duration) -> Option<ShareFetchRequestLimits> {
         if self.is_stopped || self.is_isolating() {
             return None;
@@ -152,7 +154,7 @@ impl ShareConsumerState {
         None
     }
 
-    /// Returns the next job if this is its last delivery.
+    /// Returns the next job if it is on its last delivery.
     pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
         while self.ready.front()?.deliveries >= self.limit() {
             if let Some(job) = self.pop() {
@@ -172,7 +174,7 @@ impl ShareConsumerState {
         Some(first)
     }
 
-    /// Removes the next record, and returns its job; `None` if its broker has taken the lock back.
+    /// Removes the next record and returns it as a job, or returns `None` if its lock has been lost.
     fn pop(&mut self) -> Option<ShareConsumerRecord> {
         let PrefetchedShareRecords { records: record, deliveries, topic, .. } = self.split_first()?;
         let id = ShareConsumerRecordId {
@@ -190,15 +192,15 @@ impl ShareConsumerState {
         Some(ShareConsumerRecord { record, deliveries, is_suspect, is_last: deliveries >= self.limit(), id })
     }
 
-    /// Hands back the records that no caller has taken for a while. One that Apache Kafka would give up then stays. Returns when
-    /// the next ones are due.
+    /// Hands back the records that no caller has taken in time, except for those on their last delivery, which Apache
+    /// Kafka would then drop. Returns when the next records are due to be handed back.
     pub(super) fn give_back(&mut self, now: Duration) -> Option<Duration> {
         let limit = self.delivery_limit;
         self.hand_back(|ready| ready.since + PREFETCH_TIMEOUT <= now && ready.deliveries < limit);
         self.ready.iter().filter(|ready| ready.deliveries < limit).map(|ready| ready.since + PREFETCH_TIMEOUT).min()
     }
 
-    /// Hands back some of the records that no caller has taken.
+    /// Hands back the prefetched records that match `predicate`.
     pub(super) fn hand_back(&mut self, predicate: impl Fn(&PrefetchedShareRecords) -> bool) {
         let ShareConsumerState { ready, locks, .. } = self;
         ready.retain(|ready| {

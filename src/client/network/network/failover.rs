@@ -1,15 +1,16 @@
 //! Detects that a broker has been replaced, without waiting for a request timeout.
 //!
-//! A leader that is unplugged, frozen or cut off from its cluster cannot announce its successor. So every [`INTERVAL`], the
-//! watchdog asks another broker for metadata if some broker is suspect:
+//! A leader that is disconnected, frozen or partitioned from its cluster cannot announce its successor. Every
+//! [`INTERVAL`], the watchdog therefore requests metadata from another broker (a witness) if any broker is suspect:
 //!
 //! | suspect | meaning |
 //! |---|---|
 //! | silent | it owes a response, or a connection to it is still being opened |
 //! | idle | it responded, but returned no new records and acknowledged none ([`NetworkClient::note_response`]) |
 //!
-//! Only higher leader epochs are taken from the answer. If the suspect is missing from the answer and leads nothing, its
-//! connections are closed, so that its pending requests are retried elsewhere. A broker that is merely slow keeps them.
+//! Only higher leader epochs are taken from the witness's response. If the suspect is missing from that response and
+//! leads no partitions, its connections are closed, so that its pending requests are retried elsewhere. A broker that
+//! is merely slow keeps its connections.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -29,14 +30,14 @@ use crate::metadata::MetadataSnapshot;
 
 /// The time between two checks, which is also the timeout of a check.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a broker may owe a response before it counts as silent.
+/// How long a response may be outstanding before the broker counts as silent.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The first version of Metadata with leader epochs.
 const LEADER_EPOCHS: i16 = 7;
-/// Why the requests to a replaced broker fail.
+/// The error message for requests to a replaced broker.
 pub(super) const REPLACED: &str = "the broker made no progress, and the cluster has fenced it";
 
-/// The state of a network's watchdog. Its task starts once the cluster has several brokers.
+/// The failover watchdog of a [`NetworkClient`]. Its task starts once the cluster has more than one broker.
 #[derive(Debug)]
 pub(super) struct UnresponsiveBrokerDetector {
     network: Weak<NetworkClient>,
@@ -101,7 +102,7 @@ async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
 
 impl NetworkClient {
     /// Records a leader's response, and whether it returned or acknowledged new records. If a leader makes no progress
-    /// for a few seconds, another broker is asked whether it still leads.
+    /// for a few seconds, the watchdog checks with another broker whether it is still the leader.
     pub fn note_response(&self, node: NodeId, made_progress: bool) {
         *self.watchdog.progress.lock().entry(node).or_default() |= made_progress;
     }
@@ -110,7 +111,7 @@ impl NetworkClient {
         let view = self.view();
         self.watchdog.remember_addresses(&view);
         let progress = std::mem::take(&mut *self.watchdog.progress.lock());
-        // A quota explains the lack of progress.
+        // Skip the check while throttled, because the quota explains the lack of progress.
         if self.connector.clock.monotonic() < self.muted_until() {
             return;
         }
@@ -124,7 +125,7 @@ impl NetworkClient {
         join_all(witnesses.into_iter().map(|witness| self.consult(witness, &suspects))).await;
     }
 
-    /// Adopts the newer leaders that `witness` knows, and abandons the suspects that have been replaced.
+    /// Adopts any newer leaders that `witness` reports, and disconnects from the suspects that have been replaced.
     async fn consult(&self, witness: NodeId, suspects: &BTreeSet<NodeId>) {
         let response = match self.metadata_from(witness).await {
             Ok(Some(response)) => response,
@@ -150,7 +151,8 @@ impl NetworkClient {
         }
     }
 
-    /// Requests the metadata of the known topics. Returns `None` if the broker's answer cannot be compared with the view.
+    /// Requests the metadata of the known topics. Returns `None` if the response has an error or is too old to contain
+    /// leader epochs.
     async fn metadata_from(&self, node: NodeId) -> Result<Option<MetadataResponse>> {
         let connection = self.connection(node).await?;
         let version = connection.version(ApiKey::Metadata)?;
@@ -187,8 +189,8 @@ impl BrokerConnectionSlot {
     }
 }
 
-/// Returns at most two brokers to ask, so that each suspect is checked by a broker other than itself. Successive rounds
-/// choose different brokers, because a witness can be cut off too.
+/// Chooses at most two witnesses, so that each suspect is checked by a broker other than itself. Successive rounds
+/// choose different brokers, because a witness can be partitioned too.
 fn choose_witnesses(
     view: &MetadataSnapshot,
     suspects: &BTreeSet<NodeId>,
@@ -201,7 +203,7 @@ fn choose_witnesses(
             continue;
         }
 
-        // Asking only an idle leader's followers keeps an idle consumer from connecting to every broker.
+        // For an idle leader, consider only its followers, so that an idle consumer does not connect to every broker.
         let mut candidates: BTreeSet<NodeId> = if silent.contains(suspect) {
             view.brokers.keys().copied().collect()
         } else {

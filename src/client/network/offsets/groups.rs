@@ -19,7 +19,7 @@ use super::retrying;
 use crate::metadata::MetadataSnapshot;
 use crate::network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 
-/// Later versions commit and fetch offsets by topic id instead of by name.
+/// The last OffsetCommit and OffsetFetch version that identifies topics by name instead of by id.
 const COMMIT_BY_NAME: i16 = 9;
 /// The first version of OffsetFetch that can wait for open transactions.
 const STABLE: i16 = 7;
@@ -29,11 +29,12 @@ const STABLE: i16 = 7;
 pub struct CommittedOffset {
     /// The next offset to read.
     pub offset: Offset,
-    /// The epoch of the leader that wrote the record before it; -1 if it is not known.
+    /// The leader epoch of the record before `offset`; -1 if unknown.
     pub leader_epoch: LeaderEpoch,
     /// The committer's metadata.
     pub metadata: String,
-    /// The topic that it was read from; [`Uuid::ZERO`] for the topic that has the name at the time of the commit.
+    /// The id of the topic that the offset was read from. [`Uuid::ZERO`] means whichever topic has the name at commit
+    /// time.
     pub topic_id: Uuid,
 }
 
@@ -44,28 +45,28 @@ impl CommittedOffset {
     }
 }
 
-/// The identity of a commit: a member of a group, or a client outside the membership.
+/// The identity under which offsets are committed: a group member, or a client outside the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerGroupMetadata {
     /// The group.
     pub group: String,
-    /// Its generation; -1 without a membership.
+    /// The group generation; -1 for a non-member.
     pub generation: i32,
-    /// The member's id; empty without a membership.
+    /// The member id; empty for a non-member.
     pub member_id: String,
     /// `group.instance.id`
     pub instance_id: Option<String>,
 }
 
 impl ConsumerGroupMetadata {
-    /// Creates the identity of a client that is not a member: a consumer with its own assignment, or an admin client.
+    /// Creates the identity of a non-member, such as a consumer with manually assigned partitions or an admin client.
     pub fn anyone(group: impl Into<String>) -> ConsumerGroupMetadata {
         ConsumerGroupMetadata { group: group.into(), generation: -1, member_id: String::new(), instance_id: None }
     }
 }
 
-/// Returns the committed offsets of a group, for these partitions or for all. With `stable` it waits for offsets that
-/// an open transaction is about to commit, so that no record of it is read twice.
+/// Returns a group's committed offsets for `partitions`, or for all partitions if `None`. With `stable`, waits for
+/// offsets that are pending in an open transaction, so that no record is read twice.
 ///
 /// # Errors
 /// The error of the group, or of the first partition.
@@ -99,7 +100,7 @@ async fn committed_once(
     read_committed(group, response).inspect_err(|error| forget_if_moved(network, group, error))
 }
 
-/// Returns the request for the committed offsets of a group, for these partitions or for all.
+/// Builds the OffsetFetch request for `partitions`, or for all partitions if `None`.
 pub fn committed_request(
     group: &str,
     partitions: Option<&[TopicPartition]>,
@@ -170,7 +171,7 @@ pub fn read_committed(group: &str, response: OffsetFetchResponse) -> Result<Hash
     Ok(found)
 }
 
-/// Returns the offsets without those of topics that were created again. They would skip records of the new topics.
+/// Drops the offsets of topics that have been recreated, because committing them would skip records in the new topics.
 pub fn of_current_topics(
     view: &MetadataSnapshot,
     mut offsets: HashMap<TopicPartition, CommittedOffset>,
@@ -182,8 +183,8 @@ pub fn of_current_topics(
     offsets
 }
 
-/// Commits the offsets [of current topics](of_current_topics), without retries. The metadata may be old, so a broker that
-/// takes topic ids checks them too.
+/// Commits the offsets [of current topics](of_current_topics), without retries. The cached metadata may be stale, so
+/// topic ids are also sent for the broker to check, if it supports them.
 ///
 /// # Errors
 /// The error of the first partition; after [`ErrorCode::REBALANCE_IN_PROGRESS`], [`ErrorCode::ILLEGAL_GENERATION`] and
@@ -224,7 +225,7 @@ pub fn commit_once<'a>(
     })
 }
 
-/// Returns the request to commit offsets.
+/// Builds the OffsetCommit request.
 pub fn commit_request(
     committer: &ConsumerGroupMetadata,
     offsets: &HashMap<TopicPartition, CommittedOffset>,
@@ -254,15 +255,15 @@ pub fn commit_request(
     }
 }
 
-/// Returns the error of the first partition that was not committed.
+/// Checks that every partition in the response was committed.
 ///
 /// # Errors
-/// That error.
+/// The error of the first partition that was not committed.
 pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<()> {
     for topic in &response.topics {
         for answer in &topic.partitions {
             let (name, index) = (&topic.name, answer.partition_index);
-            // The error of a deleted topic does not depend on the version of the request.
+            // Report a deleted topic with the same error, whether the request used topic ids or names.
             let code = match answer.error_code {
                 ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
                 code => code,
@@ -273,7 +274,7 @@ pub fn check_committed(group: &str, response: &OffsetCommitResponse) -> Result<(
     Ok(())
 }
 
-/// Commits offsets, with retries until `within` is over. Offsets of a deleted topic fail at once.
+/// Commits offsets, retrying for up to `within`. Fails immediately if a topic has been deleted.
 ///
 /// # Errors
 /// The errors of [`commit_once`].
@@ -291,7 +292,7 @@ pub fn commit<'a>(
         let attempt = || async {
             let Err(error) = commit_once(network, committer, offsets).await else { return Ok(Ok(())) };
             if error.is_missing_topic() {
-                // The coordinator may not know a new topic yet, so the metadata decides.
+                // The coordinator may not know a new topic yet, so check the metadata before giving up.
                 let view = network.refresh(MetadataRequestScope::Topics(&topics), false).await?;
                 if topics.iter().any(|topic| !view.topics.contains_key(topic)) {
                     return Ok(Err(error));
@@ -303,7 +304,7 @@ pub fn commit<'a>(
     })
 }
 
-/// Adds to the error of a member's commit why the coordinator refused it, and what to do.
+/// Adds the likely cause and a remedy to the error for a member's rejected commit.
 pub fn explained(error: ClientError) -> ClientError {
     let advice = match error.code() {
         Some(

@@ -34,10 +34,10 @@ use crate::connection_errors::{self, EARLY};
 use crate::leader_fetch::{FetchedBatches, LeaderFetch, PartitionFetch};
 use crate::network::{MetadataRequestScope, NetworkClient};
 
-/// The time that a range's last attempt gets, even if less of its timeout remains.
+/// The minimum timeout for a range's last attempt, even if less of its overall timeout remains.
 const MIN_ATTEMPT: Duration = Duration::from_secs(1);
 
-/// One read of many ranges; see the module.
+/// Reads a set of offset ranges, fetching from all of their leaders concurrently.
 #[derive(Debug)]
 pub struct FetchScheduler {
     network: Arc<NetworkClient>,
@@ -54,7 +54,7 @@ impl FetchScheduler {
         FetchScheduler { network, options, planner, in_flight: FuturesUnordered::new(), has_warned: false }
     }
 
-    /// Returns what it has learned about the data and the link.
+    /// Returns the current estimates of batch sizes and the read-ahead window.
     pub fn estimates(&self) -> FetchEstimates {
         self.planner.estimates()
     }
@@ -127,7 +127,7 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
     let answered_at = clock.monotonic();
     let latency = answered_at.saturating_sub(sent_at);
 
-    // A long transfer that breaks off is retried, so only silence counts in full.
+    // Only a timeout counts in full against the retry budget, so that a long transfer that breaks off is still retried.
     let mut lost_time = latency.min(options.timeout / 4);
     let mut stale_topics: BTreeSet<Arc<str>> = BTreeSet::new();
     for (fetch, result) in request.partitions.iter().zip(&results) {
@@ -141,7 +141,7 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
 
     if !stale_topics.is_empty() && lost_time < timeout {
         let recovering = async {
-            // A client that has not seen the topic yet only lacks its metadata.
+            // Skip the backoff if the topic's metadata simply has not been loaded yet.
             if request.leader.is_some() || request.failures > 0 {
                 clock.sleep(network.config().retry.after(request.failures + 1)).await;
             }

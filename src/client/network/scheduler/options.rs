@@ -14,7 +14,7 @@ pub struct FetchRange {
     pub partition: TopicPartition,
     /// The first offset.
     pub start: Offset,
-    /// The offset after the last.
+    /// The end offset, exclusive.
     pub end: Offset,
     /// The range ends early once at least this many bytes have been fetched.
     pub byte_limit: usize,
@@ -61,7 +61,7 @@ pub struct FetchOptions {
     pub timeout: Duration,
     /// How much the reader expects to consume.
     pub demand: FetchDemand,
-    /// The estimates to start with.
+    /// The initial estimates, for example from an earlier read.
     pub estimates: FetchEstimates,
 }
 
@@ -84,7 +84,7 @@ impl FetchOptions {
 pub struct FetchedChunk {
     /// Whole batches, of which the first few may precede the range. Empty if the rest of the range contains no batch.
     pub batches: Bytes,
-    /// The aborted transactions in them, by producer and first offset.
+    /// The producer id and first offset of each aborted transaction in `batches`.
     pub aborted: Vec<(ProducerId, Offset)>,
     /// The offset at which the range continues. The range is complete if this is at or after its end.
     pub next_offset: Offset,

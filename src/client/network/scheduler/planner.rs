@@ -16,7 +16,8 @@ use crate::leader_fetch::{FetchedBatches, PartitionFetch};
 
 /// A request cannot name a partition twice, so several ranges of one partition need several pipelined requests.
 const MAX_REQUESTS_PER_LEADER: usize = 4;
-/// How far a range's limit grows when its batch does not fit. Larger batches arrive once the range is first in a request.
+/// The maximum to which a range's fetch limit grows when its next batch does not fit. A larger batch is returned once
+/// the range comes first in a request.
 const MAX_RETRY_BYTES: usize = 2 << 20;
 
 /// A request to send.
@@ -25,10 +26,11 @@ pub(super) struct PlannedRequest {
     /// `None` if the partitions have no known leader.
     pub(super) leader: Option<NodeId>,
     pub(super) partitions: Vec<PartitionFetch>,
-    /// The most consecutive failures of any of its ranges, and the longest time spent on them.
+    /// The highest count of consecutive failures among the request's ranges. `stalled_for` is the longest time lost to
+    /// them.
     pub(super) failures: u32,
     pub(super) stalled_for: Duration,
-    /// The index of the range of each partition.
+    /// The range index for each entry in `partitions`.
     indexes: Vec<usize>,
     bytes: usize,
 }
@@ -46,13 +48,13 @@ pub(super) struct RequestOutcome {
 #[derive(Debug)]
 struct RangeState {
     range: FetchRange,
-    /// The next offset to fetch, and the next offset to deliver.
+    /// The next offset to fetch. `read_offset` is the next offset to deliver.
     fetch_offset: Offset,
     read_offset: Offset,
     ready: VecDeque<Result<FetchedChunk>>,
     ready_bytes: usize,
     is_in_flight: bool,
-    /// The batches of its last response.
+    /// Batch statistics from the range's last response.
     sizes: BatchSizes,
     min_bytes: usize,
     failures: u32,
@@ -65,7 +67,7 @@ impl RangeState {
     }
 }
 
-/// The state of one read; see the module.
+/// The I/O-free state of one multi-range read.
 #[derive(Debug)]
 pub(super) struct FetchPlanner {
     options: FetchOptions,
@@ -77,7 +79,7 @@ pub(super) struct FetchPlanner {
     held_bytes: usize,
     delivered_offsets: u64,
     delivered_bytes: usize,
-    /// Whether a response has arrived, and how many bytes were delivered, since the last plan.
+    /// Whether a response has arrived since the last plan. `freed_bytes` counts the bytes delivered since then.
     has_response: bool,
     freed_bytes: usize,
 }
@@ -148,7 +150,8 @@ impl FetchPlanner {
         }
     }
 
-    /// Returns the requests to send. If the reader `is_waiting`, a request is in flight afterwards unless the read is complete.
+    /// Returns the requests to send. If the reader `is_waiting`, at least one request ends up in flight, unless the
+    /// read is complete.
     pub(super) fn plan(
         &mut self,
         is_waiting: bool,
@@ -309,7 +312,7 @@ impl FetchPlanner {
             return Ok(());
         }
         if log_end < state.range.end && self.options.mode == FetchMode::Scan {
-            // A new leader does not know its followers' progress yet.
+            // A new leader's high watermark lags until it learns its followers' progress, so return a retriable error.
             return Err(ClientError::timeout(
                 format!("reading {} at {}", fetch.partition, fetch.offset),
                 self.options.timeout,
@@ -335,7 +338,7 @@ impl FetchPlanner {
         self.held_bytes += bytes;
     }
 
-    /// Leaves a range to be retried, or ends it with the error.
+    /// Records a failure of a range, which is retried unless the error is permanent or the timeout is used up.
     fn fail(&mut self, index: usize, error: ClientError, lost_time: Duration) {
         let state = &mut self.ranges[index];
         state.failures += 1;

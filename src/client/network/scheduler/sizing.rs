@@ -20,7 +20,7 @@ const INITIAL_OFFSET_BYTES: f64 = 128.0;
 pub(super) struct BatchSizes {
     bytes: usize,
     offsets: u64,
-    /// Excludes transaction markers.
+    /// The number of batches, excluding transaction markers.
     data_batches: usize,
     largest: usize,
 }
@@ -58,7 +58,8 @@ impl BatchSizes {
     }
 }
 
-/// What a scheduler has learned about the data and the link. Pass it to a later read of the same topic to skip the slow start.
+/// A scheduler's estimates of batch sizes and the read-ahead window. Pass them to a later read of the same topic to
+/// skip the slow start.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchEstimates {
     pub(super) sizes: BatchSizes,

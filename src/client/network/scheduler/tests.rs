@@ -17,7 +17,7 @@ use crate::leader_fetch::FetchedBatches;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LATENCY: Duration = Duration::from_millis(60);
 
-/// The log that every partition of the model has.
+/// A fake log, shared by all partitions of the model.
 #[derive(Default)]
 struct Log {
     batches: Vec<Bytes>,

@@ -41,19 +41,19 @@ use crate::consumer::assignor::{AssignorMember, PartitionAssignor};
 use crate::consumer::protocol::write_subscription;
 use crate::{ClientError, Result};
 
-/// `protocol_type` of consumers.
+/// The `protocol_type` that consumers send in JoinGroup.
 const PROTOCOL_TYPE: &str = "consumer";
 
-/// How far the current rebalance has come.
+/// The state of the current rebalance.
 #[derive(Debug)]
 enum RebalanceProgress {
-    /// None is necessary.
+    /// No rebalance is needed.
     Settled,
-    /// The next poll begins one.
+    /// The next poll starts a rebalance.
     Due,
-    /// A request has no answer yet.
+    /// A request is awaiting its response.
     Requested { stage: RebalanceStage, ticket: u64, is_sent: bool },
-    /// JoinGroup is sent again at this time.
+    /// JoinGroup is retried at this time.
     Again(Duration),
     /// The next poll returns this assignment.
     Assigned(Vec<TopicPartition>),
@@ -69,45 +69,45 @@ enum RebalanceStage {
 /// A LeaveGroup in progress.
 #[derive(Debug)]
 struct PendingLeaveGroup {
-    /// The member's id, or the ticket of the JoinGroup whose response has it.
+    /// The member id, or the ticket of the pending JoinGroup whose response will contain it.
     member_id: std::result::Result<String, u64>,
     reason: &'static str,
     ticket: Option<u64>,
     attempts: u32,
-    /// When to send it again.
+    /// When to send the next attempt.
     at: Duration,
 }
 
-/// A member of a classic group; see the module.
+/// The state machine of a classic group member. See the module documentation for its rules.
 #[derive(Debug)]
 pub struct ClassicMember {
     common: CommonGroupMemberState,
-    /// The id for the next JoinGroup; empty if the coordinator chooses one.
+    /// The member id for the next JoinGroup; empty if the coordinator should assign one.
     member_id: String,
     /// The current generation; -1 outside the group.
     generation: i32,
-    /// The id and the generation for commits.
+    /// The member id and generation used for commits.
     committer: (String, i32),
     rebalance: RebalanceProgress,
-    /// The number of consecutive attempts to join that failed.
+    /// The number of consecutive failed join attempts.
     failures: u32,
     /// The topics of the last JoinGroup.
     topics: BTreeSet<String>,
-    /// For the leader: the number of partitions of each topic in its assignment.
+    /// On the group leader, the partition count of each topic when the assignment was computed.
     counts: Option<BTreeMap<String, usize>>,
     /// The partitions that the caller reads, with the generation in which each was assigned.
     owned: BTreeMap<TopicPartition, i32>,
-    /// Owned partitions that were returned as revoked.
+    /// Owned partitions that a poll has reported as revoked. The next poll releases them.
     revoked: BTreeSet<TopicPartition>,
-    /// The partitions that an eager member gave up before this rebalance, and their generation.
+    /// The partitions that an eager member revoked before this rebalance, and their generation.
     previous: (Vec<TopicPartition>, i32),
     /// Whether the owned partitions are lost.
     is_lost: bool,
-    /// The ticket of the heartbeat without an answer.
+    /// The ticket of the in-flight heartbeat.
     heartbeat: Option<u64>,
     heartbeat_at: Duration,
     heartbeat_failures: u32,
-    /// Whether a heartbeat reported a newer generation while JoinGroup has no answer.
+    /// Whether a heartbeat reported a newer generation while JoinGroup was still in flight.
     is_behind: bool,
     pending_leaves: Vec<PendingLeaveGroup>,
 }
@@ -136,7 +136,7 @@ impl ClassicMember {
         }
     }
 
-    /// Returns whether the member gives up all partitions before each rebalance.
+    /// Returns whether the member revokes all of its partitions before each rebalance.
     fn is_eager(&self) -> bool {
         !self.common.settings.assignors.iter().all(|assignor| assignor.is_cooperative())
     }
@@ -150,7 +150,7 @@ impl ClassicMember {
         self.common.settings.instance_id.as_deref().map(Str::from)
     }
 
-    /// Does what is due, and ends the step.
+    /// Runs any timers that are due and returns the accumulated effects.
     fn advance(&mut self, now: Duration) -> GroupMemberEffects {
         if self.is_active() && self.common.is_forgotten(now) {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
@@ -171,7 +171,7 @@ impl ClassicMember {
         self.common.step(earliest([heartbeat_at, join_at, deadline, leave_at]))
     }
 
-    /// Begins a rebalance: gives up partitions, or sends JoinGroup if there are none to give up.
+    /// Starts a rebalance by revoking partitions, or by sending JoinGroup if there is nothing to revoke.
     fn begin(&mut self, topics: &BTreeSet<String>) {
         let is_eager = self.is_eager();
         let revoked: Vec<_> =
@@ -186,7 +186,7 @@ impl ClassicMember {
         self.join();
     }
 
-    /// Returns partitions to the caller as revoked. The next poll begins a rebalance.
+    /// Reports partitions to the caller as revoked. The next poll starts a rebalance.
     fn revoke(&mut self, partitions: Vec<TopicPartition>) {
         self.revoked = partitions.iter().cloned().collect();
         self.rebalance = RebalanceProgress::Due;
@@ -195,7 +195,7 @@ impl ClassicMember {
 
     fn join(&mut self) {
         let settings = &self.common.settings;
-        // For the group, a member without an id owns nothing.
+        // A member without an id is new to the group, so it must not claim any partitions.
         let is_known = !self.member_id.is_empty();
         let member = AssignorMember {
             id: self.member_id.clone(),
@@ -313,7 +313,7 @@ impl ClassicMember {
         }
     }
 
-    /// Sends JoinGroup again: at once after the first failure, otherwise after a delay.
+    /// Schedules another JoinGroup: immediately after the first failure, and with backoff after that.
     fn join_again(&mut self, now: Duration) {
         self.failures += 1;
         self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures - 1));
@@ -324,7 +324,7 @@ impl ClassicMember {
         self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.failures));
     }
 
-    /// Returns an error to the caller. The poll after it joins again.
+    /// Stores an error for the next poll to return. The poll after that rejoins the group.
     fn fail(&mut self, error: ClientError) {
         self.rebalance = RebalanceProgress::Due;
         self.common.error = Some(error);
@@ -335,7 +335,8 @@ impl ClassicMember {
         self.heartbeat_failures = 0;
     }
 
-    /// Handles a request that the coordinator did not permit. It removes a member whose heartbeats are all refused.
+    /// Handles a rejected request. If authorization has failed for longer than the session timeout, the coordinator
+    /// must have removed the member.
     fn refused(&mut self, code: ErrorCode, now: Duration) {
         if is_unauthorized(code) && self.generation >= 0 && self.common.is_refused_for_long(now) {
             self.remove(MemberRemovalReason::ByCoordinator(code));
@@ -353,7 +354,7 @@ impl ClassicMember {
         self.heartbeat_at = now + self.common.settings.heartbeat_interval;
     }
 
-    /// Handles the answer to the heartbeat of the current generation; `None` if there was none.
+    /// Handles the result of the current generation's heartbeat. `code` is `None` if no response arrived.
     fn heartbeat_answered(&mut self, code: Option<ErrorCode>, now: Duration) {
         self.heartbeat = None;
         let joins = matches!(self.rebalance, RebalanceProgress::Requested { stage: RebalanceStage::Join, .. });
@@ -365,7 +366,7 @@ impl ClassicMember {
                     self.rebalance = RebalanceProgress::Due;
                 }
             }
-            // The response to JoinGroup has the new generation. It may be late, or lost.
+            // The new generation comes with the JoinGroup response, which may be late or lost.
             Some(ErrorCode::ILLEGAL_GENERATION) if joins && !self.is_behind => self.is_behind = true,
             Some(ErrorCode::ILLEGAL_GENERATION) if joins => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
@@ -387,12 +388,13 @@ impl ClassicMember {
         }
     }
 
-    /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
+    /// Ends the membership. The partitions are lost, and commits fail until the member has rejoined.
     fn remove(&mut self, removal: MemberRemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
         self.generation = -1;
-        // Only the generation was wrong: the coordinator may still know the member, and wait for it.
+        // Keep the member id if only the generation was wrong, because the coordinator may still be waiting for this
+        // member.
         if removal != MemberRemovalReason::ByCoordinator(ErrorCode::ILLEGAL_GENERATION) {
             self.member_id.clear();
         }
@@ -400,7 +402,7 @@ impl ClassicMember {
         (self.rebalance, self.counts, self.heartbeat) = (RebalanceProgress::Due, None, None);
     }
 
-    /// Returns the new assignment to the caller.
+    /// Applies a new assignment and reports it to the caller.
     fn take(&mut self, assignment: Vec<TopicPartition>, topics: &BTreeSet<String>) {
         if assignment.iter().any(|name| !topics.contains(&name.topic)) {
             // The subscription has changed since the member joined.
@@ -418,7 +420,7 @@ impl ClassicMember {
         self.common.events.push(RebalanceEvent::Assigned(added));
     }
 
-    /// Returns whether the leader's assignment is outdated, because topics have other numbers of partitions.
+    /// Returns whether the leader's assignment is outdated because a topic's partition count has changed.
     fn is_outdated(&self, view: &MetadataSnapshot) -> bool {
         let Some(counts) = &self.counts else { return false };
         let count = |topic: &String| view.topics.get(topic.as_str()).map(|topic| topic.partitions.len());
@@ -455,7 +457,7 @@ impl ClassicMember {
         }
     }
 
-    /// Handles an answer that a farewell waits for. Returns whether there is one.
+    /// Handles a response that a pending LeaveGroup is waiting for. Returns `false` for any other response.
     fn on_leave_response(&mut self, ticket: u64, answer: &Result<GroupMemberResponse>, now: Duration) -> bool {
         let is_awaited = |leave: &PendingLeaveGroup| leave.ticket == Some(ticket) || leave.member_id == Err(ticket);
         let Some(at) = self.pending_leaves.iter().position(is_awaited) else { return false };
@@ -470,7 +472,7 @@ impl ClassicMember {
             Err(error) => !error.retriable(),
         };
         if is_over || leave.attempts >= LEAVE_ATTEMPTS {
-            // Otherwise the coordinator will remove the member after session.timeout.ms.
+            // If LeaveGroup did not succeed, the coordinator removes the member after `session.timeout.ms`.
             self.pending_leaves.remove(at);
         } else {
             (leave.ticket, leave.at) = (None, now + self.common.settings.backoff(leave.attempts));
@@ -603,7 +605,7 @@ impl GroupMembership for ClassicMember {
                 None if committer.generation < 0 => CommitErrorAction::Refused(error),
                 None if !is_current && keeps_all => CommitErrorAction::Repeat(self.committer()),
                 None if !is_current => CommitErrorAction::Refused(offsets::explained(error)),
-                // The response to JoinGroup with the new generation is on its way.
+                // The JoinGroup response that carries the new generation is still in flight.
                 None if keeps_all && stage == Some(RebalanceStage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
                     CommitErrorAction::RepeatLater
                 }

@@ -42,10 +42,10 @@ use crate::{ClientError, Result};
 const JOIN_EPOCH: i32 = 0;
 /// The epoch with which a member leaves.
 const LEAVE_EPOCH: i32 = -1;
-/// The epoch with which a static member leaves for a while.
+/// The epoch with which a static member leaves temporarily.
 const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// A partition by the id of its topic.
+/// A topic id and a partition index.
 type TopicIdPartition = (Uuid, i32);
 
 /// The state of the membership.
@@ -53,21 +53,21 @@ type TopicIdPartition = (Uuid, i32);
 enum GroupMemberPhase {
     /// Outside the group.
     Out,
-    /// Its heartbeats have epoch 0.
+    /// Joining the group: heartbeats carry epoch 0.
     Joining,
     /// In the group.
     Member,
-    /// Leaves, after the answer to a heartbeat that joins.
+    /// Leaving the group. The leave request waits for the response to any in-flight join heartbeat.
     Leaving { ticket: Option<u64>, attempts: u32, at: Duration },
 }
 
-/// The heartbeat without an answer.
+/// A heartbeat that is awaiting its response.
 #[derive(Debug, Clone, Copy)]
 struct InFlightHeartbeat {
     ticket: u64,
     joins: bool,
     is_sent: bool,
-    /// Whether the coordinator may have counted the member as present before.
+    /// Whether the coordinator may already have listed the member before this heartbeat.
     was_listed: bool,
 }
 
@@ -75,37 +75,37 @@ struct InFlightHeartbeat {
 #[derive(Debug)]
 struct OwnedPartition {
     name: TopicPartition,
-    /// The epoch in which it was assigned.
+    /// The member epoch in which the partition was assigned.
     since: i32,
 }
 
-/// What the coordinator knows of the member.
+/// The subscription and owned partitions last reported to the coordinator.
 #[derive(Debug, PartialEq, Eq)]
 struct SentHeartbeatFields {
     topics: BTreeSet<String>,
     owned: BTreeSet<TopicIdPartition>,
 }
 
-/// A member of a consumer group; see the module.
+/// The state machine of a KIP-848 group member. See the module documentation for its rules.
 #[derive(Debug)]
 pub struct ConsumerMember {
     common: CommonGroupMemberState,
     member_id: String,
     phase: GroupMemberPhase,
-    /// The epoch of the last response, also for commits; -1 if the member was never in the group, or has left.
+    /// The member epoch from the last response, also used for commits; -1 if the member has never joined or has left.
     epoch: i32,
-    /// Whether the caller has polled since the member left or was removed.
+    /// Whether the member should be in the group, and so joins if it is outside.
     is_wanted: bool,
-    /// Whether the coordinator may count it as a member.
+    /// Whether the coordinator may list this member in the group.
     may_be_listed: bool,
     topics: BTreeSet<String>,
-    /// `None` if the next heartbeat reports everything.
+    /// The fields last sent; `None` if the next heartbeat must send all fields.
     reported: Option<SentHeartbeatFields>,
     assigned: BTreeSet<TopicIdPartition>,
     /// Whether the assignment has changed since the owned partitions were last reported.
     is_unconfirmed: bool,
     owned: BTreeMap<TopicIdPartition, OwnedPartition>,
-    /// Owned partitions that were returned as revoked.
+    /// Owned partitions that a poll has reported as revoked. The next poll releases them.
     revoked: BTreeSet<TopicIdPartition>,
     /// Whether the owned partitions are lost.
     is_lost: bool,
@@ -146,12 +146,12 @@ impl ConsumerMember {
         SentHeartbeatFields { topics: self.topics.clone(), owned: self.owned.keys().copied().collect() }
     }
 
-    /// Returns whether the next heartbeat must report the owned partitions, because they are those of a new assignment.
+    /// Returns whether the next heartbeat must acknowledge a new assignment by reporting the owned partitions.
     fn must_acknowledge_assignment(&self) -> bool {
         self.is_unconfirmed && self.assigned.iter().eq(self.owned.keys())
     }
 
-    /// Does what is due, and ends the step.
+    /// Runs any timers that are due and returns the accumulated effects.
     fn advance(&mut self, now: Duration) -> GroupMemberEffects {
         if self.phase == GroupMemberPhase::Out && self.is_wanted && !self.is_lost {
             (self.phase, self.reported) = (GroupMemberPhase::Joining, None);
@@ -237,7 +237,7 @@ impl ConsumerMember {
                 tracing::info!(group = self.common.settings.group, %code, "the group has removed this member");
                 self.may_be_listed &= code == ErrorCode::FENCED_MEMBER_EPOCH;
                 self.remove(MemberRemovalReason::ByCoordinator(code));
-                // The first attempt to join again needs no delay.
+                // The first attempt to rejoin needs no backoff.
                 if self.failures == 1 {
                     self.heartbeat_at = now;
                 }
@@ -261,14 +261,14 @@ impl ConsumerMember {
         }
     }
 
-    /// Sends the next heartbeat after a delay. It reports everything, because the coordinator may not know the last one.
+    /// Delays the next heartbeat and makes it send all fields, because the last heartbeat may not have been applied.
     fn postpone(&mut self, now: Duration) {
         self.failures += 1;
         self.heartbeat_at = now + self.common.settings.backoff(self.failures);
         self.reported = None;
     }
 
-    /// Ends the membership after an error that the caller gets. The poll after it joins again.
+    /// Ends the membership after an error that is reported to the caller. The poll after that report rejoins the group.
     fn end(&mut self, code: ErrorCode, now: Duration) {
         if self.phase == GroupMemberPhase::Member {
             self.remove(MemberRemovalReason::ByCoordinator(code));
@@ -280,7 +280,7 @@ impl ConsumerMember {
         self.is_wanted = false;
     }
 
-    /// Handles the end of the membership: the partitions are lost, and commits fail until the member has joined again.
+    /// Ends the membership. The partitions are lost, and commits fail until the member has rejoined.
     fn remove(&mut self, removal: MemberRemovalReason) {
         self.common.removal = Some(removal);
         self.is_lost = !self.owned.is_empty();
@@ -291,9 +291,10 @@ impl ConsumerMember {
         self.is_wanted = removal != MemberRemovalReason::NotPolled;
     }
 
-    /// Leaves the group if the coordinator may count it as a member.
+    /// Starts leaving the group if the coordinator may list this member.
     fn begin_leaving(&mut self, now: Duration) {
-        // The heartbeat of a member no longer matters, but one that joins would take effect after the member has left.
+        // An in-flight regular heartbeat can be abandoned, but a join heartbeat could take effect after the leave
+        // request.
         let joins = self.heartbeat.is_some_and(|heartbeat| heartbeat.joins && heartbeat.is_sent);
         if !joins {
             self.heartbeat = None;
@@ -331,13 +332,13 @@ impl ConsumerMember {
             let at = now + self.common.settings.backoff(attempts);
             self.phase = GroupMemberPhase::Leaving { ticket: None, attempts, at };
         } else {
-            // If it was not reached, the coordinator will remove the member after its session timeout.
+            // If the request did not get through, the coordinator removes the member after its session timeout.
             (self.phase, self.may_be_listed) = (GroupMemberPhase::Out, false);
         }
     }
 
-    /// Gives up partitions that are no longer assigned, or takes new ones if there are none to give up. Returns whether
-    /// the name of a topic is not known.
+    /// Revokes partitions that are no longer assigned or, if there are none, adds the newly assigned partitions.
+    /// Returns whether an assigned topic id is missing from the metadata.
     fn reconcile(&mut self, view: &MetadataSnapshot) -> bool {
         if self.assigned.iter().eq(self.owned.keys()) {
             return false;
@@ -423,7 +424,7 @@ impl GroupMembership for ConsumerMember {
             return self.advance(now);
         };
         match answer {
-            // It joined while it was leaving: whatever the answer, it leaves.
+            // The member started leaving while its join was in flight, so the response is irrelevant.
             _ if matches!(self.phase, GroupMemberPhase::Leaving { .. }) => {}
             Ok(GroupMemberResponse::ConsumerHeartbeat(response)) if response.error_code == ErrorCode::NONE => {
                 self.heartbeat_answered(&response, now);

@@ -1,4 +1,4 @@
-//! A consumer's membership in its group: state machines without I/O, one for each protocol.
+//! Group membership as I/O-free state machines, one per protocol.
 //!
 //! | file | content |
 //! |---|---|
@@ -22,8 +22,8 @@
 //!               the member leaves after the answer
 //!   refusals    a heartbeat that is not authorized does not end the membership, unless this lasts for session.timeout.ms
 //!
-//! Time is an argument, on any monotonic clock. A request has a ticket, with which its answer is passed back. Answers to
-//! requests that no longer matter are ignored.
+//! The current time is an argument, from any monotonic clock. Each request has a ticket, which identifies its response.
+//! Responses to obsolete requests are ignored.
 
 pub mod classic;
 pub mod consumer;
@@ -51,31 +51,31 @@ use super::assignor::PartitionAssignor;
 use crate::{ClientError, Result};
 use plan::{GroupAssignmentInput, GroupAssignmentResult};
 
-/// How often a request to leave the group is sent, if the coordinator moves or cannot be reached.
+/// The maximum number of attempts to leave the group when the coordinator has moved or is unreachable.
 const LEAVE_ATTEMPTS: u32 = 4;
 /// The first version of LeaveGroup with a list of members.
 const BATCHED_LEAVE_VERSION: i16 = 3;
 
-/// The membership of a consumer in its group; see the module.
+/// A group membership state machine. See the module documentation for its rules.
 pub trait GroupMembership: fmt::Debug + Send {
-    /// Handles a poll of the caller. `topics` are those that it subscribes to, or `None` if they are not known yet. From
-    /// here on, the caller no longer reads the partitions that an earlier poll returned as revoked or lost.
+    /// Handles a poll by the caller. `topics` is the subscription, or `None` if it is not known yet. By polling, the
+    /// caller confirms that it has stopped reading the partitions that an earlier poll reported as revoked or lost.
     fn poll(&mut self, topics: Option<&BTreeSet<String>>, view: &MetadataSnapshot, now: Duration)
     -> GroupMemberEffects;
 
-    /// Notes that the caller is within a poll (`None`), or when its last poll ended.
+    /// Records when the caller's last poll ended, or `None` while a poll is in progress.
     fn idle_since(&mut self, end: Option<Duration>);
 
-    /// Handles the passing of time, at [`GroupMemberEffects::wake_at`] or at any other moment.
+    /// Runs any timers that are due. Call this at [`GroupMemberEffects::wake_at`]; extra calls are harmless.
     fn wake(&mut self, now: Duration) -> GroupMemberEffects;
 
     /// Marks a request as sent. Returns `false` if it is obsolete and must not be sent.
     fn send(&mut self, ticket: u64) -> bool;
 
-    /// Handles the answer to a request, or the error if there was none.
+    /// Handles the response to a request, or the error if the request failed.
     fn answered(&mut self, ticket: u64, answer: Result<GroupMemberResponse>, now: Duration) -> GroupMemberEffects;
 
-    /// Leaves the group, and gives up all partitions. [`GroupMembership::has_left`] returns when this is done.
+    /// Releases all partitions and starts leaving the group. [`GroupMembership::has_left`] reports completion.
     fn leave(&mut self, reason: &'static str, now: Duration) -> GroupMemberEffects;
 
     /// Returns whether no request to leave the group is in progress.
@@ -84,10 +84,10 @@ pub trait GroupMembership: fmt::Debug + Send {
     /// Returns the identity for commits.
     fn committer(&self) -> ConsumerGroupMetadata;
 
-    /// Returns the error for commits of a member that knows that it was removed from its group.
+    /// Returns the error with which commits must fail if the member knows that it was removed from its group.
     fn removal(&self) -> Option<ClientError>;
 
-    /// Handles a commit that `committer` sent and the coordinator refused. Returns how to continue.
+    /// Handles a commit by `committer` that the coordinator rejected, and returns what the caller should do next.
     fn commit_refused(
         &mut self,
         committer: &ConsumerGroupMetadata,
@@ -96,24 +96,24 @@ pub trait GroupMembership: fmt::Debug + Send {
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects);
 
-    /// Returns topics of other members whose partitions this member must watch.
+    /// Returns other members' topics that this member must watch for partition changes.
     fn watched_topics(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// The result of an event.
+/// The actions that the driver must take after the state machine has handled an event.
 #[derive(Debug, Default)]
 pub struct GroupMemberEffects {
-    /// The requests to send, each on its own.
+    /// The requests to send, independently of each other.
     pub requests: Vec<OutgoingMemberRequest>,
     /// When to call [`GroupMembership::wake`], at the latest.
     pub wake_at: Option<Duration>,
-    /// Changes of the assignment. Only a poll returns them.
+    /// Assignment changes. Only a poll returns these.
     pub events: Vec<RebalanceEvent>,
     /// An error for the caller. Only a poll returns it.
     pub error: Option<ClientError>,
-    /// Whether the view lacks a topic whose partitions were assigned.
+    /// Whether an assigned topic is missing from the cached metadata.
     pub(crate) wants_metadata: bool,
 }
 
@@ -124,21 +124,21 @@ pub struct OutgoingMemberRequest {
     pub request: GroupMemberRequest,
 }
 
-/// A request of a member. All but [`GroupMemberRequest::Assign`] are for the coordinator of its group.
+/// A request made by a member. All variants except [`GroupMemberRequest::Assign`] go to the group coordinator.
 #[derive(Debug)]
 pub enum GroupMemberRequest {
-    /// The coordinator may hold it back until all members have joined.
+    /// The coordinator may delay the response until all members have joined.
     Join(JoinGroupRequest),
-    /// Look up the numbers of partitions in the metadata, and call [`GroupAssignmentInput::assign`].
+    /// Look up the partition counts in the metadata, and call [`GroupAssignmentInput::assign`].
     Assign(GroupAssignmentInput),
-    /// The coordinator may hold it back until the leader has sent the assignment.
+    /// The coordinator may delay the response until the leader has sent the assignment.
     Sync(SyncGroupRequest),
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupParams),
     ConsumerHeartbeat(ConsumerGroupHeartbeatRequest),
 }
 
-/// The answer to a request of the same name.
+/// The response to the corresponding [`GroupMemberRequest`] variant.
 #[derive(Debug)]
 pub enum GroupMemberResponse {
     Join(JoinGroupResponse),
@@ -163,7 +163,7 @@ impl GroupMemberResponse {
     }
 }
 
-/// A request to leave a classic group, whose form depends on its version.
+/// The version-independent parameters of a LeaveGroup request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaveGroupParams {
     pub(crate) group: String,
@@ -172,7 +172,7 @@ pub struct LeaveGroupParams {
 }
 
 impl LeaveGroupParams {
-    /// Returns the request in a version of the API.
+    /// Builds the request for the given API version.
     pub fn request(&self, version: i16) -> LeaveGroupRequest {
         let (group_id, member_id) = (self.group.as_str().into(), self.member_id.as_str().into());
         if version < BATCHED_LEAVE_VERSION {
@@ -183,14 +183,14 @@ impl LeaveGroupParams {
     }
 }
 
-/// How a caller continues after the coordinator has refused its commit.
+/// What the caller should do after the coordinator has rejected a commit.
 #[derive(Debug)]
 pub enum CommitErrorAction {
-    /// Commit again, with this identity: the member has a newer generation, and kept these partitions.
+    /// Retry with this identity: the member has moved to a newer generation and still owns the partitions.
     Repeat(ConsumerGroupMetadata),
-    /// Commit again after a moment, because the group is about to begin a generation.
+    /// Retry after a short delay, because the group is about to start a new generation.
     RepeatLater,
-    /// Give up.
+    /// Fail the commit with this error.
     Refused(ClientError),
 }
 
@@ -215,13 +215,13 @@ pub struct GroupMemberConfig {
     pub max_poll_interval: Duration,
     /// `retry.backoff.ms` and `retry.backoff.max.ms`
     pub retry: Backoff,
-    /// The part of the jitter in all delays between retries, from 0 to 1. It differs between members, so that they do not
-    /// retry together.
+    /// The jitter applied to every retry delay, from 0 to 1. It differs between members, so that they do not retry in
+    /// lockstep.
     pub(crate) jitter: f64,
 }
 
 impl GroupMemberConfig {
-    /// Reads the configuration of a consumer in this group.
+    /// Builds the configuration for a consumer in `group`.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an assignor that is unknown or listed twice.
@@ -253,7 +253,7 @@ impl GroupMemberConfig {
 /// Why a member is no longer in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MemberRemovalReason {
-    /// It has left, because it was not polled for `max.poll.interval.ms`.
+    /// The member left because it was not polled for `max.poll.interval.ms`.
     NotPolled,
     /// The coordinator no longer knows the member or its generation.
     ByCoordinator(ErrorCode),
@@ -267,21 +267,21 @@ enum PollTimer {
     Until(Duration),
 }
 
-/// The part of the state that both protocols have.
+/// The state common to both protocols.
 #[derive(Debug)]
 struct CommonGroupMemberState {
     settings: GroupMemberConfig,
     polls: PollTimer,
     tickets: u64,
-    /// The requests of the current step.
+    /// Requests accumulated while handling the current event.
     requests: Vec<OutgoingMemberRequest>,
-    /// The events of the current step.
+    /// Rebalance events accumulated while handling the current event.
     events: Vec<RebalanceEvent>,
-    /// For the next poll.
+    /// An error for the next poll to return.
     error: Option<ClientError>,
-    /// Set from a removal until the member has joined again.
+    /// Why the member was removed. Cleared when it rejoins.
     removal: Option<MemberRemovalReason>,
-    /// When the coordinator last accepted a request of the member.
+    /// When the coordinator last accepted a request from this member.
     accepted_at: Duration,
 }
 
@@ -305,14 +305,14 @@ impl CommonGroupMemberState {
         }
     }
 
-    /// Adds a request to the step. Returns its ticket.
+    /// Queues a request and returns its ticket.
     fn ask(&mut self, request: GroupMemberRequest) -> u64 {
         self.tickets += 1;
         self.requests.push(OutgoingMemberRequest { ticket: self.tickets, request });
         self.tickets
     }
 
-    /// Returns when the member leaves if no other poll ends until then.
+    /// Returns the time at which the member leaves the group unless it is polled again.
     fn poll_deadline(&self, now: Duration) -> Option<Duration> {
         let since = match self.polls {
             PollTimer::Never => return None,
@@ -322,7 +322,7 @@ impl CommonGroupMemberState {
         Some(since.saturating_add(self.settings.max_poll_interval))
     }
 
-    /// Returns whether `max.poll.interval.ms` has passed since the last poll, and logs it.
+    /// Returns whether `max.poll.interval.ms` has passed since the last poll, and logs a warning if so.
     fn is_forgotten(&self, now: Duration) -> bool {
         let is_forgotten = self.poll_deadline(now).is_some_and(|deadline| deadline <= now);
         if is_forgotten {
@@ -335,7 +335,8 @@ impl CommonGroupMemberState {
         is_forgotten
     }
 
-    /// Returns whether the coordinator has refused all requests for so long that it has removed the member.
+    /// Returns whether the coordinator has accepted no request for a session timeout, and so must have removed the
+    /// member.
     fn is_refused_for_long(&self, now: Duration) -> bool {
         now.saturating_sub(self.accepted_at) > self.settings.session_timeout
     }
@@ -358,7 +359,7 @@ impl CommonGroupMemberState {
         })
     }
 
-    /// Ends the step.
+    /// Takes the accumulated requests and events.
     fn step(&mut self, wake_at: Option<Duration>) -> GroupMemberEffects {
         GroupMemberEffects {
             requests: std::mem::take(&mut self.requests),
@@ -370,12 +371,12 @@ impl CommonGroupMemberState {
     }
 }
 
-/// Returns whether the coordinator refused a request because of its permissions, which may change at any time.
+/// Returns whether `code` is an authorization failure. These may be temporary, because permissions can change.
 fn is_unauthorized(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::GROUP_AUTHORIZATION_FAILED | ErrorCode::TOPIC_AUTHORIZATION_FAILED)
 }
 
-/// Returns the earliest of these moments.
+/// Returns the earliest of the given times, ignoring `None`.
 fn earliest(times: impl IntoIterator<Item = Option<Duration>>) -> Option<Duration> {
     times.into_iter().flatten().min()
 }

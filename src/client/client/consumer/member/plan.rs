@@ -14,14 +14,14 @@ use crate::{ClientError, Result};
 pub struct GroupAssignmentInput {
     assignor: PartitionAssignor,
     members: Vec<AssignorMember>,
-    /// Whether the group keeps its assignment: its leader is a static member that has returned.
+    /// Whether the group keeps its current assignment, because the leader is a static member that has rejoined.
     is_settled: bool,
 }
 
-/// The result of a [`GroupAssignmentInput`].
+/// The assignment computed by [`GroupAssignmentInput::assign`].
 #[derive(Debug)]
 pub struct GroupAssignmentResult {
-    /// The assignment of each member; none if the group keeps its assignment.
+    /// The assignment of each member; empty if the group keeps its current assignment.
     pub(super) assignments: Vec<SyncGroupRequestAssignment>,
     /// The number of partitions of each topic.
     pub(super) counts: BTreeMap<String, usize>,
@@ -58,7 +58,7 @@ impl GroupAssignmentInput {
         self.members.iter().flat_map(|member| &member.topics).map(String::as_str).collect()
     }
 
-    /// Assigns the partitions. `counts` has the number of partitions of each topic that exists.
+    /// Assigns the partitions. `counts` contains the partition count of each existing topic.
     pub fn assign(&self, counts: BTreeMap<String, usize>) -> GroupAssignmentResult {
         if self.is_settled {
             return GroupAssignmentResult { assignments: Vec::new(), counts };

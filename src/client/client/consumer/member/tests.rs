@@ -1,4 +1,4 @@
-//! Stories of single members: the test is the caller, the coordinator and the clock.
+//! Scenario tests for a single group member. Each test plays the caller, the coordinator and the clock.
 
 mod chance;
 mod classic;
@@ -13,14 +13,14 @@ use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata}
 
 use super::*;
 
-/// A member, and what it has done so far.
+/// A test harness that drives one member and collects its effects.
 struct Story<M> {
     member: M,
     now: Duration,
     /// The topics to which the caller subscribes.
     topics: BTreeSet<String>,
     view: MetadataSnapshot,
-    /// The requests that have not been looked at.
+    /// Requests that the test has not consumed yet.
     requests: VecDeque<OutgoingMemberRequest>,
     wake_at: Option<Duration>,
 }
@@ -31,7 +31,7 @@ fn settings(pairs: &[(&str, &str)]) -> GroupMemberConfig {
     GroupMemberConfig::new(&ConsumerConfig::new(&values).unwrap(), "g", 0.5).unwrap()
 }
 
-/// Returns the id of a topic: its first letter.
+/// Returns a topic id derived from the first letter of the topic's name.
 fn id(topic: &str) -> Uuid {
     Uuid([topic.as_bytes()[0]; 16])
 }
@@ -45,7 +45,7 @@ fn names(topic: &str, partitions: &[i32]) -> Vec<TopicPartition> {
 }
 
 impl<M: GroupMembership> Story<M> {
-    /// Begins a story with the topic `t`, to which the member subscribes.
+    /// Creates a harness in which the member subscribes to topic `t`.
     fn of(member: M) -> Story<M> {
         let mut story = Story {
             member,
@@ -96,7 +96,7 @@ impl<M: GroupMembership> Story<M> {
         self.try_poll().unwrap()
     }
 
-    /// Returns the next request. The client sends it.
+    /// Pops the next request and marks it as sent.
     fn sent(&mut self) -> OutgoingMemberRequest {
         let outgoing = self.requests.pop_front().expect("the member sends a request");
         assert!(self.member.send(outgoing.ticket), "{outgoing:?} is obsolete");
@@ -109,7 +109,7 @@ impl<M: GroupMembership> Story<M> {
         assert!(events.is_empty() && error.is_none(), "only polls return events and errors");
     }
 
-    /// Lets time pass, up to the moment when the member wakes.
+    /// Advances the clock to the member's next timer and wakes the member.
     fn wake(&mut self) {
         self.now = self.wake_at.expect("the member waits for a moment");
         let step = self.member.wake(self.now);
@@ -121,7 +121,7 @@ impl<M: GroupMembership> Story<M> {
         self.take(step);
     }
 
-    /// Handles the refusal of a commit of partitions of `t`.
+    /// Tells the member that a commit for these partitions of `t` was rejected.
     fn refuse_commit(
         &mut self,
         committer: &ConsumerGroupMetadata,
@@ -136,7 +136,7 @@ impl<M: GroupMembership> Story<M> {
     }
 }
 
-/// Returns the error of a commit that fails for good.
+/// Returns the error message of a commit that failed permanently.
 fn refusal(verdict: CommitErrorAction) -> String {
     let CommitErrorAction::Refused(error) = verdict else { panic!("{verdict:?}") };
     error.to_string()

@@ -1,4 +1,4 @@
-//! Partitions without a leader, and leaders that lack records that were read.
+//! Tests for leaderless partitions, and for new leaders that are missing records the consumer has read.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 
@@ -30,7 +30,8 @@ async fn leaderless_partition_does_not_block_others() {
     assert_eq!(read(&clock, &mut consumer, 8).await, (0..8).collect::<Vec<_>>());
 }
 
-/// A broker whose log of one partition ended at 8, and which leads a new epoch with a log that diverges from it at 4.
+/// Scripts a broker whose log diverges at offset 4 in leader epoch 2. Returns the leader epoch, initially 1, for the
+/// test to bump.
 fn truncated(broker: &FakeBroker) -> Arc<AtomicI32> {
     let epoch = Arc::new(AtomicI32::new(1));
     let leads = epoch.clone();

@@ -1,4 +1,4 @@
-//! Members that leave, commit or are removed while a request of theirs has no answer.
+//! Tests for members that leave, commit or are removed while one of their requests is pending.
 
 use strandline_common::clock::Clock;
 use strandline_protocol::messages::consumer_group_heartbeat::{
@@ -7,12 +7,12 @@ use strandline_protocol::messages::consumer_group_heartbeat::{
 
 use super::*;
 
-/// Longer than any call of a consumer may take in these tests.
+/// Longer than any consumer call may take in these tests.
 const LONG: Duration = Duration::from_secs(600);
-/// The time that a call takes if it waits for nothing.
+/// An upper bound for a call that does not block.
 const SHORT: Duration = Duration::from_secs(1);
 
-/// Returns a member of group `g` that has polled its partitions.
+/// Returns a member of group `g` that has received its assignment.
 async fn joined(connector: &ConnectionFactory, clock: &ManualClock, pairs: &[(&str, &str)]) -> Consumer {
     let pairs: Vec<_> = [("group.id", "g"), ("auto.offset.reset", "earliest")].iter().chain(pairs).copied().collect();
     let mut consumer = consumer(connector, &pairs);
@@ -21,12 +21,12 @@ async fn joined(connector: &ConnectionFactory, clock: &ManualClock, pairs: &[(&s
     consumer
 }
 
-/// Lets the coordinator hold back each JoinGroup, as if another member did not join.
+/// Makes the coordinator delay every JoinGroup response, as if it were waiting for another member.
 fn hold_joins(broker: &FakeBroker) {
     broker.on(|_: JoinGroupRequest, _| ScriptedResponse::Later(LONG, JoinGroupResponse::default()));
 }
 
-/// Begins a rebalance that does not end.
+/// Starts a rebalance that never completes.
 async fn rebalance(broker: &FakeBroker, state: &Mutex<FakeState>, clock: &ManualClock, consumer: &mut Consumer) {
     hold_joins(broker);
     state.lock().heartbeat.push(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -109,7 +109,7 @@ async fn commit_fails_after_poll_timeout() {
     let error = while_time_passes(&clock, consumer.commit(None)).await.unwrap_err();
     assert_eq!(error.code(), Some(ErrorCode::UNKNOWN_MEMBER_ID));
     assert!(error.to_string().contains("not polled for max.poll.interval.ms (60000 ms)"), "{error}");
-    // A transaction sends this to the coordinator, which refuses it.
+    // A transactional commit would send this stale identity, which the coordinator rejects.
     assert_eq!((consumer.committer().unwrap(), committer.member_id.as_str()), (committer.clone(), "m-1"));
     while_time_passes(&clock, consumer.close(LONG)).await;
     assert_eq!(state.lock().commits, commits);
@@ -146,7 +146,8 @@ async fn seek_works_without_reset_policy() {
     assert_eq!(read(&clock, &mut consumer, 3).await, [5, 6, 7]);
 }
 
-/// Lets the coordinator assign partition 0 to each member. Returns the ids and epochs of all heartbeats.
+/// Scripts a coordinator that assigns partition 0 to every member. Returns a log of each heartbeat's member id and
+/// epoch.
 fn coordinate(broker: &FakeBroker, delay: Duration) -> Arc<Mutex<Vec<(String, i32)>>> {
     let heartbeats = Arc::new(Mutex::new(Vec::new()));
     let kept = heartbeats.clone();

@@ -1,14 +1,16 @@
-//! Joins the batches that wait for a slow broker, such as a distant one or one whose data dir is in an object store.
+//! Coalesces batches that are waiting for a slow broker, such as a distant broker or one backed by an object store.
 //!
-//! Five requests are in flight, each with one batch of a partition. If an answer takes a tenth of a second, batches of 16 KiB
-//! carry less than 1 MB/s.
+//! At most five requests are in flight, each with one batch per partition. At 100 ms per response, 16 KiB batches carry
+//! less than 1 MB/s.
 //!
-//! Rules
-//!   - Batches are joined only if `batch.size` is not set, `acks` is not 0, and the topic's limits are known (`batch_size`).
-//!   - Only full batches are joined, when the first of them is sent. So no record waits longer.
-//!   - The size grows after each slow answer. It shrinks after a very slow one, because the link may limit the rate.
-//!   - After a batch is rejected as too large, the limit is half its size.
-//!   - Nothing is joined after a quick answer, or ever after one with a quota's delay.
+//! Rules:
+//! - Batches are coalesced only if `batch.size` is not set, `acks` is not 0, and the topic's limits are known
+//!   (`batch_size`).
+//! - Only full batches are coalesced, at the moment the first is sent, so no record is delayed.
+//! - The size grows after each slow response. It shrinks after a very slow response, because bandwidth may be the
+//!   bottleneck.
+//! - After a batch is rejected as too large, the limit drops to half of that batch's size.
+//! - A fast response disables coalescing until the next slow one. A throttled response disables it permanently.
 //!
 //! With a fast broker no batches wait, but a request per 16 KiB is expensive in CPU time. So once a partition has filled many
 //! batches, a batch that directly follows a full batch is allocated larger. It is still sent after `linger.ms`.
@@ -16,9 +18,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// The times of a slow answer.
+/// The response times that count as slow. Anything longer counts as very slow.
 const SLOW: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(1);
-/// The size after the first slow answer, and the factor by which it changes.
+/// The coalesced size after the first slow response. `FACTOR` scales it after each later one.
 const INITIAL_COALESCED_BYTES: usize = 64 << 10;
 const FACTOR: usize = 4;
 /// The number of full batches after which a partition counts as busy.
@@ -26,12 +28,12 @@ const BUSY_AFTER: usize = 64;
 /// The largest batch for a busy partition. It stays below glibc's threshold for allocating with `mmap`.
 const LARGEST_BUSY: usize = 120_000;
 
-/// How large the joined batches of one partition may be.
+/// The adaptive size limit for one partition's coalesced batches.
 #[derive(Debug, Default)]
 pub(super) struct BatchCoalescingLimit {
-    /// The size that the answers suggest,
+    /// The size suggested by recent response times.
     wanted: usize,
-    /// and the largest one that the topic takes. It is 0 while it is requested, and `None` before.
+    /// The largest size that the topic accepts: `None` until requested, and 0 while the request is pending.
     limit: Option<usize>,
     was_throttled: bool,
     /// Whether the last response was fast.
@@ -40,12 +42,12 @@ pub(super) struct BatchCoalescingLimit {
 }
 
 impl BatchCoalescingLimit {
-    /// Returns the size up to which batches are joined.
+    /// Returns the maximum size of a coalesced batch.
     pub(super) fn size(&self) -> usize {
         self.wanted.min(self.limit.unwrap_or(0))
     }
 
-    /// Notes how long an answer took, and whether a quota delays the producer.
+    /// Adapts the size to a response's latency and to whether a quota throttled the producer.
     pub(super) fn answered(&mut self, took: Duration, is_throttled: bool) {
         self.was_throttled |= is_throttled;
         self.is_fast = took < SLOW.start && !self.was_throttled;

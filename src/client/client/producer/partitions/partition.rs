@@ -1,5 +1,5 @@
-//! The state machine of one partition's batches: their order, their sequence numbers, and which of them the log may
-//! have.
+//! The state machine for one partition's batches. It tracks their order, their sequence numbers, and which of them may
+//! already be in the log.
 //!
 //! ```text
 //!        numbered                  an answer after which it is repeated
@@ -8,32 +8,34 @@
 //!                       ├── out of sequence, although no older batch is open ──> refused
 //!                       └── written, or failed
 //! ```
-//! Rules for all producers
-//!   - A batch to repeat is sent before newer ones, alone, and when no older one is in flight.
-//!   - Without idempotence, newer batches wait for a batch that is larger than any written so far. If it had to be split,
-//!     they would overtake its parts.
+//! Rules for all producers:
+//! - A batch that needs a retry is sent before newer batches, alone, and only when no older batch is in flight.
+//! - Without idempotence, newer batches wait for a batch that is larger than any written so far. If that batch had to
+//!   be split, they would overtake its parts.
 //!
-//! Rules for an idempotent producer: a record is in the log once and in order, or it fails
-//!   - A batch gets its sequence number when it is first sent. It keeps id, epoch and number as long as the log may have
-//!     it, so that the broker recognizes it.
-//!   - The first batch under an epoch is sent alone: a broker that does not know the producer accepts any first number,
-//!     so it would accept the second batch although the first one is missing. The same holds after each failed attempt,
-//!     because a new leader or a topic that was created again may not know the producer.
-//!   - A broker may have lost the numbers of older batches in a restart, but not that of its last one. So a refusal says
-//!     little about one batch, and the next numbered batch is sent as well:
-//!       - if the log has it, it also has those before it, unless the answers contradict that: see [`PartitionProduceState::written`];
-//!       - if all are refused, the log has none of them.
-//!   - A failed batch may leave a gap in the numbers. New batches wait until a newer one is written, or all are refused.
-//!   - If all are refused, the producer continues with a new epoch, whose numbers begin at 0. A refused batch is numbered
-//!     again only if every attempt was refused. After an attempt without an answer, a copy may still arrive, so the batch
-//!     fails.
+//! Rules for an idempotent producer, which writes each record exactly once and in order, or fails it:
+//! - A batch gets its sequence number when it is first sent. It keeps its producer id, epoch and sequence number for as
+//!   long as it may be in the log, so that the broker can detect a duplicate.
+//! - The first batch of an epoch is sent alone. A broker that does not know the producer accepts any starting sequence
+//!   number, so it would accept the second batch even if the first is missing. The same applies after each failed
+//!   attempt, because a new leader or a recreated topic may not know the producer.
+//! - After a restart, a broker may remember only the sequence numbers of its last batch. One out-of-sequence rejection
+//!   is therefore inconclusive, and the next sequenced batch is sent as well. If that batch is in the log, so are the
+//!   batches before it, unless the responses contradict this (see [`PartitionProduceState::written`]). If all batches
+//!   are rejected, none of them is in the log.
+//! - A failed batch may leave a gap in the sequence. New batches wait until a later batch is written, or all are
+//!   rejected.
+//! - If all batches are rejected, the producer continues with a new epoch, starting at sequence number 0. A rejected
+//!   batch is renumbered only if every attempt was rejected. If an attempt got no response, a copy may still arrive, so
+//!   the batch fails.
 //!
-//! Rules for a batch in which the broker has identified invalid records
-//!   - The valid records replace the batch, but only if every attempt was rejected. Otherwise they could be duplicated.
-//!   - With idempotence, the removed records leave a hole in the sequence, so the broker rejects all newer batches too. The
-//!     valid records and those batches are renumbered under a new epoch. A sequence number is never reused within an epoch,
-//!     because the broker could mistake the batch for a duplicate.
-//!   - Without idempotence, nothing holds newer batches back. The valid records are resent only if no newer batch was sent.
+//! Rules for a batch in which the broker has identified invalid records:
+//! - The valid records replace the batch, but only if every attempt was rejected. Otherwise they could be duplicated.
+//! - With idempotence, the removed records leave a hole in the sequence, so the broker rejects all newer batches too.
+//!   The valid records and those batches are renumbered under a new epoch. A sequence number is never reused within an
+//!   epoch, because the broker could mistake the batch for a duplicate.
+//! - Without idempotence, nothing holds newer batches back. The valid records are resent only if no newer batch was
+//!   sent.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -59,68 +61,68 @@ pub(crate) struct ProducerIdAndEpoch {
     pub(crate) epoch: ProducerEpoch,
 }
 
-/// The position of a batch among those of its partition. For a part of a batch that was split, the second number is the
-/// index of its first record.
+/// A batch's position in its partition's send order. The second field orders the parts of a split batch, by the index
+/// of their first record.
 type BatchOrderKey = (u64, u32);
 
-/// A batch with its final bytes.
+/// A fully encoded batch.
 pub(crate) struct SealedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     pub(crate) bytes: Bytes,
     pub(super) count: i32,
-    /// When its first record was appended, on the monotonic clock.
+    /// The monotonic time at which the first record was appended.
     pub(super) created: Duration,
-    /// The memory that is reserved for it.
+    /// The bytes of buffer memory reserved for the batch.
     pub(super) reserved: usize,
-    /// How often it was sent.
+    /// The number of times the batch has been sent.
     pub(super) attempts: u32,
-    /// Whether the log may have it: an attempt had no answer, or one that leaves this open.
+    /// Whether the batch may already be in the log, because an attempt got no response or an inconclusive one.
     pub(super) may_be_written: bool,
     order: BatchOrderKey,
-    /// The identity that its sequence number belongs to.
+    /// The producer id and epoch under which the sequence number was assigned.
     identity: Option<ProducerIdAndEpoch>,
     base_sequence: i32,
 }
 
 impl SealedBatch {
-    /// Returns whether it has a sequence number.
+    /// Returns whether the batch has a sequence number.
     pub(super) fn is_numbered(&self) -> bool {
         self.identity.is_some()
     }
 }
 
-/// A batch that was refused, and the broker's error.
+/// A rejected batch and the broker's error.
 pub(super) type RejectedBatch = (SealedBatch, ClientError);
 
-/// The batches of one partition.
+/// The send state of one partition.
 pub(crate) struct PartitionProduceState {
     pub(crate) queue: Arc<UnsentBatchQueue>,
-    /// Whether it has batches.
+    /// Whether the partition is in the scheduler's list of partitions with batches.
     pub(super) active: bool,
     /// Nothing is sent before this time, on the monotonic clock.
     pub(super) not_before: Duration,
     /// When a batch was last written, on the monotonic clock.
     pub(super) written_at: Duration,
-    /// Why its last batch was not written.
+    /// Why the last batch was not written.
     pub(super) trouble: Option<ClientError>,
     pub(super) joining: BatchCoalescingLimit,
-    /// The batches that were joined to others since they were last taken from here.
+    /// Batches that were merged into others and that the scheduler has not collected yet.
     pub(super) joined: Vec<Arc<BatchDeliveryHandle>>,
-    /// Batches to repeat, in order.
+    /// Batches waiting to be retried, in order.
     again: VecDeque<SealedBatch>,
-    /// Batches that are out of sequence, in order. All others are newer.
+    /// Batches rejected as out of sequence, in order. All other batches are newer.
     refused: Vec<RejectedBatch>,
     in_flight: BTreeSet<BatchOrderKey>,
-    /// The broker of the batches in flight.
+    /// The broker to which the in-flight batches were sent.
     leader: NodeId,
     next_order: u64,
     identity: Option<ProducerIdAndEpoch>,
     next_sequence: i32,
-    /// Whether a batch was written under the identity, and no attempt has failed since.
+    /// Whether the broker knows the producer: a batch was written under `identity`, and no attempt has failed since.
     is_known: bool,
-    /// The newest batch that is written, and the offset after it.
+    /// The newest written batch, and the offset that follows it.
     newest: Option<(BatchOrderKey, Option<Offset>)>,
-    /// The newest numbered batch that has failed, unless a newer one is written.
+    /// The newest sequenced batch that has failed. Cleared once a newer batch is written.
     gap: Option<BatchOrderKey>,
     /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a result.
     hole: Option<(BatchOrderKey, ClientError)>,
@@ -132,7 +134,7 @@ pub(crate) struct PartitionProduceState {
     size_probe: Option<BatchOrderKey>,
 }
 
-/// What the next batch depends on, beside the partition.
+/// The inputs to [`PartitionProduceState::next`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchDrainContext {
     /// The time on the monotonic clock.
@@ -143,9 +145,9 @@ pub(super) struct BatchDrainContext {
     pub(super) hurry: bool,
     /// The partition's leader.
     pub(super) leader: NodeId,
-    /// Whether batches are numbered.
+    /// Whether batches get sequence numbers.
     pub(super) idempotent: bool,
-    /// The identity for new batches; `None` if none can be sent.
+    /// The producer id and epoch for new batches; `None` if no new batch can be sent.
     pub(super) identity: Option<ProducerIdAndEpoch>,
 }
 
@@ -155,7 +157,7 @@ pub(super) enum PartitionSendAction {
     Batch(SealedBatch),
     /// Wait, until this time if it is known.
     Later(Option<Duration>),
-    /// A new batch is due, and the producer has no identity.
+    /// A new batch is ready, but the producer has no id and epoch.
     NeedsIdentity,
     /// A batch could not be built.
     Failed(Arc<BatchDeliveryHandle>, usize, BatchError),
@@ -193,22 +195,22 @@ impl PartitionProduceState {
         format!("{}-{}", self.queue.topic, self.queue.partition)
     }
 
-    /// Returns whether all its batches that were sent are written or have failed.
+    /// Returns whether every batch that was sent has been written or has failed.
     pub(super) fn is_idle(&self) -> bool {
         self.again.is_empty() && self.refused.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Returns whether it can only continue under a new epoch.
+    /// Returns whether the partition can continue only under a new epoch.
     pub(super) fn needs_epoch(&self) -> bool {
         self.has_gap() && self.again.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Returns whether its next number may not be the one that the broker expects.
+    /// Returns whether the next sequence number may differ from the one the broker expects.
     pub(super) fn has_gap(&self) -> bool {
         self.gap.is_some() || self.hole.is_some() || !self.refused.is_empty()
     }
 
-    /// Returns the identity of its last numbered batch.
+    /// Returns the producer id and epoch under which the partition's batches are sequenced.
     pub(super) fn identity(&self) -> Option<ProducerIdAndEpoch> {
         self.identity
     }
@@ -218,7 +220,7 @@ impl PartitionProduceState {
         if context.now < self.not_before {
             return PartitionSendAction::Later(Some(self.not_before));
         }
-        // Another broker may lack the batches in flight.
+        // Wait for the old leader's responses, because the new leader may be missing the in-flight batches.
         if context.idempotent && !self.in_flight.is_empty() && self.leader != context.leader {
             return PartitionSendAction::Later(None);
         }
@@ -245,7 +247,7 @@ impl PartitionProduceState {
                         due => PartitionSendAction::Later(due),
                     };
                 }
-                // Batches under another identity are completed first.
+                // Batches sent under the previous id or epoch must complete first.
                 Some(identity) if self.identity != Some(identity) => {
                     if !self.in_flight.is_empty() {
                         return PartitionSendAction::Later(None);
@@ -304,17 +306,19 @@ impl PartitionProduceState {
         }
     }
 
-    /// Notes that the request of a batch has ended, whatever its result.
+    /// Marks a batch as no longer in flight, whatever its result.
     pub(super) fn landed(&mut self, sealed: &SealedBatch) {
         self.in_flight.remove(&sealed.order);
         self.size_probe.take_if(|order| *order == sealed.order);
     }
 
-    /// Notes that a batch is in the log. Returns the refused batches, which are older, each with whether the log has it.
+    /// Records that a batch is in the log. Returns the older rejected batches, each with a flag for whether it is in
+    /// the log too.
     ///
-    /// A broker that has forgotten the producer accepts a batch without those before it. So a refused batch counts as
-    /// written only if no newer one has overtaken it, and if the offsets leave room for its records. If the broker forgets
-    /// the producer while answers are lost, records of other producers in that room can hide the gap.
+    /// A broker that has forgotten the producer accepts a batch without its predecessors. A rejected batch therefore
+    /// counts as written only if no newer batch has overtaken it and the offsets leave room for its records. If the
+    /// broker forgets the producer while responses are being lost, other producers' records in that offset range can
+    /// hide the gap.
     pub(super) fn written(&mut self, sealed: &SealedBatch, base_offset: Option<Offset>) -> Vec<(RejectedBatch, bool)> {
         self.accepted_bytes = self.accepted_bytes.max(sealed.bytes.len());
         if !sealed.is_numbered() {
@@ -334,7 +338,7 @@ impl PartitionProduceState {
         self.refused.drain(..).map(checked).collect()
     }
 
-    /// Returns whether a batch is the oldest one that is still sent.
+    /// Returns whether no older batch is in flight or waiting for a retry.
     pub(super) fn is_oldest(&self, sealed: &SealedBatch) -> bool {
         let is_newer = |order: Option<&BatchOrderKey>| order.is_none_or(|order| *order > sealed.order);
         is_newer(self.in_flight.first()) && is_newer(self.again.front().map(|first| &first.order))
@@ -347,20 +351,21 @@ impl PartitionProduceState {
         self.is_known = false;
     }
 
-    /// Puts the oldest batch aside, because it is out of sequence.
+    /// Sets aside the oldest batch, which the broker rejected as out of sequence.
     pub(super) fn refuse(&mut self, sealed: SealedBatch, error: ClientError) {
         self.refused.push((sealed, error));
     }
 
-    /// Notes that a batch has failed: its number may be missing in the log.
+    /// Records that a batch has failed, which may leave a gap in the log's sequence numbers.
     pub(super) fn failed(&mut self, sealed: &SealedBatch) {
         if sealed.is_numbered() {
             self.gap = self.gap.max(Some(sealed.order));
         }
     }
 
-    /// Continues under another identity, when no batch is sent any more. Numbers the refused batches again, and returns
-    /// those that may be in the log or that a newer batch has overtaken.
+    /// Switches to a new producer id or epoch, once no batch is in flight or waiting for a retry. Renumbers the
+    /// rejected batches, except for those that may be in the log or were overtaken by a newer batch, which are
+    /// returned.
     pub(super) fn restart(&mut self, identity: ProducerIdAndEpoch) -> Vec<RejectedBatch> {
         debug_assert!(self.again.is_empty() && self.in_flight.is_empty());
         (self.identity, self.next_sequence, self.is_known, self.gap) = (Some(identity), 0, false, None);
@@ -369,7 +374,7 @@ impl PartitionProduceState {
         let must_fail = |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest;
         let (failed, absent): (Vec<_>, Vec<_>) = std::mem::take(&mut self.refused).into_iter().partition(must_fail);
         for (mut sealed, _) in absent {
-            // The bytes were built here, so they are a valid batch.
+            // Parsing cannot fail, because this producer built the batch.
             if let Ok(batch) = Batch::parse(&sealed.bytes) {
                 sealed.bytes = batch.with_producer(identity.id, identity.epoch, self.next_sequence);
             }
@@ -405,7 +410,7 @@ impl PartitionProduceState {
         !sealed.may_be_written && (sealed.is_numbered() || sealed.order == self.last_sent)
     }
 
-    /// Notes that this batch will not be resent with its sequence numbers, because it contains invalid records.
+    /// Records that this batch will not be resent with its sequence numbers, because it contains invalid records.
     pub(super) fn note_hole(&mut self, sealed: &SealedBatch, error: ClientError) {
         if sealed.is_numbered() && self.hole_before(sealed).is_none() {
             self.hole = Some((sealed.order, error));

@@ -1,4 +1,4 @@
-//! What becomes of a batch after the answer to its request: it is written, is repeated, is split, or has failed.
+//! Produce response handling: each batch is completed, retried, split or failed.
 //!
 //! | answer | the batch |
 //! |---|---|
@@ -27,7 +27,8 @@ use super::{CompletedBatch, InFlightBatch, ProduceBatchScheduler};
 use crate::{ClientError, Result};
 
 impl ProduceBatchScheduler {
-    /// Handles the answer to a request, or the reason why there is none. With `acks` 0 there is an empty answer at once.
+    /// Handles the response to a request, or the request's failure. With `acks=0`, an empty response is passed
+    /// immediately.
     pub(crate) fn answered(&mut self, now: Duration, sent: Vec<InFlightBatch>, answer: Result<ProduceResponse>) {
         for InFlightBatch { slot, at, sealed, .. } in &sent {
             self.all[*slot].landed(sealed);
@@ -49,7 +50,7 @@ impl ProduceBatchScheduler {
                 }
             };
             let queue = &self.all[slot].queue;
-            // A response names its topics or has their ids, depending on its version.
+            // A response identifies topics by name or by id, depending on its version.
             let topics = response.responses.iter().filter(|topic| match topic.name.is_empty() {
                 true => topic.topic_id == topic_id,
                 false => *topic.name == *queue.topic,
@@ -66,7 +67,7 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Decides by the time of an answer how large the next batches may be.
+    /// Adapts the size of the next batches to a response's latency.
     fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, took: Duration, is_throttled: bool) {
         if !self.config.may_grow || self.config.acks == 0 {
             return;
@@ -123,7 +124,7 @@ impl ProduceBatchScheduler {
             }
         };
         if is_too_large {
-            // Larger batches were split, so the only record is at fault.
+            // Batches with several records were split above, so this batch's only record is at fault.
             culprits.insert(0, error.clone());
         }
         if culprits.is_empty() || is_inconclusive(&error) {
@@ -199,7 +200,7 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Handles an error: repeats the batch if that may help and there is time, and fails it otherwise.
+    /// Retries the batch if the error is retriable and time and attempts remain, and fails it otherwise.
     fn retry_or_fail(&mut self, now: Duration, slot: usize, mut sealed: SealedBatch, mut error: ClientError) {
         self.results.wants_metadata |= error.wants_metadata();
         sealed.may_be_written |= is_inconclusive(&error);
@@ -214,7 +215,7 @@ impl ProduceBatchScheduler {
         }
         let is_oldest = partition.is_oldest(&sealed);
         let may_repeat = match is_out_of_sequence {
-            // Only the coordinator can raise the epoch of a transactional producer.
+            // Only the coordinator can bump the epoch of a transactional producer.
             true => !is_oldest || self.config.transactional.is_none(),
             false => error.retriable(),
         };
@@ -255,7 +256,7 @@ impl ProduceBatchScheduler {
     }
 }
 
-/// Adds to an error that an earlier attempt may have succeeded.
+/// Extends an error's message to say that an earlier attempt may have succeeded.
 fn with_unknown_outcome(error: &ClientError) -> ClientError {
     match error {
         ClientError::Collateral(cause) => with_unknown_outcome(cause).collateral(),
@@ -294,13 +295,13 @@ fn is_out_of_sequence(error: &ClientError) -> bool {
     )
 }
 
-/// Returns whether the log may have a batch although its request ended with this error.
+/// Returns whether a batch may be in the log even though its request failed with this error.
 fn is_inconclusive(error: &ClientError) -> bool {
     match error.code() {
         None | Some(ErrorCode::UNKNOWN_SERVER_ERROR) => true,
-        // These are decided before the batch is appended.
+        // The broker returns these errors before appending the batch.
         Some(ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::CONCURRENT_TRANSACTIONS) => false,
-        // A leader that loses its partition, or its followers, may have appended the batch before.
+        // A leader may have appended the batch before it lost its leadership or its followers.
         Some(code) => code.retriable(),
     }
 }

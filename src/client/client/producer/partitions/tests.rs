@@ -1,4 +1,4 @@
-//! The partitions against a broker that checks sequence numbers as Kafka's does.
+//! Tests the batch scheduler against a broker that checks sequence numbers like Kafka.
 
 mod invalid;
 mod log;
@@ -29,7 +29,7 @@ struct Bench {
 type Seen = (i16, i32, String);
 
 impl Bench {
-    /// Creates a producer that sends each record alone.
+    /// Creates a producer that sends each record in its own batch.
     fn new(pairs: &[(&str, &str)]) -> Bench {
         let pairs = [&[("batch.size", "1"), ("linger.ms", "0"), ("delivery.timeout.ms", "5000")], pairs].concat();
         let pairs = [&pairs[..], &[("request.timeout.ms", "1000")]].concat();
@@ -77,7 +77,7 @@ impl Bench {
         std::iter::from_fn(|| self.next()).map(|(_, sent)| sent).collect()
     }
 
-    /// Returns the next request after its backoff, and what is in it.
+    /// Advances the clock through the backoff, and returns the next request with a summary of its batch.
     fn again(&mut self) -> (Vec<InFlightBatch>, Seen) {
         for _ in 0..100 {
             if let Some((_, sent)) = self.next() {
@@ -154,8 +154,8 @@ fn error(delivery: &RecordDeliveryFuture) -> ClientError {
 
 const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
 
-/// Sends 3 MB, and answers each request after `millis`; the one with the number `too_large` is refused. Checks the offsets, and
-/// returns the size of each batch.
+/// Sends 3 MB and responds to each request after `millis`, rejecting request number `too_large` as too large. Checks
+/// the offsets, and returns the size of each batch.
 fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize> {
     let mut bench = Bench::new(&[("batch.size", "16384"), ("delivery.timeout.ms", "600000")]);
     bench.partitions.config.may_grow = may_grow;
@@ -221,7 +221,7 @@ fn batches_after_expired_batch_keep_sequence_numbers() {
     let others = [bench.send("2"), bench.send("3")];
     let later = bench.all();
     assert_eq!(later.iter().map(|sent| seen(sent)).collect::<Vec<_>>(), [(0, 2, "2".into()), (0, 3, "3".into())]);
-    // The leader has all three, and waits for its followers.
+    // The leader has appended all three batches, but times out waiting for its followers.
     sent.into_iter().chain(later).for_each(|sent| bench.answer(sent, Err(ErrorCode::REQUEST_TIMED_OUT)));
     bench.pass(2600);
     assert!(matches!(error(&first), ClientError::Timeout { .. }));

@@ -1,4 +1,4 @@
-//! The brokers that a producer sends to: their connections, and the number of requests in flight.
+//! Tracks the connection state and in-flight request count of each broker that a producer sends to.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,12 +16,12 @@ const UNRESPONSIVE_WARNING_DELAY: Duration = Duration::from_secs(5);
 struct ProducerConnectionState {
     in_flight: usize,
     is_connecting: bool,
-    /// Whether its connection was open when it was last looked up in this turn.
+    /// Whether the connection has been found open in this turn.
     is_ready: bool,
     failures: u32,
     /// No connection is opened before this time, on the monotonic clock.
     not_before: Duration,
-    /// Why there is no connection.
+    /// The error from the last connection attempt, if it failed.
     trouble: Option<ClientError>,
     /// When to warn that the broker does not respond, on the monotonic clock.
     warn_at: Option<Duration>,
@@ -43,7 +43,7 @@ impl ProducerConnectionStates {
         ProducerConnectionStates { all, max_in_flight: config.max_in_flight, unconnected, wake_at: None }
     }
 
-    /// Begins a turn, in which each connection is looked up once.
+    /// Starts a turn by clearing the cached connection readiness.
     pub(super) fn begin_turn(&mut self) {
         self.all.values_mut().for_each(|broker| broker.is_ready = false);
     }
@@ -73,12 +73,12 @@ impl ProducerConnectionStates {
         std::mem::take(&mut self.unconnected)
     }
 
-    /// Returns when a broker may be connected to again.
+    /// Takes the earliest time at which a reconnect backoff ends.
     pub(super) fn take_wake_at(&mut self) -> Option<Duration> {
         self.wake_at.take()
     }
 
-    /// Notes that a broker is connected, or why not.
+    /// Records the result of a connection attempt.
     pub(super) fn connected(&mut self, node: NodeId, error: Option<&ClientError>, now: Duration, retry: Backoff) {
         let broker = self.all.entry(node).or_default();
         (broker.is_connecting, broker.trouble) = (false, error.cloned());
@@ -96,7 +96,7 @@ impl ProducerConnectionStates {
         broker.in_flight += 1;
     }
 
-    /// Notes that a request has ended. `error` is set if there was no response.
+    /// Records that a request has completed. `error` is set if there was no response.
     pub(super) fn answered(
         &mut self,
         network: &NetworkClient,

@@ -1,9 +1,9 @@
-//! Many records at once: each is counted for its partition, or reported with its error.
+//! Tests for bulk sends: every record is either counted in its partition or reported with its error.
 
 use super::*;
 use crate::producer::bulk::{BulkSendReport, PartitionWriteSummary};
 
-/// A step that never waits.
+/// A deadline that has already passed, so calls never block.
 const NOW: Duration = Duration::ZERO;
 
 fn record(value: &str, partition: i32) -> ProducerRecord<'_> {

@@ -1,4 +1,4 @@
-//! Queued records: they keep their order, they do not wait without limit, and they use no more memory than allowed.
+//! Tests for the producer backlog: ordering, bounded waiting and bounded memory.
 
 use super::*;
 use crate::producer::ProducerBacklog;
@@ -53,7 +53,7 @@ async fn a_missing_topic_fails_only_its_own_records() {
     }
     assert!(send_numbered(&backlog, &reports, 10, "t").unwrap().is_none());
     while_time_passes(&clock, backlog.flush()).await;
-    // All ten within the second of the first, not one after another.
+    // All ten records time out together, rather than one after another.
     assert!(clock.monotonic() - start < Duration::from_millis(1500), "{:?}", clock.monotonic() - start);
     let reports = reports.lock();
     assert!(

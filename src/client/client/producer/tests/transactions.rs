@@ -1,5 +1,5 @@
-//! Transactions with a broker of Kafka 2.0. It does not verify that a partition is in the transaction: what is written to
-//! another partition is not committed, and no request fails.
+//! Transactions against a fake Kafka 2.0 broker, which does not verify that a partition was added to the transaction.
+//! Records written to a partition that was not added are never committed, and no request fails.
 
 use std::collections::HashSet;
 
@@ -31,7 +31,7 @@ struct Coordinator {
     committed: Vec<String>,
 }
 
-/// Starts the broker. `fail` returns the answer to the next AddPartitionsToTxn, and how long it takes.
+/// Starts the broker. `fail` returns the error code and delay of the next AddPartitionsToTxn response.
 fn serve_old(
     broker: &FakeBroker,
     mut fail: impl FnMut() -> (ErrorCode, Duration) + Send + 'static,
@@ -104,7 +104,7 @@ async fn transaction(clock: &ManualClock, producer: &Producer, values: &[&str], 
     for (value, partition) in values.iter().zip(0..) {
         drop(while_time_passes(clock, send(producer, value, Some(partition))).await?);
     }
-    // The sender begins to add the partitions.
+    // Let the sender start adding the partitions.
     for _ in 0..20 {
         tokio::task::yield_now().await;
     }
@@ -134,7 +134,7 @@ async fn aborted_transaction_does_not_leak_into_the_next() {
         let mut answers = 0;
         let state = serve_old(&broker, move || {
             answers += 1;
-            // The second transaction is aborted before this answer.
+            // The second transaction is aborted before this response arrives.
             if answers == 2 { (failure, Duration::from_millis(30)) } else { (ErrorCode::NONE, Duration::ZERO) }
         });
         let (connector, clock) = connector(&broker);

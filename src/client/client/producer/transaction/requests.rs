@@ -1,4 +1,4 @@
-//! The requests of a transaction, and their answers.
+//! Transactional requests and their responses.
 //!
 //! | request | to | with the protocol before `transaction.version` 2 |
 //! |---|---|---|
@@ -8,8 +8,8 @@
 //! | TxnOffsetCommit | the coordinator of the group | up to version 4 |
 //! | EndTxn | the transaction coordinator | up to version 4 |
 //!
-//! A field that a broker's version lacks is left out ([`TxnRequest::fit`]). Then InitProducerId does not name the current
-//! producer (before Kafka 2.5), and TxnOffsetCommit does not name the member of the group.
+//! Fields that a broker's version does not support are omitted ([`TxnRequest::fit`]). InitProducerId then does not
+//! identify the current producer (before Kafka 2.5), and TxnOffsetCommit does not identify the group member.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -29,19 +29,19 @@ use strandline_protocol::{ApiKey, ErrorCode, Str};
 
 use super::ProducerIdAndEpoch;
 
-/// The feature that sets the protocol.
+/// The feature flag that selects the transaction protocol.
 const FEATURE: &str = "transaction.version";
-/// The last versions of the protocol before `transaction.version` 2.
+/// The last request versions that predate `transaction.version` 2.
 const OLD_ADD: i16 = 3;
 const OLD_END: i16 = 4;
 const OLD_COMMIT: i16 = 4;
-/// Later versions commit offsets by topic id instead of by name.
+/// The last TxnOffsetCommit version that identifies topics by name instead of by id.
 const COMMIT_BY_NAME: i16 = 5;
-/// The first versions with optional fields.
+/// The first versions in which InitProducerId identifies the producer, and TxnOffsetCommit the group member.
 const NAMES_PRODUCER: i16 = 3;
 const NAMES_MEMBER: i16 = 3;
 
-/// A request of a transaction.
+/// A transactional request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TxnRequest {
     Features(ApiVersionsRequest),
@@ -52,7 +52,7 @@ pub enum TxnRequest {
     End(EndTxnRequest),
 }
 
-/// The answer to a request of the same name.
+/// The response to the corresponding [`TxnRequest`] variant.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TxnResponse {
     Features(ApiVersionsResponse),
@@ -63,7 +63,7 @@ pub enum TxnResponse {
     End(EndTxnResponse),
 }
 
-/// A request, and the highest version in which it can be sent.
+/// A request and the highest version that it may use.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VersionedTxnRequest {
     pub request: TxnRequest,
@@ -71,7 +71,7 @@ pub struct VersionedTxnRequest {
 }
 
 impl TxnRequest {
-    /// Returns its API.
+    /// Returns the request's API key.
     pub fn key(&self) -> ApiKey {
         match self {
             TxnRequest::Features(_) => ApiKey::ApiVersions,
@@ -83,7 +83,7 @@ impl TxnRequest {
         }
     }
 
-    /// Leaves out the fields that a version lacks.
+    /// Clears the fields that `version` does not support.
     pub fn fit(&mut self, version: i16) {
         match self {
             TxnRequest::Init(init) if version < NAMES_PRODUCER => (init.producer_id, init.producer_epoch) = (-1, -1),
@@ -97,7 +97,7 @@ impl TxnRequest {
 }
 
 impl TxnResponse {
-    /// Returns its error; for several partitions the first one that says why.
+    /// Returns the error code. For per-partition results, this is the first error other than `OPERATION_NOT_ATTEMPTED`.
     pub fn error(&self) -> ErrorCode {
         let is_reason = |code: &ErrorCode| !matches!(*code, ErrorCode::NONE | ErrorCode::OPERATION_NOT_ATTEMPTED);
         let code = match self {
@@ -119,15 +119,15 @@ impl TxnResponse {
     }
 }
 
-/// The offsets of a group.
+/// The group offsets to commit in a transaction.
 pub type TxnOffsets = HashMap<TopicPartition, CommittedOffset>;
 
-/// Creates the calls of one producer.
+/// Builds the transactional requests of one producer.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TxnRequestFactory<'a> {
     pub(super) transactional_id: &'a Str,
     pub(super) identity: ProducerIdAndEpoch,
-    /// Whether the protocol is that of `transaction.version` 2.
+    /// Whether the cluster uses `transaction.version` 2.
     pub(super) raises_epoch: bool,
 }
 
@@ -227,7 +227,7 @@ impl TxnRequestFactory<'_> {
     }
 }
 
-/// Returns whether the cluster has the protocol of `transaction.version` 2.
+/// Returns whether the cluster uses `transaction.version` 2 or later.
 pub(super) fn raises_epoch(response: &ApiVersionsResponse) -> bool {
     let level = response.finalized_features.iter().find(|feature| feature.name == FEATURE);
     response.finalized_features_epoch >= 0 && level.is_some_and(|level| level.max_version_level >= 2)

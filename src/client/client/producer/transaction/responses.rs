@@ -1,4 +1,4 @@
-//! What an answer means for the transaction.
+//! Applies responses to the transaction state machine.
 //!
 //! | answer | |
 //! |---|---|
@@ -21,12 +21,12 @@ use super::requests::raises_epoch;
 use super::{InFlightTxnRequest, ProducerIdAndEpoch, SOON, SOONER, TransactionPhase, TxnResponse, TxnStateMachine};
 use crate::{ClientError, Result};
 
-/// The errors after an old epoch, and after the coordinator has ended the transaction.
+/// The errors returned for a stale epoch, or after the coordinator has ended the transaction.
 const OLD_EPOCH: [ErrorCode; 3] =
     [ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED, ErrorCode::INVALID_TXN_STATE];
 
 impl TxnStateMachine {
-    /// Handles the answer to the request of [`TxnStateMachine::next_call`], or the reason why there is none.
+    /// Handles the response to the request from [`TxnStateMachine::next_call`], or the request's failure.
     pub(crate) fn answered(&mut self, now: Duration, answer: Result<TxnResponse>) {
         let Some((step, sent_at)) = self.sent.take() else { return };
         let has_response = answer.is_ok();
@@ -57,7 +57,7 @@ impl TxnStateMachine {
         self.advance();
     }
 
-    /// Names the request, and after a denial also its topics or group.
+    /// Describes the request for an error message, including its topics or group after an authorization failure.
     fn context(&self, step: &InFlightTxnRequest, code: ErrorCode) -> String {
         let resource = match (code, step, self.current.offsets.front()) {
             (ErrorCode::TOPIC_AUTHORIZATION_FAILED, InFlightTxnRequest::AddPartitions(partitions), _) => {
@@ -91,7 +91,7 @@ impl TxnStateMachine {
         self.last_error = Some(error);
     }
 
-    /// Notes that the coordinator may handle a request later.
+    /// Records that the coordinator may still process a request that appeared to fail.
     fn note_stray(&mut self, step: &InFlightTxnRequest, sent_at: Duration) {
         match step {
             InFlightTxnRequest::Features | InFlightTxnRequest::Init => return,
@@ -146,7 +146,7 @@ impl TxnStateMachine {
         }
     }
 
-    /// Handles a lasting error. `has_response` says whether it is the coordinator's.
+    /// Handles a non-retriable error. `has_response` is set if the error came from a broker's response.
     fn refused(&mut self, step: InFlightTxnRequest, error: ClientError, has_response: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match step {
@@ -185,7 +185,8 @@ impl TxnStateMachine {
                 if is_forgotten(&error) {
                     self.is_stale = true;
                 } else if self.raises_epoch {
-                    // Only the epoch is not known. If this was committed, a repeated commit returns it.
+                    // The transaction has ended, but the new epoch is unknown. If it was committed, repeating the
+                    // commit returns the epoch.
                     match matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
                         true => self.to_settle = Some(true),
                         false => self.is_stale = true,
@@ -197,15 +198,16 @@ impl TxnStateMachine {
         }
     }
 
-    /// If a transaction with `transaction.version` 2 has failed because of its epoch, lets its EndTxn abort it, to find out
-    /// why. Returns whether that is so.
+    /// With `transaction.version` 2, turns the EndTxn of a transaction that failed with a stale epoch into an abort,
+    /// whose result distinguishes a timeout from being fenced. Returns whether EndTxn will abort for this reason.
     pub(super) fn examine(&mut self) -> bool {
         let is_epoch = self.current.failure.as_ref().is_some_and(is_old_epoch);
         self.current.is_examined |= is_epoch && self.raises_epoch && self.current.since.is_some();
         self.current.is_examined
     }
 
-    /// Handles the abort of an examined transaction: no other producer has taken over, so it was open for too long.
+    /// Handles the success of the abort requested by `examine`: the producer was not fenced, so the transaction timed
+    /// out.
     fn on_timeout_confirmed(&mut self) {
         (self.current.is_late, self.current.is_examined, self.current.since) = (true, false, None);
         match self.waiting() {
@@ -218,7 +220,7 @@ impl TxnStateMachine {
         }
     }
 
-    /// Fails the waiting call. An unfinished end stays unfinished.
+    /// Fails the waiting call. A transaction that was ending stays in that phase, so the call can be retried.
     fn call_failed(&mut self, error: ClientError) {
         let Some(waiting) = self.waiting() else { return };
         match &mut self.phase {
@@ -228,7 +230,7 @@ impl TxnStateMachine {
         self.done(waiting, Err(error));
     }
 
-    /// Handles a commit that was refused: the transaction can only be aborted.
+    /// Handles a rejected commit, after which the transaction can only be aborted.
     fn commit_refused(&mut self, error: ClientError) {
         let Some(waiting) = self.waiting() else { return };
         (self.phase, self.current.is_examined) = (TransactionPhase::Open, false);
@@ -236,7 +238,7 @@ impl TxnStateMachine {
         self.done(waiting, Err(error));
     }
 
-    /// Ends the use of the producer.
+    /// Marks the producer as fenced, which is permanent.
     fn fence(&mut self) {
         let cause = match self.current.is_late && !self.raises_epoch {
             true => self.timeout_message(),
@@ -256,7 +258,7 @@ impl TxnStateMachine {
         format!("the transaction was open for longer than transaction.timeout.ms ({} ms)", self.timeout_ms)
     }
 
-    /// Adds the reason to an error that follows from the time-out of the transaction.
+    /// Adds an explanation to a stale-epoch error if the transaction has exceeded its timeout.
     pub(super) fn explained(&mut self, mut error: ClientError, now: Duration) -> ClientError {
         let timeout = Duration::from_millis(self.timeout_ms.max(0).unsigned_abs().into());
         let is_late = self.current.since.is_some_and(|since| now >= since + timeout);
@@ -270,7 +272,7 @@ impl TxnStateMachine {
         error
     }
 
-    /// Returns the error of a commit after a failure.
+    /// Returns the error for committing a transaction that can only be aborted.
     pub(super) fn abortable(&self) -> ClientError {
         let cause = match &self.current.failure {
             Some(failure) if !self.current.is_late => failure.to_string(),
@@ -281,7 +283,7 @@ impl TxnStateMachine {
     }
 }
 
-/// Returns whether the coordinator may handle the request although it ended with this error.
+/// Returns whether the coordinator may process the request even though it failed with this error.
 fn is_inconclusive(error: &ClientError) -> bool {
     match error {
         ClientError::Timeout { .. } | ClientError::Disconnected { .. } | ClientError::Response { .. } => true,
@@ -298,17 +300,18 @@ fn is_old_epoch(error: &ClientError) -> bool {
     error.code().is_some_and(|code| OLD_EPOCH.contains(&code))
 }
 
-/// Returns whether the coordinator has no state of the producer.
+/// Returns whether the coordinator has no state for the producer.
 fn is_forgotten(error: &ClientError) -> bool {
     matches!(error.code(), Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING | ErrorCode::UNKNOWN_PRODUCER_ID))
 }
 
-/// Returns whether an abort was refused because no transaction is open.
+/// Returns whether an abort was rejected because no transaction is open.
 fn has_ended(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::INVALID_TXN_STATE) || is_forgotten(error)
 }
 
-/// Returns the error for the remaining records of a failed transaction, which is collateral if one record was at fault.
+/// Returns the error for the remaining records of a failed transaction. It is marked as collateral if a single record
+/// was at fault.
 pub(super) fn for_other_records(error: ClientError) -> ClientError {
     const RECORD_ERRORS: [ErrorCode; 4] = [
         ErrorCode::MESSAGE_TOO_LARGE,

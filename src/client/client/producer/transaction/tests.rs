@@ -1,4 +1,4 @@
-//! Transactions step by step, with both protocols.
+//! Step-by-step tests of the transaction state machine, with both protocols.
 
 use strandline_config::ConfigScope;
 use strandline_connection::testing::values;
@@ -16,7 +16,7 @@ use strandline_protocol::{ApiKey, ErrorCode, encode_request};
 
 use super::*;
 
-/// A program with a transactional producer, whose id is 42.
+/// A test application with a transactional producer whose id is 42.
 struct Program {
     transaction: TxnStateMachine,
     now: Duration,
@@ -32,7 +32,7 @@ impl Program {
         Program { transaction, now: Duration::from_secs(100), level, epoch: -1 }
     }
 
-    /// Returns the result of a call, if it has ended.
+    /// Returns the result of a call, if the call has completed.
     fn result(&mut self, ticket: TxnOperationId) -> Option<Result<()>> {
         let results = self.transaction.take_results();
         results.into_iter().find(|(ended, _)| *ended == ticket).map(|(_, result)| result)
@@ -89,7 +89,7 @@ impl Program {
         self.answer(response);
     }
 
-    /// Answers all requests as a coordinator without trouble, and returns their names.
+    /// Responds to all requests as a healthy coordinator, and returns their API keys.
     fn serve(&mut self) -> Vec<ApiKey> {
         let mut seen = Vec::new();
         while let Some(request) = self.next() {
@@ -378,8 +378,8 @@ fn a_commit_includes_all_offsets_or_fails() {
     }
 }
 
-/// The versions of Kafka 2.0, 2.8 and 3.5: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn and
-/// ApiVersions.
+/// The highest versions of InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn and ApiVersions
+/// in Kafka 2.0, 2.8 and 3.5.
 const BROKERS: [[i16; 6]; 3] = [[1, 1, 1, 1, 1, 2], [4, 3, 3, 3, 3, 3], [4, 3, 3, 3, 3, 3]];
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a transaction does next: its requests, the transitions that need none, and its timeouts.
+//! Advances a transaction: chooses its next request, makes the transitions that need no request, and applies timeouts.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::{
 use crate::ClientError;
 
 impl TxnStateMachine {
-    /// Returns the request to send now, if there is one. Its answer must be passed to [`TxnStateMachine::answered`].
+    /// Returns the request to send now, if any. Its response must be passed to [`TxnStateMachine::answered`].
     pub(crate) fn next_call(&mut self, now: Duration) -> Option<VersionedTxnRequest> {
         self.expire(now);
         if self.sent.is_some() || now < self.not_before {
@@ -34,7 +34,7 @@ impl TxnStateMachine {
         Some(call)
     }
 
-    /// Returns when [`TxnStateMachine::next_call`] has more to do, unless there is another event before.
+    /// Returns the deadline for the next call to [`TxnStateMachine::next_call`].
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let next = (self.sent.is_none() && self.due().is_some()).then_some(self.not_before);
         let offsets = self.current.offsets.iter().map(|offsets| offsets.waiting.deadline);
@@ -61,7 +61,7 @@ impl TxnStateMachine {
         }
     }
 
-    /// Returns the next request before a transaction can begin; `None` if it can.
+    /// Returns the next request needed before a transaction can begin, or `None` if it can begin now.
     fn preparation(&self) -> Option<InFlightTxnRequest> {
         match self.to_settle {
             Some(committed) => Some(InFlightTxnRequest::End { committed }),
@@ -112,7 +112,7 @@ impl TxnStateMachine {
         }
     }
 
-    /// Ends the calls whose time is over.
+    /// Fails the calls that have timed out.
     fn expire(&mut self, now: Duration) {
         let late = |waiting: &PendingTxnOperation| waiting.deadline <= now;
         if self.current.offsets.front().is_some_and(|first| late(&first.waiting)) {

@@ -1,5 +1,5 @@
-//! Members under random failures: requests and answers are lost or late, the coordinator removes the member or begins a
-//! rebalance, and the caller polls, commits and leaves at any moment.
+//! Randomized membership tests. Requests and responses are lost or delayed, the coordinator removes the member or
+//! starts a rebalance, and the caller polls, commits and leaves at arbitrary times.
 //!
 //! | always | |
 //! |---|---|
@@ -8,7 +8,8 @@
 //! | commits | are accepted only while the coordinator has assigned the partitions to no other member |
 //! | in the end | without failures, the member gets partitions. After it has left, the coordinator does not list it |
 //!
-//! If a member breaks a rule on purpose ([`InjectedBug`]), some seed must fail. `STRANDLINE_SEEDS=100000` runs that many seeds.
+//! To validate the checks, a member can break a rule on purpose ([`InjectedBug`]), and some seed must then fail. Set
+//! `STRANDLINE_SEEDS=100000` to run more seeds.
 
 use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
 
@@ -17,13 +18,13 @@ use super::super::consumer::ConsumerMember;
 use super::*;
 use crate::consumer::protocol::{read_subscription, write_assignment};
 
-/// The number of seeds, unless the environment has another one.
+/// The default number of seeds, which `STRANDLINE_SEEDS` overrides.
 const SEEDS: u64 = 100;
 const STEPS: usize = 400;
-/// The number of steps without failures after which the member must have its partitions.
+/// The number of failure-free steps after which the member must own partitions.
 const RECOVERY_STEPS: usize = 300;
 
-/// A stream of random numbers.
+/// A deterministic pseudorandom number generator.
 struct TestRng(u64);
 
 impl TestRng {
@@ -40,11 +41,11 @@ impl TestRng {
 /// The coordinator of a group with one member.
 trait Coordinator {
     fn handle(&mut self, request: GroupMemberRequest, chance: &mut TestRng) -> GroupMemberResponse;
-    /// Removes the member. Others may get its partitions.
+    /// Removes the member, so that its partitions may be reassigned.
     fn remove(&mut self);
     fn rebalance(&mut self);
     fn commit(&self, committer: &ConsumerGroupMetadata) -> ErrorCode;
-    /// Returns the partitions that no other member has.
+    /// Returns the partitions that are reserved for this member.
     fn held(&self) -> &BTreeSet<TopicPartition>;
     fn lists_members(&self) -> bool;
 }
@@ -53,7 +54,7 @@ trait Coordinator {
 struct Classic {
     ids: u32,
     members: BTreeSet<String>,
-    /// Ids that were chosen, but did not join yet. They expire.
+    /// Member ids that were handed out but have not joined yet.
     chosen: BTreeSet<String>,
     generation: i32,
     is_rebalancing: bool,
@@ -130,9 +131,9 @@ impl Coordinator for Classic {
 
     fn commit(&self, committer: &ConsumerGroupMetadata) -> ErrorCode {
         match self.check(&committer.member_id, committer.generation) {
-            // A group without members accepts commits from outside.
+            // An empty group accepts commits from non-members.
             _ if committer.generation < 0 && self.members.is_empty() => ErrorCode::NONE,
-            // A rebalance that waits for members accepts commits.
+            // Commits are accepted while a rebalance is waiting for members to join.
             ErrorCode::REBALANCE_IN_PROGRESS => ErrorCode::NONE,
             code => code,
         }
@@ -251,14 +252,14 @@ struct World<M, C> {
     topics: BTreeSet<String>,
     view: MetadataSnapshot,
     wake_at: Option<Duration>,
-    /// Answers that are on their way, and when they arrive.
+    /// In-flight responses, with their arrival times and tickets.
     answers: Vec<(Duration, u64, Result<GroupMemberResponse>)>,
     requests: Vec<OutgoingMemberRequest>,
-    /// The partitions that the caller reads, and those of them that it will give up with the next poll.
+    /// The partitions that the caller reads. `revoked` is the subset that the next poll releases.
     owned: BTreeSet<TopicPartition>,
     revoked: Vec<TopicPartition>,
     is_eager: bool,
-    /// Whether there are failures.
+    /// Whether failures are being injected.
     fails: bool,
 }
 
@@ -311,7 +312,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         self.requests.extend(step.requests);
     }
 
-    /// Sends the member's unsent requests, or some of them.
+    /// Sends the member's queued requests. While failures are injected, some are delayed or lost.
     fn send(&mut self) {
         for OutgoingMemberRequest { ticket, request } in std::mem::take(&mut self.requests) {
             if self.fails && self.chance.is(20) {
@@ -334,7 +335,7 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
         }
     }
 
-    /// Advances the time to the next answer or timer.
+    /// Advances the clock to the next response or timer.
     fn pass(&mut self) {
         let next = self.answers.iter().map(|(at, ..)| *at).chain(self.wake_at).min();
         self.now = next.unwrap_or(self.now).max(self.now + Duration::from_millis(1));
@@ -432,9 +433,9 @@ impl<M: GroupMembership, C: Coordinator> World<M, C> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InjectedBug {
     Nothing,
-    /// After its removal, it commits as if it had never been in the group.
+    /// After being removed, the member commits as a non-member.
     ForgetsItself,
-    /// It considers itself out of the group before the coordinator has answered.
+    /// The member reports that it has left before the coordinator has responded.
     DoesNotWait,
 }
 

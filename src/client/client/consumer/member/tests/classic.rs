@@ -1,4 +1,4 @@
-//! Stories of members of classic groups.
+//! Scenario tests for members of classic groups.
 
 use strandline_protocol::messages::join_group::JoinGroupResponseMember;
 
@@ -15,7 +15,7 @@ fn member(pairs: &[(&str, &str)]) -> Member {
     Story::of(ClassicMember::new(settings(pairs)))
 }
 
-/// Returns a member `m` of generation 1 that has both partitions.
+/// Returns member `m` in generation 1, owning both partitions.
 fn settled(pairs: &[(&str, &str)]) -> Member {
     let mut member = member(pairs);
     member.poll();
@@ -34,7 +34,7 @@ impl Member {
         }
     }
 
-    /// Answers the JoinGroup that is sent next: the member follows another one.
+    /// Responds to the next JoinGroup with `id` and `generation`. Another member is the leader.
     fn joins(&mut self, id: &str, generation: i32) -> JoinGroupRequest {
         let (ticket, request) = self.join();
         self.answer(ticket, Ok(GroupMemberResponse::Join(joined(id, generation))));
@@ -49,7 +49,7 @@ impl Member {
         );
     }
 
-    /// Answers the SyncGroup that is sent next.
+    /// Responds to the next SyncGroup with these partitions of `t`.
     fn syncs(&mut self, partitions: &[i32]) {
         let assignment = write_assignment(&names("t", partitions));
         self.sync(SyncGroupResponse { assignment, ..Default::default() });
@@ -62,7 +62,7 @@ impl Member {
         self.answer(ticket, Ok(GroupMemberResponse::Sync(response)));
     }
 
-    /// Waits for the next heartbeat, and answers it. Returns its generation.
+    /// Waits for the next heartbeat, responds with `error_code`, and returns the heartbeat's generation.
     fn beats(&mut self, error_code: ErrorCode) -> i32 {
         while self.requests.is_empty() {
             self.wake();
@@ -74,7 +74,7 @@ impl Member {
         request.generation_id
     }
 
-    /// Answers the LeaveGroup that is sent next. Returns the member's id.
+    /// Responds to the next LeaveGroup and returns its member id.
     fn leaves(&mut self, error_code: ErrorCode) -> String {
         let OutgoingMemberRequest { ticket, request: GroupMemberRequest::Leave(leave) } = self.sent() else {
             panic!("no LeaveGroup")
@@ -100,7 +100,7 @@ fn joined(id: &str, generation_id: i32) -> JoinGroupResponse {
     }
 }
 
-/// Returns a cooperative member `coop` of generation 1 that has both partitions.
+/// Returns the cooperative member `coop` in generation 1, owning both partitions.
 fn cooperative() -> Member {
     let mut member = member(&[COOPERATIVE]);
     member.poll();
@@ -227,7 +227,7 @@ fn subscription_change_during_join_triggers_rejoin() {
 fn heartbeats_continue_after_background_join_without_polls() {
     let mut member = cooperative();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
-    // The caller gets records from this poll, and is busy from now on.
+    // This poll returns records, and the caller is then too busy to poll again.
     member.poll();
     member.joins("coop", 2);
     member.syncs(&[0, 1]);
@@ -335,14 +335,14 @@ fn sync_error_clears_member_id_only_if_unknown() {
 
 #[test]
 fn member_can_leave_at_any_stage_of_join() {
-    // Nothing was sent.
+    // Leave before JoinGroup is sent.
     let mut member = member(&[]);
     member.poll();
     member.leave();
     let join = member.requests.pop_front().unwrap();
     assert!(member.member.has_left() && !member.member.send(join.ticket));
 
-    // The coordinator may choose an id at any time.
+    // Leave while JoinGroup is in flight: the coordinator may still assign a member id.
     for code in [ErrorCode::MEMBER_ID_REQUIRED, ErrorCode::NONE] {
         let mut member = self::member(&[]);
         member.poll();
@@ -354,7 +354,7 @@ fn member_can_leave_at_any_stage_of_join() {
         assert!(member.member.has_left());
     }
 
-    // It waits for other members.
+    // Leave while the coordinator is waiting for other members to rejoin.
     let mut member = settled(&[]);
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     member.poll();
@@ -441,7 +441,7 @@ fn commit_during_cooperative_rebalance_retries_in_new_generation() {
     let committer = member.member.committer();
     member.beats(ErrorCode::REBALANCE_IN_PROGRESS);
     member.poll();
-    // The coordinator has begun the new generation, and its answer to JoinGroup is still under way.
+    // The coordinator has started the new generation, but the JoinGroup response is still in flight.
     let (ticket, _) = member.join();
     assert!(matches!(
         member.refuse_commit(&committer, &[0], ErrorCode::ILLEGAL_GENERATION),

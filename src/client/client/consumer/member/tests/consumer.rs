@@ -1,4 +1,4 @@
-//! Stories of members whose partitions the coordinator assigns.
+//! Scenario tests for members of KIP-848 consumer groups.
 
 use strandline_protocol::messages::consumer_group_heartbeat::{Assignment, TopicPartitions};
 
@@ -12,7 +12,7 @@ fn member(pairs: &[(&str, &str)]) -> Member {
     Story::of(ConsumerMember::new(settings(&pairs), "id".to_owned()))
 }
 
-/// Returns a member in epoch 3 that has both partitions of `t`, and has reported this.
+/// Returns a member in epoch 3 that owns both partitions of `t` and has acknowledged them.
 fn settled(pairs: &[(&str, &str)]) -> Member {
     let mut member = member(pairs);
     assert!(member.poll().is_empty());
@@ -35,7 +35,7 @@ fn response(member_epoch: i32, partitions: Option<&[i32]>) -> ConsumerGroupHeart
 }
 
 impl Member {
-    /// Returns the next heartbeat. Time passes until it is due.
+    /// Advances the clock until the next heartbeat is due, and returns that heartbeat.
     fn heartbeat(&mut self) -> (u64, ConsumerGroupHeartbeatRequest) {
         while self.requests.is_empty() {
             self.wake();
@@ -159,13 +159,13 @@ fn fenced_member_rejoins_immediately_with_same_id() {
 
 #[test]
 fn member_can_leave_at_any_stage_of_join() {
-    // Nothing was sent.
+    // Leave before the join heartbeat is sent.
     let mut member = member(&[]);
     member.poll();
     member.leave();
     let join = member.requests.pop_front().unwrap();
     assert!(member.member.has_left() && !member.member.send(join.ticket));
-    // The coordinator adds the member when it receives the heartbeat, whether its answer arrives or not.
+    // The coordinator adds the member on receiving the heartbeat, even if the response is lost.
     for answer in [Ok(GroupMemberResponse::ConsumerHeartbeat(response(3, None))), Err(lost_connection())] {
         let mut member = self::member(&[]);
         member.poll();
@@ -284,7 +284,7 @@ fn commit_with_stale_epoch_is_retried_with_new_epoch() {
     member.beats(4, None);
     let verdict = member.refuse_commit(&committer, &[0], ErrorCode::STALE_MEMBER_EPOCH);
     assert!(matches!(verdict, CommitErrorAction::Repeat(ConsumerGroupMetadata { generation: 4, .. })), "{verdict:?}");
-    // A partition that it gave up may have been read by others.
+    // A partition that the member no longer owns may have been read by another member.
     assert!(matches!(
         member.refuse_commit(&committer, &[7], ErrorCode::STALE_MEMBER_EPOCH),
         CommitErrorAction::Refused(_)

@@ -1,5 +1,5 @@
-//! A simulated partition: its log, its leaders, and connections that break. Records that were reported as written must be
-//! in the log once, and all records of the log are in order, also those that were reported as failed.
+//! Simulates a partition with leader elections and broken connections. Every record reported as written must be in the
+//! log exactly once, and all records in the log must be in order, including those reported as failed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -7,7 +7,7 @@ use strandline_record::batch::increment_sequence;
 
 use super::*;
 
-/// Brokers remember as many batches of a producer.
+/// The number of recent batches that a broker remembers per producer.
 const REMEMBERED: usize = 5;
 const STEPS: usize = 400;
 
@@ -29,7 +29,7 @@ struct Entry {
     values: Vec<usize>,
 }
 
-/// A request on its way. Without an answer, it was given up by the producer.
+/// A request in transit. `sent` is `None` if the producer has given up on it.
 struct Message {
     node: NodeId,
     batch: bytes::Bytes,
@@ -49,12 +49,13 @@ struct Simulation {
     bench: Bench,
     jitter: BackoffJitter,
     log: Vec<Entry>,
-    /// The number of batches that all replicas have.
+    /// The number of batches that are on all replicas.
     replicated: usize,
     /// How many batches the leader remembers: only one after a restart.
     remembered: usize,
     leader: NodeId,
-    /// The connection of the producer. A broken one may still have requests that its broker handles later.
+    /// The requests on the producer's connection. `late` holds requests from a broken connection that the broker may
+    /// still handle.
     messages: VecDeque<Message>,
     late: VecDeque<Message>,
     deliveries: Vec<RecordDeliveryFuture>,
@@ -63,7 +64,7 @@ struct Simulation {
     invalid: BTreeSet<usize>,
 }
 
-/// Runs a seed.
+/// Runs the simulation with one seed.
 pub(super) fn run(seed: u64, scenario: Scenario) {
     let timeout = if scenario == Scenario::InvalidRecords { "600000" } else { "3000" };
     let batch_size = if scenario == Scenario::Faults { "120" } else { "150" };
@@ -129,7 +130,7 @@ impl Simulation {
         }
     }
 
-    /// Elects another leader, which may lack batches that were not replicated.
+    /// Elects the other broker as leader, which may lose unreplicated batches.
     fn elect(&mut self) {
         let kept = self.replicated + self.one_of(self.log.len() - self.replicated + 1);
         self.log.truncate(kept);
@@ -151,7 +152,7 @@ impl Simulation {
         }
     }
 
-    /// Lets the broker handle the next request. Its answer may be lost.
+    /// Has the broker handle the next request. Unless `is_calm`, the response may be an error or be lost.
     fn receive(&mut self, is_calm: bool) {
         let Some(mut message) = self.messages.pop_front() else { return };
         let sent = message.sent.take().unwrap();
@@ -166,7 +167,7 @@ impl Simulation {
         match (answer, chance) {
             (Err(ErrorCode::INVALID_RECORD), 25..) => {
                 let mut indexes = self.invalid_indexes(&message);
-                // A broker may report only some of them.
+                // A broker may report only some of the invalid records.
                 indexes.truncate(1 + self.one_of(3));
                 self.bench.reject(sent, &indexes);
             }
@@ -189,7 +190,7 @@ impl Simulation {
         records.filter(|(_, value)| self.invalid.contains(value)).map(|(index, _)| index).collect()
     }
 
-    /// Appends as Kafka does. It accepts any first number of a producer that it does not know.
+    /// Appends a batch as Kafka does, accepting any starting sequence number from an unknown producer.
     fn append(&mut self, message: &Message) -> std::result::Result<i64, ErrorCode> {
         if message.node != self.leader {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
