@@ -1,20 +1,20 @@
 //! The consumer, which reads record batches from manually assigned or group-assigned partitions.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `subscription` | the subscription and the position in each partition: state without I/O |
-//! | `locate` | finding positions: committed, looked up by time, validated after a leader change |
-//! | `positions` | seeking, pausing, and reading positions |
-//! | `fetcher`, `session`, `fetch_size` | fetching ahead, fetch sessions, sizing fetches to the link |
+//! | `subscription` | I/O-free state for the subscription and each partition's position |
+//! | `locate` | resolving positions: from commits, by timestamp, or by validation after a leader change |
+//! | `positions` | seeking, pausing, and querying positions |
+//! | `fetcher`, `session`, `fetch_size` | prefetching, fetch sessions, and adaptive fetch sizes |
 //! | `whole_topics` | reading all partitions of topics without a group |
-//! | `idle` | examining the cluster if no record arrives |
-//! | [`batch`] | the result of a fetch: [`FetchedBatch`] |
-//! | `member` | the membership in a group: state machines without I/O, for both protocols |
-//! | `group` | sending the requests of a member |
-//! | `rebalance` | how each poll advances the membership |
-//! | `commit` | commits by the caller, in regular intervals, and before partitions are revoked |
-//! | [`assignor`] | how a group assigns partitions |
-//! | `protocol` | the messages between members |
+//! | `idle` | diagnosing a consumer that receives no records |
+//! | [`batch`] | fetched record batches: [`FetchedBatch`] |
+//! | `member` | I/O-free group membership state machines, for both protocols |
+//! | `group` | the task that sends a member's requests |
+//! | `rebalance` | advancing the membership on each poll |
+//! | `commit` | explicit, periodic and pre-revoke offset commits |
+//! | [`assignor`] | partition assignment strategies |
+//! | `protocol` | encoding of subscriptions and assignments |
 //!
 //! All slow work runs in the background on the runtime. [`Consumer::poll`] returns prefetched records and rebalance
 //! events. Revoked partitions are reported by one poll and removed by the next, so that the caller can commit in

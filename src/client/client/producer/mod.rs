@@ -1,18 +1,18 @@
 //! The producer: collects records into batches, sends them, and returns each record's offset.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | `accumulator`, `partition_queue` | the queues of unsent records and their memory: `send` uses only this |
+//! | `accumulator`, `partition_queue` | the queues of unsent records and their memory, which are all that `send` touches |
 //! | [`partitioner`] | choosing the partition of a record |
-//! | `partitions` | a state machine: which batches are sent when, with which sequence numbers, and their results |
-//! | `transaction` | a state machine: begin, commit, abort, and the offsets of a group |
-//! | `machine` | connects them: the producer without its I/O |
-//! | `coordinator` | the calls that wait for the transaction, and its requests |
-//! | `sender` | the task that drives the machine with the connections of the cluster |
-//! | [`delivery`] | the results of records |
-//! | [`failures`] | logging the errors that the program has not observed |
-//! | [`bulk`] | many records to one topic, such as the rows of a table |
-//! | [`record_queue`] | queues for callers that must not wait, while there is no memory or metadata |
+//! | `partitions` | the state machine that schedules batches, assigns sequence numbers, and handles responses |
+//! | `transaction` | the state machine for beginning, committing and aborting transactions |
+//! | `machine` | the I/O-free core that connects the queues and both state machines |
+//! | `coordinator` | pending transactional calls, and requests to the coordinators |
+//! | `sender` | the task that drives `machine` over the cluster's connections |
+//! | [`delivery`] | delivery results |
+//! | [`failures`] | logging of errors that the application has not observed |
+//! | [`bulk`] | sending many records to one topic, such as the rows of a table |
+//! | [`record_queue`] | a backlog for callers that must not block on memory or metadata |
 //!
 //! `send` appends to the partition's open batch under that partition's lock, and allocates only when it starts a batch.
 //! Like Kafka's producer, it blocks only for topic metadata and buffer memory, for up to `max.block.ms`.

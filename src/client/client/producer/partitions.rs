@@ -2,14 +2,13 @@
 //! result is handled. [`partition`] contains the rules for a single partition.
 //!
 //! ```text
-//! collect          new batches in the queues of some partitions
-//! expire           batches older than `delivery.timeout.ms` fail
-//! requests         the next batches, by broker: at most one batch of a partition in each request. To be repeated until
-//!                  there are none
-//! identity_request the request for a producer id, if one is needed; `identified` takes the answer
-//! answered         the answer to a request, or the reason why there is none
-//! wake_at          when there is more to do, unless something happens before
-//! take_results     the results since the last call
+//! collect          activate the partitions that have new batches
+//! expire           fail the batches older than `delivery.timeout.ms`
+//! requests         take the next batches by broker, at most one per partition; repeat until there are none
+//! identity_request build the InitProducerId request if needed; `identified` handles its response
+//! answered         handle a produce response or failure
+//! wake_at          get the deadline for the next turn
+//! take_results     take the accumulated output
 //! ```
 //! The current monotonic time is an argument. A request must be sent before those from the next call to `requests`, on
 //! the same connection, so that a partition's batches arrive in order.

@@ -4,14 +4,14 @@
 //!       begin                        commit, abort
 //! Idle ───────> Beginning ──> Open ────────────────> Ending ──> Idle
 //!                               ^                      │
-//!                               └── a refused commit ──┘
+//!                               └─── rejected commit ──┘
 //! ```
 //! | event | method |
 //! |---|---|
-//! | a call of the program; its result is in `take_results` | `begin`, `send_offsets`, `abandon`, `end` |
-//! | a batch is due, is sent, or has failed | `may_write`, `batch_sent`, `record_failed` |
-//! | the time of `wake_at`, or any event | `next_call`: the request to send, if there is one |
-//! | the request was answered, or there is no answer | `answered` |
+//! | an application call, whose result comes from `take_results` | `begin`, `send_offsets`, `abandon`, `end` |
+//! | a batch is ready, is sent, or has failed | `may_write`, `batch_sent`, `record_failed` |
+//! | the `wake_at` deadline, or any other event | `next_call`, which returns the request to send, if any |
+//! | a response arrives, or the request fails | `answered` |
 //!
 //! Rules:
 //! - Only one request is in flight at a time, so EndTxn is sent after all other requests of its transaction have

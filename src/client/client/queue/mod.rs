@@ -1,16 +1,16 @@
 //! The queue client: a share group member (KIP-932) that consumes records individually. Requires Kafka 4.2 or later.
 //!
-//! | file | what is in it |
+//! | module | contents |
 //! |---|---|
-//! | this one | [`ShareConsumer`]: the next record, and what became of it |
-//! | `state` | the records that no caller has taken yet, and which of them is next: state without I/O |
-//! | `member` | heartbeats: which partitions this member reads, and from which brokers |
-//! | `start` | where a new group begins |
-//! | `reader` | the requests to one broker |
-//! | `session` | their content: state without I/O |
-//! | `locks` | the records that are locked for this member: state without I/O |
-//! | `demand` | how many records are locked ahead: state without I/O |
-//! | [`redrive`] | sends dead letters back to their topics |
+//! | this module | [`ShareConsumer`]: taking and acknowledging records |
+//! | `state` | I/O-free state for prefetched records and the choice of the next job |
+//! | `member` | heartbeats, the assignment, and starting a reader per leader |
+//! | `start` | the start position of a new group |
+//! | `reader` | the task that fetches from and acknowledges to one broker |
+//! | `session` | I/O-free share session state, which builds the reader's requests |
+//! | `locks` | I/O-free state for this member's record locks |
+//! | `demand` | I/O-free state that decides how many records to prefetch |
+//! | [`redrive`] | sending dead letters back to their topics |
 //!
 //! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
 //! in time. The locks of long-running jobs are renewed automatically.

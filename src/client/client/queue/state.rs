@@ -5,9 +5,9 @@
 //! isolated:
 //!
 //! ```text
-//! when it arrives      nothing more is fetched, and the other records that were locked ahead are handed back
-//! before it is taken   the brokers have answered all fetches and all decisions
-//! until it is decided  records are locked only for callers that wait
+//! when it arrives           fetching pauses, and the other prefetched records are handed back
+//! before it is taken        pending fetches and acknowledgements complete
+//! until it is acknowledged  records are fetched only for waiting callers
 //! ```
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};

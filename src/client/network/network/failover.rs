@@ -5,7 +5,7 @@
 //!
 //! | suspect | meaning |
 //! |---|---|
-//! | silent | it owes a response, or a connection to it is still being opened |
+//! | silent | a response is overdue, or a connection to the broker is still being opened |
 //! | idle | it responded, but returned no new records and acknowledged none ([`NetworkClient::note_response`]) |
 //!
 //! Only higher leader epochs are taken from the witness's response. If the suspect is missing from that response and

@@ -1,22 +1,20 @@
 //! A member of a classic group.
 //!
 //! ```text
-//!               poll           answer                       answer              poll
+//!               poll          response                     response              poll
 //!   Due --------------> Join ---------> Assign, Sync ---------------> Assigned ------> Settled
 //!    ^  revoke first                     (the leader assigns)                             |
 //!    +------------------------------------------------------------------------------------+
 //!       the group rebalances, the topics have changed, or the member was removed
 //! ```
-//! Rules
-//!   revocation   before a rebalance an eager member gives up all partitions, and a cooperative one those of topics to
-//!                which it no longer subscribes. A cooperative member gives up the others afterwards, and joins once more
-//!   generation   begins with the response to JoinGroup, also for commits and heartbeats
-//!   heartbeats   are sent in each generation until the member has left, whether it is polled or not. While the
-//!                coordinator holds a JoinGroup back, they report that the member is alive
-//!   lost answer  if the group goes on to a new generation, but the response to JoinGroup does not arrive, the member
-//!                sends JoinGroup again
-//!   member id    is kept until the coordinator does not know it. Without one, the response to JoinGroup has it
-//!   static       a member with group.instance.id sends no LeaveGroup, because it is expected to return
+//! Rules:
+//! - Before a rebalance, an eager member revokes all of its partitions. A cooperative member revokes only those of
+//!   unsubscribed topics. It revokes reassigned partitions after the rebalance, and then joins once more.
+//! - A generation starts with the JoinGroup response. Commits and heartbeats use it from then on.
+//! - Heartbeats are sent in the background until the member has left, even while a JoinGroup is pending.
+//! - If the group moves to a new generation but the JoinGroup response does not arrive, JoinGroup is resent.
+//! - The member id is kept until the coordinator no longer knows it. A new id comes from the JoinGroup response.
+//! - A static member (`group.instance.id`) sends no LeaveGroup, because it is expected to return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,24 +1,23 @@
 //! A member of a consumer group (`group.protocol=consumer`, KIP-848), whose partitions the coordinator assigns.
 //!
 //! ```text
-//!            poll              answer
+//!            poll             response
 //!   Out ------------> Joining --------> Member
 //!    ^                                    | removed, not polled, closed
 //!    +----------- Leaving <---------------+
 //! ```
-//! Rules
-//!   member id    is chosen by the client and never changes, so a member that joins again replaces itself
-//!   heartbeats   report the topics and the owned partitions if they have changed, and everything after an error. One is
-//!                sent at a time: at the interval that the coordinator sets, or at once if there is something to report
-//!   assignment   is what the last heartbeat with an assignment returned. A poll first gives up partitions that are no
-//!                longer in it, and then takes the new ones. The next heartbeat reports the owned partitions, also if they
-//!                are the same as before: the coordinator waits for this, if it has meanwhile assigned a partition and
-//!                taken it away again
-//!   joining      begins with epoch 0, after all partitions have been given up
-//!   leaving      is epoch -1, or -2 for a static member, which keeps its partitions until its session times out
-//!   static       the coordinator refuses epoch 0 while it counts the member as present, which happens if an answer was
-//!                lost. The member then leaves first
-//!   errors       other than these are returned by a poll, and end the membership. The poll after it joins again
+//! Rules:
+//! - The client chooses the member id and never changes it, so a member that rejoins replaces itself.
+//! - A heartbeat reports the subscription and the owned partitions if they have changed, and all fields after an error.
+//!   One heartbeat is in flight at a time. It is sent at the coordinator's interval, or immediately after a change.
+//! - The target assignment is the last one that a heartbeat returned. A poll first revokes the partitions that are no
+//!   longer assigned, and then adds the new ones. The next heartbeat reports the owned partitions even if they are
+//!   unchanged, because the coordinator waits for that if it has assigned a partition and taken it back in between.
+//! - A member joins with epoch 0, after releasing all of its partitions.
+//! - A member leaves with epoch -1. A static member uses -2, and keeps its partitions until its session times out.
+//! - The coordinator rejects epoch 0 from a static member that it still lists, which happens after a lost response. The
+//!   member then leaves before joining again.
+//! - Other non-retriable errors end the membership and are returned by a poll. The poll after that rejoins the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

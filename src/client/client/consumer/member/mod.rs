@@ -2,25 +2,24 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`classic`] | JoinGroup, SyncGroup, Heartbeat, LeaveGroup: the leader of the members assigns the partitions |
+//! | [`classic`] | JoinGroup, SyncGroup, Heartbeat, LeaveGroup: the group leader assigns the partitions |
 //! | [`consumer`] | ConsumerGroupHeartbeat (KIP-848): the coordinator assigns the partitions |
 //! | [`plan`] | the assignment that the leader of a classic group computes |
 //!
 //! ```text
-//!   caller        polls, leaves, had a commit refused --+                +--> requests to send
+//!   caller        poll, leave, or a rejected commit ----+                +--> requests to send
 //!   coordinator   a response, or a failure -------------+--> Membership --+--> when to wake it
 //!   clock         wake ---------------------------------+                +--> events and errors for the caller's poll
 //! ```
-//! Rules of both protocols
-//!   polls       change the assignment. One poll returns the partitions that are revoked, and the next one gives them up,
-//!               so that the caller can commit in between
-//!   commits     carry the member's id and generation (or epoch). A member that was removed keeps both until it has joined
-//!               again, so that the coordinator refuses its commits
-//!   removal     the partitions are lost. A poll returns them, and only then the member joins again
-//!   silence     a member that is not polled for max.poll.interval.ms leaves the group
-//!   leaving     works at any moment. If the coordinator may add the member later, because a join is unanswered yet,
-//!               the member leaves after the answer
-//!   refusals    a heartbeat that is not authorized does not end the membership, unless this lasts for session.timeout.ms
+//! Rules common to both protocols:
+//! - The assignment changes only during a poll. One poll reports partitions as revoked and the next releases them, so
+//!   that the caller can commit in between.
+//! - Commits carry the member id and generation (or epoch). A removed member keeps both until it has rejoined, so that
+//!   the coordinator rejects its commits.
+//! - A removed member loses its partitions. It rejoins only after a poll has reported them as lost.
+//! - A member that is not polled for `max.poll.interval.ms` leaves the group.
+//! - A member can leave at any time. If a pending join could still add it, it leaves after the join's response.
+//! - Unauthorized heartbeats end the membership only if they persist for `session.timeout.ms`.
 //!
 //! The current time is an argument, from any monotonic clock. Each request has a ticket, which identifies its response.
 //! Responses to obsolete requests are ignored.

@@ -2,10 +2,10 @@
 //! already be in the log.
 //!
 //! ```text
-//!        numbered                  an answer after which it is repeated
+//!        sequenced                  retriable error, then a retry
 //! queue ──────────> in flight <────────────────────────────────────────> again
 //!                       │
-//!                       ├── out of sequence, although no older batch is open ──> refused
+//!                       ├── out of sequence, with no older batch pending ──> refused
 //!                       └── written, or failed
 //! ```
 //! Rules for all producers:

@@ -1,15 +1,15 @@
 //! Produce response handling: each batch is completed, retried, split or failed.
 //!
-//! | answer | the batch |
+//! | response | action |
 //! |---|---|
-//! | no error, or a duplicate | is written |
-//! | too large, and it has several records | is split |
-//! | some records are invalid | loses those records and is resent, if that is safe; otherwise, and in a transaction, it fails |
-//! | out of sequence because invalid records were removed | is resent under the next epoch |
-//! | out of sequence, and an older batch is open | is repeated after the older one |
-//! | out of sequence otherwise | is put aside; in a transaction it fails |
-//! | a temporary error, or none in time | is repeated, if `delivery.timeout.ms` and `retries` allow it |
-//! | anything else | fails |
+//! | success, or a duplicate | complete the batch |
+//! | too large, with several records | split the batch |
+//! | some records are invalid | resend the valid records if that is safe; otherwise, or in a transaction, fail the batch |
+//! | out of sequence because invalid records were removed | resend under the next epoch |
+//! | out of sequence, with an older batch pending | retry after the older batch |
+//! | out of sequence otherwise | set the batch aside; in a transaction, fail it |
+//! | a transient error or a timeout | retry, if `delivery.timeout.ms` and `retries` allow it |
+//! | any other error | fail the batch |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

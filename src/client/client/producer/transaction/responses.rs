@@ -1,14 +1,14 @@
 //! Applies responses to the transaction state machine.
 //!
-//! | answer | |
+//! | response | effect |
 //! |---|---|
-//! | none, or a temporary error | the request is repeated, as long as it is needed |
-//! | an old epoch, from the transaction coordinator | another producer has taken over, so this one cannot be used any more |
-//! | the same to the offsets of a transaction that has written nothing | the same |
-//! | the same to a commit, with `transaction.version` 2 | an abort follows, which shows whether that is so |
-//! | no open transaction, to an abort | it is aborted |
-//! | another error to a commit | nothing is committed, unless an earlier attempt had no answer |
-//! | another error | the call fails, or the transaction can only be aborted |
+//! | none, or a transient error | the request is retried for as long as it is needed |
+//! | stale epoch, from the transaction coordinator | another producer has taken over, so this producer is fenced |
+//! | stale epoch, for the offsets of a transaction that has written nothing | this producer is fenced |
+//! | stale epoch, for a commit with `transaction.version` 2 | an abort follows, which distinguishes fencing from a timeout |
+//! | no open transaction, for an abort | the abort succeeds |
+//! | any other error, for a commit | nothing is committed, unless an earlier attempt got no response |
+//! | any other error | the call fails, or the transaction can only be aborted |
 
 use std::time::Duration;
 

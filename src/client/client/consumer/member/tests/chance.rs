@@ -1,12 +1,11 @@
 //! Randomized membership tests. Requests and responses are lost or delayed, the coordinator removes the member or
 //! starts a rebalance, and the caller polls, commits and leaves at arbitrary times.
 //!
-//! | always | |
-//! |---|---|
-//! | the caller | gets only partitions that it does not have, and loses only those that it has |
-//! | joining | is sent only after the caller has given up what it must |
-//! | commits | are accepted only while the coordinator has assigned the partitions to no other member |
-//! | in the end | without failures, the member gets partitions. After it has left, the coordinator does not list it |
+//! Invariants:
+//! - The caller is never assigned a partition twice, and loses only partitions that it owns.
+//! - A member joins only after the caller has released the partitions that the protocol requires it to.
+//! - A commit is accepted only while no other member can own its partitions.
+//! - Once the failures stop, the member gets partitions. After it has left, the coordinator no longer lists it.
 //!
 //! To validate the checks, a member can break a rule on purpose ([`InjectedBug`]), and some seed must then fail. Set
 //! `STRANDLINE_SEEDS=100000` to run more seeds.
