@@ -200,17 +200,17 @@ pub fn settle(
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
-    let mut settling = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
+    let mut recovery = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
     // A transaction may have committed offsets, so the groups come later.
-    settling.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
+    recovery.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
     for partition in copy.unchecked {
-        settling.end_unknown(partition, copy.as_of)?;
+        recovery.end_orphaned_transactions(partition, copy.as_of)?;
     }
-    settling.limit_offsets(copy, values)?;
-    settling.limit_share_states(copy, values)?;
+    recovery.limit_offsets(copy, values)?;
+    recovery.limit_share_states(copy, values)?;
     // The coordinator of a share group repeats its calls when a broker loads it.
-    settling.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
-    settling.close()
+    recovery.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
+    recovery.close()
 }
 
 /// Answers a call of a coordinator, or leaves it unanswered.
@@ -352,7 +352,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         records: &[C::Record],
         transactional: Option<TransactionalWrite>,
     ) -> Result<(), SnapshotRecoveryError> {
-        // Only clients write records of transactions, and markers go through `mark`.
+        // Only clients write records of transactions, and markers go through `write_marker`.
         debug_assert!(transactional.is_none(), "a copy has no clients");
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: CoordinatorBatchError| fail(error.to_string()))?;
@@ -371,7 +371,10 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             TxnCoordinatorRpc::Rest(id) => TxnCoordinatorRpcResult::Rested(id),
             TxnCoordinatorRpc::WriteMarker(marker) => {
                 let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
-                self.mark(&partition, CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version })?;
+                self.write_marker(
+                    &partition,
+                    CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version },
+                )?;
                 TxnCoordinatorRpcResult::Marked(marker)
             }
         })
@@ -379,7 +382,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
 
     /// Ends the transactions of a partition that no coordinator knows. One that is committed in another partition is
     /// committed here too, and the others are aborted.
-    fn end_unknown(
+    fn end_orphaned_transactions(
         &mut self,
         partition: &TopicPartition,
         as_of: Option<&PointInTimeRestore>,
@@ -411,11 +414,15 @@ impl<'a> ClusterSnapshotRecovery<'a> {
                 version: 0,
             });
         }
-        ends.into_iter().try_for_each(|end| self.mark(partition, end))
+        ends.into_iter().try_for_each(|end| self.write_marker(partition, end))
     }
 
     /// Writes the marker of a transaction to a partition, unless it has it.
-    fn mark(&mut self, partition: &TopicPartition, end: CoordinatorEndTxnMarker) -> Result<(), SnapshotRecoveryError> {
+    fn write_marker(
+        &mut self,
+        partition: &TopicPartition,
+        end: CoordinatorEndTxnMarker,
+    ) -> Result<(), SnapshotRecoveryError> {
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         self.log(partition)?;
         let (now, epoch) = (self.now, self.epoch(partition));

@@ -75,10 +75,10 @@ impl GroupCoordinator {
     pub(crate) async fn look<R>(
         &self,
         group_id: &str,
-        look: impl FnOnce(&GroupCoordinatorShard) -> R,
+        read: impl FnOnce(&GroupCoordinatorShard) -> R,
     ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(group_id).await?;
-        self.runtime.shard(partition).await?.look(look)
+        self.runtime.shard(partition).await?.look(read)
     }
 
     /// Returns all groups that this broker coordinates and that pass the filters.

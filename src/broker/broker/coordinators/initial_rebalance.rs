@@ -9,8 +9,8 @@
 //!
 //! | other clients | maximum delay |
 //! |---|---|
-//! | none are known | [`QUIET`] |
-//! | more clients have looked up the group's coordinator here than have joined | [`EXPECTED`], as librdkafka joins up to 60 ms after its lookup |
+//! | none are known | [`DEFAULT_DELAY`] |
+//! | more clients have looked up the group's coordinator here than have joined | [`EXPECTED_MEMBER_DELAY`], as librdkafka joins up to 60 ms after its lookup |
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -22,16 +22,16 @@ use strandline_config::broker as key;
 use super::GroupCoordinator;
 
 /// The delay of a first assignment if no other client is known.
-const QUIET: Duration = Duration::from_millis(5);
+const DEFAULT_DELAY: Duration = Duration::from_millis(5);
 /// The delay if another client is expected to join.
-const EXPECTED: Duration = Duration::from_millis(100);
+const EXPECTED_MEMBER_DELAY: Duration = Duration::from_millis(100);
 /// The maximum time between a lookup and the assignment for the lookup to count. A single librdkafka client looks up
 /// twice, 50 ms apart.
-const RECENT: Duration = Duration::from_millis(20);
+const LOOKUP_WINDOW: Duration = Duration::from_millis(20);
 /// The interval of the check whether a member has joined.
-const CHECK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum number of remembered lookups.
-const MOST: usize = 1_000;
+const MAX_LOOKUPS: usize = 1_000;
 
 /// The latest lookups of groups' coordinators.
 #[derive(Debug, Default)]
@@ -51,8 +51,8 @@ struct RecentFindCoordinatorRequest {
 impl RecentFindCoordinatorRequests {
     fn note(&self, group_id: &str, connection: u64, now: Duration) {
         let mut latest = self.latest.lock();
-        let is_old = |lookup: &RecentFindCoordinatorRequest| lookup.at + RECENT + EXPECTED < now;
-        while latest.len() >= MOST || latest.front().is_some_and(is_old) {
+        let is_old = |lookup: &RecentFindCoordinatorRequest| lookup.at + LOOKUP_WINDOW + EXPECTED_MEMBER_DELAY < now;
+        while latest.len() >= MAX_LOOKUPS || latest.front().is_some_and(is_old) {
             latest.pop_front();
         }
         latest.push_back(RecentFindCoordinatorRequest { at: now, group: self.hasher.hash_one(group_id), connection });
@@ -62,8 +62,8 @@ impl RecentFindCoordinatorRequests {
     fn clients(&self, group_id: &str, since: Duration) -> usize {
         let group = self.hasher.hash_one(group_id);
         let latest = self.latest.lock();
-        let of_group = latest.iter().filter(|lookup| lookup.group == group && lookup.at >= since);
-        of_group.map(|lookup| lookup.connection).collect::<BTreeSet<u64>>().len()
+        let group_lookups = latest.iter().filter(|lookup| lookup.group == group && lookup.at >= since);
+        group_lookups.map(|lookup| lookup.connection).collect::<BTreeSet<u64>>().len()
     }
 }
 
@@ -79,18 +79,18 @@ impl GroupCoordinator {
             return;
         }
         let clock = &self.metadata.node.socket_clock;
-        let begun = clock.monotonic();
+        let started_at = clock.monotonic();
         loop {
             let forming = self.look(group_id, |shard| {
                 shard.group(group_id).filter(|group| group.is_forming()).map(|group| group.members().len())
             });
             let Ok(Some(members)) = forming.await else { return };
-            let is_expected = self.lookups.clients(group_id, begun.saturating_sub(RECENT)) > members;
-            let most = if is_expected { EXPECTED } else { QUIET };
-            if clock.monotonic() >= begun + most {
+            let is_expected = self.lookups.clients(group_id, started_at.saturating_sub(LOOKUP_WINDOW)) > members;
+            let max_delay = if is_expected { EXPECTED_MEMBER_DELAY } else { DEFAULT_DELAY };
+            if clock.monotonic() >= started_at + max_delay {
                 return;
             }
-            clock.sleep(CHECK).await;
+            clock.sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -111,7 +111,7 @@ mod tests {
         for connection in 0..2_000 {
             lookups.note("j", connection, at(500));
         }
-        assert_eq!(lookups.latest.lock().len(), MOST);
+        assert_eq!(lookups.latest.lock().len(), MAX_LOOKUPS);
     }
 
     #[test]
@@ -121,14 +121,14 @@ mod tests {
         std::thread::scope(|scope| {
             for thread in 0..4_usize {
                 scope.spawn(move || {
-                    for number in 0..MOST {
-                        lookups.note("g", (thread * MOST + number) as u64, Duration::ZERO);
+                    for number in 0..MAX_LOOKUPS {
+                        lookups.note("g", (thread * MAX_LOOKUPS + number) as u64, Duration::ZERO);
                     }
                 });
             }
         });
 
         assert_eq!(lookups.clients("oldest", Duration::ZERO), 0);
-        assert_eq!(lookups.clients("g", Duration::ZERO), MOST);
+        assert_eq!(lookups.clients("g", Duration::ZERO), MAX_LOOKUPS);
     }
 }

@@ -33,7 +33,7 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
 /// The delay before the leader of a partition is looked up again.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Writes markers, here and on other brokers.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl TxnMarkerWriter {
                 }
                 code => tracing::debug!(%partition, %code, "could not write a transaction marker: retrying"),
             }
-            self.node.socket_clock.sleep(REST).await;
+            self.node.socket_clock.sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -200,8 +200,8 @@ fn codes(response: WriteTxnMarkersResponse) -> BTreeMap<(i64, TopicPartition), E
     for marker in response.markers {
         for topic in marker.topics {
             for partition in topic.partitions {
-                let place = TopicPartition::new(topic.name.as_str(), partition.partition_index);
-                codes.insert((marker.producer_id, place), partition.error_code);
+                let topic_partition = TopicPartition::new(topic.name.as_str(), partition.partition_index);
+                codes.insert((marker.producer_id, topic_partition), partition.error_code);
             }
         }
     }

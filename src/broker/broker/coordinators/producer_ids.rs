@@ -90,8 +90,9 @@ impl ProducerIdManager {
 
     async fn fetch_block(&self) -> Result<(), ErrorCode> {
         let request = AllocateProducerIdsRequest { broker_id: self.node.id, broker_epoch: self.node.epoch() };
-        let refused = |response: &AllocateProducerIdsResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
-        let response = self.to_controller.ask(&request, refused).await?;
+        let is_not_controller =
+            |response: &AllocateProducerIdsResponse| response.error_code == ErrorCode::NOT_CONTROLLER;
+        let response = self.to_controller.ask(&request, is_not_controller).await?;
         if response.error_code != ErrorCode::NONE {
             return Err(response.error_code);
         }

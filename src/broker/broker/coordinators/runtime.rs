@@ -174,13 +174,13 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     pub(super) fn metadata_changed(&self, deleted: &[&str]) {
         let shards: Vec<_> = self.slots.lock().values().filter_map(|slot| slot.shard.get().cloned()).collect();
         for shard in shards {
-            self.show_metadata(&shard, deleted);
+            self.apply_metadata(&shard, deleted);
         }
     }
 
     /// Lets the coordinator read the image. It writes only after the image is released, because an append may read the
     /// image too.
-    fn show_metadata(&self, shard: &CoordinatorShard<C>, deleted: &[&str]) {
+    fn apply_metadata(&self, shard: &CoordinatorShard<C>, deleted: &[&str]) {
         shard.step(self.partitions.node.clock.now(), |machine, now| {
             machine.on_configs(&self.partitions.node.values());
             self.partitions.metadata.read(|image| machine.on_metadata(image, deleted, now))
@@ -207,11 +207,11 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     async fn in_use(&self, partitions: Vec<i32>) -> Vec<i32> {
         let (loaded, others): (Vec<i32>, Vec<i32>) = partitions.into_iter().partition(|index| self.is_loaded(*index));
         let (replicas, topic) = (self.partitions.replicas.clone(), self.topic.name);
-        let looking = self.partitions.node.shutdown.blocking(move || {
+        let disk_check = self.partitions.node.shutdown.blocking(move || {
             let holds_records = |index: &i32| replicas.holds_records(&TopicPartition::new(topic, *index));
             others.into_iter().filter(holds_records).collect::<Vec<i32>>()
         });
-        let others = looking.await.unwrap_or_default();
+        let others = disk_check.await.unwrap_or_default();
         loaded.into_iter().chain(others).collect()
     }
 
@@ -255,7 +255,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         );
         let shard = slot.shard.get_or_init(|| shard);
         shard.step(now, |machine, now| machine.on_loaded(slot.election.epoch, now));
-        self.show_metadata(shard, &[]);
+        self.apply_metadata(shard, &[]);
         Ok(())
     }
 

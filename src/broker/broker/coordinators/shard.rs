@@ -84,7 +84,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
         let (shard, CoordinatorShardChannels { writes, calls }) =
             CoordinatorShard::new(machine, partition, node.clock.clone());
         let (calling, shutdown) = (caller.clone(), &node.shutdown);
-        shutdown.spawn(shard.clone().keep_time(shutdown.clone()));
+        shutdown.spawn(shard.clone().run_timer(shutdown.clone()));
         shutdown.spawn(shard.clone().report_writes(writes, timeout, node.socket_clock.clone(), shutdown.clone()));
         let send = move |call| C::call(calling.clone(), call);
         shutdown.spawn(shard.clone().make_calls(calls, send, shutdown.clone()));
@@ -137,9 +137,9 @@ impl<C: Coordinator> CoordinatorShard<C> {
     ///
     /// # Errors
     /// NOT_COORDINATOR if it has ended.
-    pub fn look<R>(&self, look: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
+    pub fn look<R>(&self, read: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
         let state = self.state.lock();
-        if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(look(&state.machine)) }
+        if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(read(&state.machine)) }
     }
 
     /// Runs a step and all that follow from it.
@@ -224,9 +224,9 @@ impl<C: Coordinator> CoordinatorShard<C> {
         let batch = match transactional {
             Some(TransactionalWrite::End(end)) => marker(&end, now).map_err(CoordinatorBatchError::from),
             Some(TransactionalWrite::Records { producer, .. }) => {
-                batch_of(records.iter().map(encode), Some(producer), now)
+                build_batch(records.iter().map(encode), Some(producer), now)
             }
-            None => batch_of(records.iter().map(encode), None, now),
+            None => build_batch(records.iter().map(encode), None, now),
         };
         let batch = batch.map_err(|error| {
             tracing::error!(partition = %self.partition.id(), %error, "could not encode coordinator records");
@@ -343,14 +343,14 @@ impl<C: Coordinator> CoordinatorShard<C> {
     }
 
     /// Calls the coordinator when its first deadline has passed.
-    async fn keep_time(self: Arc<Self>, shutdown: Shutdown) {
+    async fn run_timer(self: Arc<Self>, shutdown: Shutdown) {
         let mut turn = None;
         loop {
             let next = {
                 let mut state = self.state.lock();
                 let next = state.machine.next_deadline().map(|deadline| {
-                    let left = u64::try_from(deadline - self.clock.now()).unwrap_or(0);
-                    self.clock.turn(Duration::from_millis(left))
+                    let remaining_ms = u64::try_from(deadline - self.clock.now()).unwrap_or(0);
+                    self.clock.turn(Duration::from_millis(remaining_ms))
                 });
                 state.turn = None;
                 next
@@ -390,11 +390,11 @@ fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: PendingRe
 
 /// Returns records encoded as one batch.
 pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, CoordinatorBatchError> {
-    batch_of(records.iter().map(C::encode), None, now)
+    build_batch(records.iter().map(C::encode), None, now)
 }
 
 /// Returns records encoded as one batch, which belongs to the transaction of `producer` if there is one.
-fn batch_of(
+fn build_batch(
     records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
     producer: Option<ProducerIdAndEpoch>,
     now: Timestamp,

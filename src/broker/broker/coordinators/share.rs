@@ -32,7 +32,7 @@ use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// The first and the longest delay between two attempts.
-const REST: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 /// The state of a share partition for its leader.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
             ShareStateLogRequest::End(key) => (key, None),
             ShareStateLogRequest::Cut(key, offset) => (key, Some(*offset)),
         };
-        let Ok(index) = index_of(&partitions.metadata, key) else { return ShareStateLogResponse::End(None) };
+        let Ok(index) = state_partition_for(&partitions.metadata, key) else { return ShareStateLogResponse::End(None) };
         let found = partitions.find(SHARE_STATE.name, index).await;
         match (found, cut) {
             (Ok(partition), None) => ShareStateLogResponse::End(Some(partition.log_end_offset())),
@@ -126,7 +126,7 @@ impl ShareStatePersister {
         state_epoch: i32,
         start: Offset,
     ) -> Result<(), ErrorCode> {
-        match self.place(key).await? {
+        match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.initialize_here(key.clone(), state_epoch, start).await,
             ShareCoordinatorLocation::There(node) => {
                 let partition =
@@ -147,7 +147,7 @@ impl ShareStatePersister {
         state_epoch: i32,
         start: Offset,
     ) -> Result<(), ErrorCode> {
-        let index = index_of(&self.metadata, &key)?;
+        let index = state_partition_for(&self.metadata, &key)?;
         let ask =
             |shard: &mut ShareCoordinatorShard, token, now| shard.initialize(token, key, (state_epoch, start), now);
         self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
@@ -159,7 +159,7 @@ impl ShareStatePersister {
         key: &SharePartitionKey,
         leader_epoch: LeaderEpoch,
     ) -> Result<LoadedShareState, ErrorCode> {
-        match self.place(key).await? {
+        match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.read_here(key.clone(), leader_epoch).await,
             ShareCoordinatorLocation::There(node) => {
                 let partition = read::PartitionData { partition: key.partition, leader_epoch };
@@ -186,7 +186,7 @@ impl ShareStatePersister {
         key: SharePartitionKey,
         leader_epoch: LeaderEpoch,
     ) -> Result<LoadedShareState, ErrorCode> {
-        let index = index_of(&self.metadata, &key)?;
+        let index = state_partition_for(&self.metadata, &key)?;
         let ShareStateReadResult(state) =
             self.runtime.ask(index, |shard, token, _| shard.read(token, key, leader_epoch)).await?;
         let state = state?;
@@ -200,7 +200,7 @@ impl ShareStatePersister {
         state_epoch: i32,
         update: &ShareUpdate,
     ) -> Result<(), ErrorCode> {
-        match self.place(key).await? {
+        match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.write_here(key.clone(), state_epoch, update.clone()).await,
             ShareCoordinatorLocation::There(node) => {
                 let batch = |batch: &ShareStateBatch| write::StateBatch {
@@ -233,14 +233,14 @@ impl ShareStatePersister {
         state_epoch: i32,
         update: ShareUpdate,
     ) -> Result<(), ErrorCode> {
-        let index = index_of(&self.metadata, &key)?;
+        let index = state_partition_for(&self.metadata, &key)?;
         let ask = |shard: &mut ShareCoordinatorShard, token, now| shard.change(token, key, state_epoch, update, now);
         self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
     /// Deletes a state.
     pub(crate) async fn delete(&self, key: &SharePartitionKey) -> Result<(), ErrorCode> {
-        match self.place(key).await? {
+        match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.delete_here(key.clone()).await,
             ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![delete::PartitionData { partition: key.partition }];
@@ -254,7 +254,7 @@ impl ShareStatePersister {
     }
 
     pub(crate) async fn delete_here(&self, key: SharePartitionKey) -> Result<(), ErrorCode> {
-        let index = index_of(&self.metadata, &key)?;
+        let index = state_partition_for(&self.metadata, &key)?;
         let ShareStateChangeResult(result) =
             self.runtime.ask(index, |shard, token, _| shard.delete(token, key)).await?;
         result
@@ -262,7 +262,7 @@ impl ShareStatePersister {
 
     /// Returns how far a share partition was read.
     pub(crate) async fn summary(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
-        match self.place(key).await? {
+        match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.summary_here(key).await,
             ShareCoordinatorLocation::There(node) => {
                 let partitions = vec![summary::PartitionData { partition: key.partition, leader_epoch: -1 }];
@@ -283,7 +283,7 @@ impl ShareStatePersister {
     }
 
     pub(crate) async fn summary_here(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
-        let index = index_of(&self.metadata, key)?;
+        let index = state_partition_for(&self.metadata, key)?;
         let none = ShareStateSummary { state_epoch: 0, leader_epoch: 0, start: -1, done: -1 };
         self.runtime.shard(index).await?.look(|shard| {
             shard.state(key).map_or(none, |state| ShareStateSummary {
@@ -304,26 +304,26 @@ impl ShareStatePersister {
         attempts: usize,
         mut request: impl FnMut() -> F,
     ) -> Result<T, ErrorCode> {
-        let (mut rest, most) = REST;
-        let mut last = ErrorCode::COORDINATOR_NOT_AVAILABLE;
+        let (mut backoff, max_backoff) = RETRY_BACKOFF;
+        let mut last_error = ErrorCode::COORDINATOR_NOT_AVAILABLE;
         for _ in 0..attempts {
             match request().await {
-                Err(code) if may_pass(code) => last = code,
+                Err(code) if is_retriable(code) => last_error = code,
                 answer => return answer,
             }
             tokio::select! {
-                () = self.metadata.node.socket_clock.sleep(rest) => {}
-                () = self.metadata.node.shutdown.begun() => return Err(last),
+                () = self.metadata.node.socket_clock.sleep(backoff) => {}
+                () = self.metadata.node.shutdown.begun() => return Err(last_error),
             }
-            rest = (2 * rest).min(most);
+            backoff = (2 * backoff).min(max_backoff);
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Finds the coordinator of a share partition. The first call creates the topic.
-    async fn place(&self, key: &SharePartitionKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
+    async fn find_coordinator(&self, key: &SharePartitionKey) -> Result<ShareCoordinatorLocation, ErrorCode> {
         self.to_controller.ensure_internal_topic(&SHARE_STATE).await?;
-        let index = index_of(&self.metadata, key)?;
+        let index = state_partition_for(&self.metadata, key)?;
         let leader = self.metadata.read(|image| image.partition(SHARE_STATE.name, index).map(|found| found.leader));
         match leader {
             Some(leader) if leader == self.metadata.node.id => Ok(ShareCoordinatorLocation::Here),
@@ -341,7 +341,7 @@ impl ShareStatePersister {
 }
 
 /// Returns whether a later attempt may succeed.
-fn may_pass(code: ErrorCode) -> bool {
+fn is_retriable(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::NOT_COORDINATOR
@@ -360,7 +360,7 @@ fn done(code: Option<ErrorCode>) -> Result<(), ErrorCode> {
 }
 
 /// Returns the partition of `__share_group_state` for a share partition.
-fn index_of(metadata: &ClusterMetadata, key: &SharePartitionKey) -> Result<i32, ErrorCode> {
+fn state_partition_for(metadata: &ClusterMetadata, key: &SharePartitionKey) -> Result<i32, ErrorCode> {
     let count = metadata.read(|image| image.topic(SHARE_STATE.name).map(|topic| topic.partitions.len()));
     let count = count.and_then(|count| i32::try_from(count).ok()).ok_or(ErrorCode::NOT_COORDINATOR)?;
     Ok(partition_for(&key.text(), count))

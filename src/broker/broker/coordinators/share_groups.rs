@@ -23,7 +23,7 @@ const LATEST: Timestamp = -1;
 const EARLIEST: Timestamp = -2;
 
 /// The delay before the coordinator repeats a call that failed.
-const REST: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// How often the coordinator tries before it looks at the group again.
 const ATTEMPTS: usize = 10;
 
@@ -58,7 +58,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                 let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(created).await;
                 if created.contains(&None) {
                     // The coordinator repeats the call for these.
-                    caller.partitions.node.socket_clock.sleep(REST).await;
+                    caller.partitions.node.socket_clock.sleep(RETRY_BACKOFF).await;
                 }
                 let partitions = created.into_iter().flatten().collect();
                 ShareCoordinatorRpcResult::Created { group_id, partitions }
@@ -132,7 +132,7 @@ impl ShareGroupRpcDispatcher {
         });
         let Some((name, leader)) = found else { return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) };
         if leader == self.partitions.node.id {
-            let partition = self.partitions.find(&name, index).await.map_err(soon)?;
+            let partition = self.partitions.find(&name, index).await.map_err(to_retriable)?;
             partition.check_leader().map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
             return match timestamp {
                 LATEST if partition.is_catching_up() => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -153,14 +153,14 @@ impl ShareGroupRpcDispatcher {
         let answer = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
         match answer {
             Some(answer) if answer.error_code.is_none() => Ok(answer.offset),
-            Some(answer) => Err(soon(answer.error_code)),
+            Some(answer) => Err(to_retriable(answer.error_code)),
             None => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         }
     }
 }
 
 /// Returns the error of a partition as one after which the caller tries again, unless the partition is gone.
-fn soon(code: ErrorCode) -> ErrorCode {
+fn to_retriable(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => code,
         _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,

@@ -31,8 +31,8 @@ impl StreamsTopicCreator {
         StreamsTopicCreator { to_controller: to_controller.clone(), attempts: Mutex::default() }
     }
 
-    /// Creates topics, except those whose creation is under way, or has failed within the time `rest`. Returns these failures.
-    pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, rest: Duration) -> Vec<(String, String)> {
+    /// Creates topics, except those whose creation is under way, or has failed within the time `backoff`. Returns these failures.
+    pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
         let now = self.to_controller.node.socket_clock.monotonic();
         let (mut failures, mut wanted) = (Vec::new(), Vec::new());
         {
@@ -54,14 +54,14 @@ impl StreamsTopicCreator {
             let this = self.clone();
             self.to_controller.node.shutdown.spawn(async move {
                 for topic in wanted {
-                    this.to_controller.node.shutdown.unless_begun(this.create_one(topic, rest)).await;
+                    this.to_controller.node.shutdown.unless_begun(this.create_one(topic, backoff)).await;
                 }
             });
         }
         failures
     }
 
-    async fn create_one(&self, topic: CreateTopic, rest: Duration) {
+    async fn create_one(&self, topic: CreateTopic, backoff: Duration) {
         let name = topic.name.clone();
         let reason = match self.to_controller.create_topic(topic).await {
             Ok(()) => None,
@@ -74,7 +74,7 @@ impl StreamsTopicCreator {
             None => drop(attempts.remove(&name)),
             Some(reason) => {
                 tracing::warn!(topic = name, reason, "could not create an internal topic of a streams application");
-                let until = self.to_controller.node.socket_clock.monotonic() + rest;
+                let until = self.to_controller.node.socket_clock.monotonic() + backoff;
                 attempts.insert(name, TopicCreationAttempt::Failed { until, reason });
             }
         }

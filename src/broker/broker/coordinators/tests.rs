@@ -103,7 +103,7 @@ fn shard(partition: &Arc<Partition>) -> Arc<CoordinatorShard<GroupCoordinatorSha
 }
 
 #[test]
-fn what_was_committed_last_is_loaded_though_the_high_watermark_is_not_known_yet() {
+fn load_includes_commits_above_the_high_watermark() {
     let partition = partition();
     shard(&partition).step(NOW, |groups, now| groups.commit(PendingRequestId(1).into(), commit(42), now));
     assert_eq!((partition.high_watermark(), partition.log_end_offset()), (0, 1));
@@ -113,7 +113,7 @@ fn what_was_committed_last_is_loaded_though_the_high_watermark_is_not_known_yet(
 }
 
 #[test]
-fn nothing_is_loaded_of_a_partition_that_is_not_led_in_that_epoch_yet() {
+fn load_fails_unless_broker_leads_in_that_epoch() {
     let partition = partition();
     let load = |epoch| load(&partition, epoch, &mut groups());
     assert!(matches!(load(1), Err(CoordinatorLoadError::NotLed(1))));
@@ -125,7 +125,7 @@ fn nothing_is_loaded_of_a_partition_that_is_not_led_in_that_epoch_yet() {
 }
 
 #[test]
-fn a_shard_that_was_let_go_writes_nothing_behind_the_one_that_is_loaded_next() {
+fn unloaded_shard_fails_requests_and_stops_writing() {
     let partition = partition();
     let shard = shard(&partition);
     let mut waiting = shard.ask(PendingRequestId(1), |groups, token, now| {
@@ -143,7 +143,7 @@ fn a_shard_that_was_let_go_writes_nothing_behind_the_one_that_is_loaded_next() {
 }
 
 #[tokio::test]
-async fn each_commit_has_its_own_time_to_be_replicated() {
+async fn each_commit_has_its_own_replication_timeout() {
     let (partition, clock) = (partition(), ManualClock::new(NOW));
     let (shard, inbox) = CoordinatorShard::new(groups(), partition.clone(), clock.clone());
     let reporting = shard.clone().report_writes(inbox.writes, Duration::from_secs(1), clock.clone(), Shutdown::new());
@@ -178,25 +178,25 @@ async fn each_commit_has_its_own_time_to_be_replicated() {
 
 /// A coordinator that calls another broker before it replies. It stores nothing.
 #[derive(Debug, Default)]
-struct Asking {
+struct CallingCoordinator {
     waiting: Vec<(u32, TypedPendingRequestId<u32>)>,
 }
 
-impl Asking {
-    fn ask(&mut self, token: TypedPendingRequestId<u32>, number: u32) -> CoordinatorResultOf<Asking> {
+impl CallingCoordinator {
+    fn ask(&mut self, token: TypedPendingRequestId<u32>, number: u32) -> CoordinatorResultOf<CallingCoordinator> {
         self.waiting.push((number, token));
-        CoordinatorResultOf::<Asking> { calls: vec![number], ..Default::default() }
+        CoordinatorResultOf::<CallingCoordinator> { calls: vec![number], ..Default::default() }
     }
 }
 
-impl Coordinator for Asking {
+impl Coordinator for CallingCoordinator {
     type Record = Infallible;
     type Reply = u32;
     type Call = u32;
     type Answer = (u32, u32);
 
-    fn configured(_: &ConfigValues) -> Asking {
-        Asking::default()
+    fn configured(_: &ConfigValues) -> CallingCoordinator {
+        CallingCoordinator::default()
     }
 
     fn encode(record: &Infallible) -> Result<(Bytes, Option<Bytes>), EncodeError> {
@@ -214,16 +214,21 @@ impl Coordinator for Asking {
 
     fn replay_marker(&mut self, _: ProducerIdAndEpoch, _: bool) {}
 
-    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> CoordinatorResultOf<Asking> {
-        CoordinatorResultOf::<Asking>::default()
+    fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
-    fn on_metadata(&mut self, _: &MetadataImage, _: &[&str], _: Timestamp) -> CoordinatorResultOf<Asking> {
-        CoordinatorResultOf::<Asking>::default()
+    fn on_metadata(&mut self, _: &MetadataImage, _: &[&str], _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
-    fn on_late(&mut self, _: CoordinatorWriteId, _: ErrorCode, _: Timestamp) -> CoordinatorResultOf<Asking> {
-        CoordinatorResultOf::<Asking>::default()
+    fn on_late(
+        &mut self,
+        _: CoordinatorWriteId,
+        _: ErrorCode,
+        _: Timestamp,
+    ) -> CoordinatorResultOf<CallingCoordinator> {
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
     fn on_written(
@@ -231,12 +236,12 @@ impl Coordinator for Asking {
         _: CoordinatorWriteId,
         _: Result<(), ErrorCode>,
         _: Timestamp,
-    ) -> CoordinatorResultOf<Asking> {
-        CoordinatorResultOf::<Asking>::default()
+    ) -> CoordinatorResultOf<CallingCoordinator> {
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
-    fn on_answer(&mut self, (number, answer): (u32, u32), _: Timestamp) -> CoordinatorResultOf<Asking> {
-        let mut step = CoordinatorResultOf::<Asking>::default();
+    fn on_answer(&mut self, (number, answer): (u32, u32), _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
+        let mut step = CoordinatorResultOf::<CallingCoordinator>::default();
         self.waiting.retain(|(called, token)| {
             if *called == number {
                 step.reply(*token, answer);
@@ -250,19 +255,19 @@ impl Coordinator for Asking {
         None
     }
 
-    fn on_time(&mut self, _: Timestamp) -> CoordinatorResultOf<Asking> {
-        CoordinatorResultOf::<Asking>::default()
+    fn on_time(&mut self, _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
-    fn unload(&mut self, _: Timestamp) -> CoordinatorResultOf<Asking> {
+    fn unload(&mut self, _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
         std::mem::take(self);
-        CoordinatorResultOf::<Asking>::default()
+        CoordinatorResultOf::<CallingCoordinator>::default()
     }
 }
 
 #[tokio::test]
-async fn a_coordinator_gets_the_answers_of_other_brokers() {
-    let (shard, inbox) = CoordinatorShard::new(Asking::default(), partition(), ManualClock::new(NOW));
+async fn shard_passes_call_responses_to_the_coordinator() {
+    let (shard, inbox) = CoordinatorShard::new(CallingCoordinator::default(), partition(), ManualClock::new(NOW));
     // The first call gets its response only after the second.
     let (second, answered) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (may_answer, has_answered) = (second.clone(), answered.clone());
@@ -278,7 +283,9 @@ async fn a_coordinator_gets_the_answers_of_other_brokers() {
         }
     };
     let calling = tokio::spawn(shard.clone().make_calls(inbox.calls, send, Shutdown::new()));
-    let ask = |number| shard.ask(PendingRequestId(number), |it, token, _| it.ask(token.into(), number as u32));
+    let ask = |number| {
+        shard.ask(PendingRequestId(number), |coordinator, token, _| coordinator.ask(token.into(), number as u32))
+    };
     let (first, last) = (ask(1), ask(2));
     answered.notified().await;
     assert_eq!(last.await, Ok(20));

@@ -9,7 +9,7 @@
 //! | cluster | the first request |
 //! |---|---|
 //! | one voter | creates the topic at once, on the registered brokers |
-//! | several voters | returns COORDINATOR_NOT_AVAILABLE until enough brokers have registered, for at most [`GATHERING`] after this broker has joined |
+//! | several voters | returns COORDINATOR_NOT_AVAILABLE until enough brokers have registered, for at most [`REGISTRATION_TIMEOUT`] after this broker has joined |
 //!
 //! If the topic still has fewer replicas than configured, the active controller adds some as soon as another broker is
 //! available.
@@ -32,7 +32,7 @@ use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// How long after this broker has joined the other brokers of its cluster are expected to register.
-const GATHERING: Duration = Duration::from_secs(10);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before the next attempt to add replicas after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -137,8 +137,8 @@ impl InternalTopic {
                 topic.partitions = (self.partitions)(values);
             }
             if topic.replication_factor == -1 {
-                let most = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
-                topic.replication_factor = (self.replication_factor)(values).min(most);
+                let max_factor = i16::try_from(brokers).unwrap_or(i16::MAX).max(1);
+                topic.replication_factor = (self.replication_factor)(values).min(max_factor);
             }
         }
         // As long as there are fewer replicas than this, all of them must be in sync.
@@ -244,7 +244,7 @@ impl ClusterMetadata {
     fn brokers_for(&self, topic: &InternalTopic, values: &ConfigValues) -> (usize, usize) {
         let registered = self.read(registered_brokers);
         let factor = usize::try_from((topic.replication_factor)(values)).unwrap_or(1);
-        if registered >= factor || self.joined_since().is_some_and(|time| time > GATHERING) {
+        if registered >= factor || self.joined_since().is_some_and(|time| time > REGISTRATION_TIMEOUT) {
             return (registered, registered.min(factor));
         }
         // A voter may not be a broker, hence the time limit.
@@ -254,13 +254,13 @@ impl ClusterMetadata {
     /// Adds missing replicas of internal topics whenever a broker becomes available that can have them. Runs on the
     /// active controller.
     pub(crate) async fn complete_internal_topics(&self) {
-        let mut news = self.controller.subscribe();
-        while let Some(applied) = news.recv().await {
-            let mut concerns = brings_broker(&applied);
-            while let Ok(applied) = news.try_recv() {
-                concerns |= brings_broker(&applied);
+        let mut updates = self.controller.subscribe();
+        while let Some(applied) = updates.recv().await {
+            let mut has_new_broker = makes_broker_available(&applied);
+            while let Ok(applied) = updates.try_recv() {
+                has_new_broker |= makes_broker_available(&applied);
             }
-            while concerns && self.add_missing_replicas().await.is_err() {
+            while has_new_broker && self.add_missing_replicas().await.is_err() {
                 self.node.socket_clock.sleep(RETRY).await;
             }
         }
@@ -290,14 +290,14 @@ impl ClusterMetadata {
 }
 
 /// Returns whether these records make a broker available for replicas.
-fn brings_broker(applied: &MetadataUpdate) -> bool {
-    let brings = |record: &MetadataRecord| match record {
+fn makes_broker_available(applied: &MetadataUpdate) -> bool {
+    let unfences_broker = |record: &MetadataRecord| match record {
         MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
         MetadataRecord::RegisterBroker(broker) => !broker.fenced,
         _ => false,
     };
     match applied {
         MetadataUpdate::Snapshot => true,
-        MetadataUpdate::Records { records, .. } => records.iter().any(brings),
+        MetadataUpdate::Records { records, .. } => records.iter().any(unfences_broker),
     }
 }

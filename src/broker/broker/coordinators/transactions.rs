@@ -24,7 +24,7 @@ use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// How long the coordinator waits before it writes the end of a transaction again.
-const REST: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// How long EndTxn waits for the markers at most. A partition without a leader must not delay the producer for longer.
 const LONGEST_WAIT_FOR_MARKERS: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ impl CoordinatorRpcDispatcher for TxnCoordinatorShard {
                 TxnCoordinatorRpcResult::Marked(marker)
             }
             TxnCoordinatorRpc::Rest(id) => {
-                caller.markers.node.socket_clock.sleep(REST).await;
+                caller.markers.node.socket_clock.sleep(RETRY_BACKOFF).await;
                 TxnCoordinatorRpcResult::Rested(id)
             }
         }
@@ -124,10 +124,10 @@ impl TransactionCoordinator {
     pub(crate) async fn look<R>(
         &self,
         transactional_id: &str,
-        look: impl FnOnce(&TxnCoordinatorShard) -> R,
+        read: impl FnOnce(&TxnCoordinatorShard) -> R,
     ) -> Result<R, ErrorCode> {
         let partition = self.partition_of(transactional_id)?;
-        self.runtime.shard(partition).await?.look(look)
+        self.runtime.shard(partition).await?.look(read)
     }
 
     /// Returns the transactional ids that this broker coordinates and that the filter accepts.

@@ -29,9 +29,9 @@ use crate::coordinators::topics::TRANSACTIONS;
 
 /// The first and the longest delay before a busy coordinator is asked again. It is busy while the markers of the last
 /// transaction are under way, and while it replicates the partitions that another leader has added.
-const RESTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
+const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 /// How long a produce request waits for a busy coordinator.
-const PATIENCE: Duration = Duration::from_millis(100);
+const BUSY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What a client's version of a request expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,23 +80,23 @@ impl TransactionCoordinator {
     pub(crate) async fn guard_batches(
         &self,
         transactional_id: &str,
-        joining: TxnVerificationMode,
+        mode: TxnVerificationMode,
         batches: Vec<(Arc<Partition>, FirstTxnBatch)>,
     ) -> HashMap<TopicPartition, TxnVerificationResult> {
-        let begun = self.metadata.node.socket_clock.monotonic();
-        let mut rest = RESTS.0;
+        let started_at = self.metadata.node.socket_clock.monotonic();
+        let mut backoff = RETRY_BACKOFF.0;
         loop {
-            let mut guards = self.guard_once(transactional_id, joining, &batches).await;
+            let mut guards = self.guard_once(transactional_id, mode, &batches).await;
             let is_busy = guards.values().any(|guard| *guard == Err(ErrorCode::CONCURRENT_TRANSACTIONS));
-            let waits =
-                joining == TxnVerificationMode::Added && self.metadata.node.socket_clock.monotonic() < begun + PATIENCE;
+            let waits = mode == TxnVerificationMode::Added
+                && self.metadata.node.socket_clock.monotonic() < started_at + BUSY_TIMEOUT;
             if is_busy && waits {
-                self.metadata.node.socket_clock.sleep(rest).await;
-                rest = RESTS.1.min(2 * rest);
+                self.metadata.node.socket_clock.sleep(backoff).await;
+                backoff = RETRY_BACKOFF.1.min(2 * backoff);
                 continue;
             }
             for guard in guards.values_mut() {
-                *guard = guard.map_err(|code| joining.produce_refusal(code));
+                *guard = guard.map_err(|code| mode.produce_refusal(code));
             }
             return guards;
         }
@@ -106,13 +106,13 @@ impl TransactionCoordinator {
     pub(crate) async fn guard_offsets(
         &self,
         transactional_id: &str,
-        joining: TxnVerificationMode,
+        mode: TxnVerificationMode,
         partition: Arc<Partition>,
         producer: ProducerIdAndEpoch,
     ) -> TxnVerificationResult {
-        let raises_epoch = joining == TxnVerificationMode::Added;
+        let raises_epoch = mode == TxnVerificationMode::Added;
         let batch = FirstTxnBatch { producer_id: producer.id, epoch: producer.epoch, sequence: -1, raises_epoch };
-        let guards = self.guard_once(transactional_id, joining, &[(partition, batch)]).await;
+        let guards = self.guard_once(transactional_id, mode, &[(partition, batch)]).await;
         guards.into_values().next().unwrap_or(Ok(TxnVerificationGuard::Open)).map_err(|code| match code {
             ErrorCode::NETWORK_EXCEPTION => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             code => code,
@@ -122,11 +122,11 @@ impl TransactionCoordinator {
     async fn guard_once(
         &self,
         transactional_id: &str,
-        joining: TxnVerificationMode,
+        mode: TxnVerificationMode,
         batches: &[(Arc<Partition>, FirstTxnBatch)],
     ) -> HashMap<TopicPartition, TxnVerificationResult> {
         let is_checked = self.metadata.node.values().get(key::TRANSACTION_PARTITION_VERIFICATION_ENABLE);
-        if joining != TxnVerificationMode::Added && !is_checked {
+        if mode != TxnVerificationMode::Added && !is_checked {
             return batches
                 .iter()
                 .map(|(partition, _)| (partition.id().clone(), Ok(TxnVerificationGuard::Unchecked)))
@@ -147,11 +147,11 @@ impl TransactionCoordinator {
             transactional_id: transactional_id.to_owned(),
             producer: ProducerIdAndEpoch { id: batch.producer_id, epoch: batch.epoch },
             partitions,
-            version: if joining == TxnVerificationMode::Added { 2 } else { 0 },
+            version: if mode == TxnVerificationMode::Added { 2 } else { 0 },
         };
-        for (partition, code) in self.ask_coordinator(request, joining != TxnVerificationMode::Added).await {
+        for (partition, code) in self.ask_coordinator(request, mode != TxnVerificationMode::Added).await {
             if code != ErrorCode::NONE {
-                guards.insert(partition, Err(joining.refusal(code)));
+                guards.insert(partition, Err(mode.refusal(code)));
             }
         }
         guards

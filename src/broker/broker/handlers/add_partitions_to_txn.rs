@@ -35,7 +35,7 @@ pub(super) async fn handle(
             verify_only: false,
             topics: request.v3_and_below_topics,
         };
-        let results_by_topic_v3_and_below = match refused(context, &transaction) {
+        let results_by_topic_v3_and_below = match authorization_errors(context, &transaction) {
             Some(results) => results,
             None => join(transactions, context, transaction).await,
         };
@@ -58,7 +58,7 @@ pub(super) async fn handle(
 }
 
 /// Returns the results if the client may not write with this transactional id, or to all of the topics.
-fn refused(
+fn authorization_errors(
     context: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,
 ) -> Option<Vec<AddPartitionsToTxnTopicResult>> {
@@ -106,10 +106,10 @@ async fn join(
     };
     let mut results: Vec<AddPartitionsToTxnTopicResult> = Vec::new();
     for (TopicPartition { topic, partition }, code) in transactions.join(join, transaction.verify_only).await {
-        let old = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
+        let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
         let result = AddPartitionsToTxnPartitionResult {
             partition_index: partition,
-            partition_error_code: if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code },
+            partition_error_code: if needs_legacy_code { ErrorCode::INVALID_PRODUCER_EPOCH } else { code },
         };
         match results.last_mut().filter(|last| *last.name == *topic) {
             Some(last) => last.results_by_partition.push(result),

@@ -35,7 +35,7 @@ pub(super) async fn handle(
     let with_epochs = context.version >= 3;
     let requested: Vec<(Uuid, Vec<PartitionData>)> =
         request.topics.into_iter().map(|topic| (topic.topic_id, topic.partitions)).collect();
-    let places: Vec<(Uuid, Vec<i32>)> = requested
+    let partition_indexes: Vec<(Uuid, Vec<i32>)> = requested
         .iter()
         .map(|(id, partitions)| (*id, partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
@@ -65,7 +65,7 @@ pub(super) async fn handle(
     };
     let mut codes = codes.into_iter();
     let topics = metadata.read(|image| {
-        let answered = places.into_iter().map(|(topic_id, indexes)| {
+        let answered = partition_indexes.into_iter().map(|(topic_id, indexes)| {
             let partitions = indexes.into_iter().map(|index| {
                 let code = codes.next().unwrap_or(ErrorCode::UNKNOWN_SERVER_ERROR);
                 result(image, topic_id, index, code, leader.0)
@@ -93,7 +93,7 @@ fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<()
 
 fn alteration(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {
     let isr = if with_epochs {
-        partition.new_isr_with_epochs.iter().map(|one| (one.broker_id, one.broker_epoch)).collect()
+        partition.new_isr_with_epochs.iter().map(|replica| (replica.broker_id, replica.broker_epoch)).collect()
     } else {
         partition.new_isr.iter().map(|id| (*id, -1)).collect()
     };

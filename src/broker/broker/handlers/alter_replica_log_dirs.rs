@@ -20,10 +20,10 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: AlterReplicaLogDirsRequest,
 ) -> ApiHandlerOutcome<AlterReplicaLogDirsResponse> {
-    let own = partitions.absolute_log_dir();
+    let log_dir = partitions.absolute_log_dir();
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for dir in request.dirs {
-        let error_code = match std::path::Path::new(&*dir.path) == own {
+        let error_code = match std::path::Path::new(&*dir.path) == log_dir {
             true => ErrorCode::NONE,
             false => ErrorCode::LOG_DIR_NOT_FOUND,
         };

@@ -27,7 +27,9 @@ pub(super) async fn handle(
     let group_id = request.group_id;
     let (mut moved, mut topics) = (Vec::new(), BTreeMap::<Str, (Uuid, Vec<(i32, ErrorCode)>)>::new());
     for topic in request.topics {
-        let known = groups.metadata.read(|image| image.topic(&topic.topic_name).map(|it| (it.id, it.partitions.len())));
+        let known = groups
+            .metadata
+            .read(|image| image.topic(&topic.topic_name).map(|found| (found.id, found.partitions.len())));
         let (id, count) = known.unwrap_or_default();
         let results = topics.entry(topic.topic_name.clone()).or_insert((id, Vec::new()));
         for partition in topic.partitions {

@@ -56,7 +56,7 @@ pub(super) async fn handle(
             SupportedFeatureKey { name: Str::from(name), min_version, max_version }
         });
         // Clients before version 4 reject a minimum of 0.
-        let supported = supported.filter(|known| known.min_version > 0 || context.version >= 4);
+        let supported = supported.filter(|feature| feature.min_version > 0 || context.version >= 4);
         let finalized = image.features().iter().map(|(name, level)| FinalizedFeatureKey {
             name: Str::from(name.as_str()),
             max_version_level: *level,

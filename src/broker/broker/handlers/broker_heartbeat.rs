@@ -39,7 +39,7 @@ pub(super) async fn handle(
         return ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { cluster_time_ms, ..Default::default() });
     }
     active_controller.note_contact(id);
-    let beat = BrokerHeartbeatState {
+    let heartbeat = BrokerHeartbeatState {
         id,
         epoch: request.broker_epoch,
         is_caught_up: !request.want_fence,
@@ -47,22 +47,25 @@ pub(super) async fn handle(
         want_shut_down: request.want_shut_down,
     };
     // Most heartbeats change nothing, so they need not wait for other changes.
-    let planned = active_controller.metadata.read(|image| plan::heartbeat(image, &beat));
-    let changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
-    let answered = match planned {
-        Ok(_) if changes => {
-            active_controller.metadata.change(move |image: &MetadataImage| plan::heartbeat(image, &beat), false).await
+    let planned = active_controller.metadata.read(|image| plan::heartbeat(image, &heartbeat));
+    let has_changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
+    let result = match planned {
+        Ok(_) if has_changes => {
+            active_controller
+                .metadata
+                .change(move |image: &MetadataImage| plan::heartbeat(image, &heartbeat), false)
+                .await
         }
-        planned => planned.map(|(standing, _)| standing),
+        planned => planned.map(|(status, _)| status),
     };
-    match answered {
-        Ok(standing) if standing.may_stop => {
+    match result {
+        Ok(status) if status.may_stop => {
             tracing::info!(broker = id, "a broker has handed over its partitions and is stopping");
             active_controller.end_session(id);
-            respond(standing, None, Vec::new())
+            respond(status, None, Vec::new())
         }
-        Ok(standing) => {
-            if changes && !standing.is_fenced && !request.want_shut_down {
+        Ok(status) => {
+            if has_changes && !status.is_fenced && !request.want_shut_down {
                 tracing::info!(broker = id, "unfenced a broker");
             }
             active_controller.clocks.lock().report(id, request.time_ms, arrived_at);
@@ -70,12 +73,12 @@ pub(super) async fn handle(
             active_controller.note_heartbeat(id, &context.connection);
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
             let repairs = active_controller.plan_repairs(id, reports).await;
-            if !standing.is_fenced {
+            if !status.is_fenced {
                 let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
-                active_controller.recover_partitions((id, beat.epoch), ends).await;
+                active_controller.recover_partitions((id, heartbeat.epoch), ends).await;
                 active_controller.note_room(id, request.is_full).await;
             }
-            respond(standing, active_controller.cluster_time(), repairs)
+            respond(status, active_controller.cluster_time(), repairs)
         }
         Err(refusal) => refuse(refusal.code),
     }
@@ -93,14 +96,14 @@ fn log_end(end: &ReplicaLogEnd) -> ReportedReplicaLogEnd {
 }
 
 fn respond(
-    standing: plan::BrokerStatus,
+    status: plan::BrokerStatus,
     cluster_time: Option<Timestamp>,
     repairs: Vec<plan::ReplicaRepairAction>,
 ) -> ApiHandlerOutcome<BrokerHeartbeatResponse> {
     ApiHandlerOutcome::Reply(BrokerHeartbeatResponse {
-        is_caught_up: !standing.is_fenced,
-        is_fenced: standing.is_fenced,
-        should_shut_down: standing.may_stop,
+        is_caught_up: !status.is_fenced,
+        is_fenced: status.is_fenced,
+        should_shut_down: status.may_stop,
         repairs: repairs.into_iter().map(integrity::encode_action).collect(),
         cluster_time_ms: cluster_time.unwrap_or(0),
         ..Default::default()

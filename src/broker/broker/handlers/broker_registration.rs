@@ -64,10 +64,10 @@ pub(super) async fn handle(
         features: request
             .features
             .into_iter()
-            .map(|known| BrokerFeature {
-                name: known.name,
-                min_supported_version: known.min_supported_version,
-                max_supported_version: known.max_supported_version,
+            .map(|feature| BrokerFeature {
+                name: feature.name,
+                min_supported_version: feature.min_supported_version,
+                max_supported_version: feature.max_supported_version,
             })
             .collect(),
     };

@@ -94,7 +94,7 @@ mod tests {
     use crate::ResponseAction;
 
     #[test]
-    fn only_polls_count() {
+    fn only_time_spent_polling_is_measured() {
         let clock = ManualClock::new(0);
         let busy = Arc::new(RequestQuotaTimer::of(clock.clone(), None));
         let (own, working) = (busy.clone(), clock.clone());

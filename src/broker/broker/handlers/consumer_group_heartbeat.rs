@@ -38,12 +38,15 @@ pub(super) async fn handle(
         .any(|name| name == "consumer")
     {
         let reason = "group.coordinator.rebalance.protocols lacks consumer: set group.protocol=classic";
-        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            reason,
+        )));
     }
     let client = (context.client_id(), context.client_host());
     let heartbeat = to_coordinator(request, context.version, client, Uuid::random());
@@ -91,7 +94,7 @@ pub fn to_coordinator(
 pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
     let reply = match result {
         Ok(reply) => reply,
-        Err(reason) => return refused(reason),
+        Err(reason) => return error_response(reason),
     };
     let topic = |(topic_id, partitions): (Uuid, std::collections::BTreeSet<i32>)| TopicPartitions {
         topic_id,
@@ -108,6 +111,6 @@ pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGro
     }
 }
 
-fn refused(HeartbeatError { code, reason }: HeartbeatError) -> ConsumerGroupHeartbeatResponse {
+fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> ConsumerGroupHeartbeatResponse {
     ConsumerGroupHeartbeatResponse { error_code: code, error_message: Some(Str::from(reason)), ..Default::default() }
 }

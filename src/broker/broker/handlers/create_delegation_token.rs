@@ -35,7 +35,7 @@ pub(super) async fn handle(
         None => requester.clone(),
     };
     let renewer =
-        |one: CreatableRenewers| Principal { kind: one.principal_type.into(), name: one.principal_name.into() };
+        |entry: CreatableRenewers| Principal { kind: entry.principal_type.into(), name: entry.principal_name.into() };
     let new_token = NewDelegationToken {
         owner,
         requester,

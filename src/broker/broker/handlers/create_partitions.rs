@@ -25,14 +25,16 @@ pub(super) async fn handle(
 ) -> ControllerHandlerResult<CreatePartitionsResponse> {
     let quota = context.mutation_quota(3);
     let mut results = Vec::with_capacity(request.topics.len());
-    let mut times: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());
-    request.topics.iter().for_each(|topic| *times.entry(&topic.name).or_default() += 1);
+    let mut occurrences: HashMap<&str, usize> = HashMap::with_capacity(request.topics.len());
+    request.topics.iter().for_each(|topic| *occurrences.entry(&topic.name).or_default() += 1);
     for topic in &request.topics {
         // A name that is listed more than once gets one result.
-        let Some(times) = times.remove(topic.name.as_str()) else { continue };
-        let assignments: Option<Vec<Vec<i32>>> =
-            topic.assignments.as_ref().map(|list| list.iter().map(|one| one.broker_ids.clone()).collect());
-        let done = if times > 1 {
+        let Some(occurrences) = occurrences.remove(topic.name.as_str()) else { continue };
+        let assignments: Option<Vec<Vec<i32>>> = topic
+            .assignments
+            .as_ref()
+            .map(|list| list.iter().map(|assignment| assignment.broker_ids.clone()).collect());
+        let done = if occurrences > 1 {
             let sentence = format!("topic '{}' is named more than once in the request", topic.name);
             Err(strandline_metadata::ApiError::new(ErrorCode::INVALID_REQUEST, sentence))
         } else {

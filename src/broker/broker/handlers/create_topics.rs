@@ -42,7 +42,7 @@ pub(super) async fn handle(
         if counts.get(&topic.name).is_some_and(|count| *count > 1) {
             if counts.remove(&topic.name).is_some() {
                 let sentence = format!("topic '{}' is named more than once in the request", topic.name);
-                results.push(refuse(topic.name, ApiError::new(ErrorCode::INVALID_REQUEST, sentence)));
+                results.push(error_result(topic.name, ApiError::new(ErrorCode::INVALID_REQUEST, sentence)));
             }
             continue;
         }
@@ -51,37 +51,37 @@ pub(super) async fn handle(
         }
         match new_topic(context, &topic) {
             Ok(new_topic) => accepted.push(new_topic),
-            Err(refusal) => results.push(refuse(topic.name, refusal)),
+            Err(refusal) => results.push(error_result(topic.name, refusal)),
         }
     }
     let names: Vec<Str> = accepted.iter().map(|new_topic| Str::from(new_topic.name.as_str())).collect();
     let quota = context.mutation_quota(6);
-    let made = match metadata.create_topics(accepted, quota.clone(), request.validate_only).await? {
-        Ok(made) => made,
+    let created = match metadata.create_topics(accepted, quota.clone(), request.validate_only).await? {
+        Ok(created) => created,
         // Nothing was written, so all topics get the same error.
         Err(refusal) => names.iter().map(|_| Err(refusal.clone())).collect(),
     };
     context.mute(quota.pause());
-    for (name, made) in names.into_iter().zip(made) {
-        results.push(match made {
-            Err(refusal) => refuse(name, refusal),
-            Ok(made)
+    for (name, created) in names.into_iter().zip(created) {
+        results.push(match created {
+            Err(refusal) => error_result(name, refusal),
+            Ok(created)
                 if context.version >= 5
                     && !context.authorize(Operation::DescribeConfigs, AuthorizerResource::topic(&name)) =>
             {
                 CreatableTopicResult {
                     name,
-                    topic_id: made.id,
+                    topic_id: created.id,
                     topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED,
                     ..Default::default()
                 }
             }
-            Ok(made) => CreatableTopicResult {
-                configs: (context.version >= 5).then(|| response_configs(metadata, &name, &made.configs)),
+            Ok(created) => CreatableTopicResult {
+                configs: (context.version >= 5).then(|| response_configs(metadata, &name, &created.configs)),
                 name,
-                topic_id: made.id,
-                num_partitions: made.partitions,
-                replication_factor: made.replication_factor,
+                topic_id: created.id,
+                num_partitions: created.partitions,
+                replication_factor: created.replication_factor,
                 ..Default::default()
             },
         });
@@ -132,7 +132,7 @@ fn response_configs(
     described.collect()
 }
 
-fn refuse(name: Str, refusal: ApiError) -> CreatableTopicResult {
+fn error_result(name: Str, refusal: ApiError) -> CreatableTopicResult {
     CreatableTopicResult {
         name,
         error_code: refusal.code,

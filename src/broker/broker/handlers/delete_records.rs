@@ -38,7 +38,7 @@ pub(super) async fn handle(
     request: DeleteRecordsRequest,
 ) -> ApiHandlerOutcome<DeleteRecordsResponse> {
     // All deletions start first. Then the handler waits for all of them.
-    let mut begun = Vec::with_capacity(request.topics.len());
+    let mut pending = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
         for requested in topic.partitions {
@@ -51,20 +51,20 @@ pub(super) async fn handle(
             };
             results.push((requested.partition_index, done));
         }
-        begun.push((topic.name, results));
+        pending.push((topic.name, results));
     }
     let wait = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    let mut late = pin!(partitions.node.socket_clock.sleep(wait));
+    let mut timeout = pin!(partitions.node.socket_clock.sleep(wait));
     let stored = tokio::select! {
         biased;
         stored = partitions.replicas.store_log_starts() => stored.map_err(|_| ErrorCode::KAFKA_STORAGE_ERROR),
-        () = &mut late => Err(ErrorCode::REQUEST_TIMED_OUT),
+        () = &mut timeout => Err(ErrorCode::REQUEST_TIMED_OUT),
     };
-    let mut is_late = false;
-    let mut topics = Vec::with_capacity(begun.len());
-    for (name, begun) in begun {
-        let mut results = Vec::with_capacity(begun.len());
-        for (partition_index, done) in begun {
+    let mut has_timed_out = false;
+    let mut topics = Vec::with_capacity(pending.len());
+    for (name, pending) in pending {
+        let mut results = Vec::with_capacity(pending.len());
+        for (partition_index, done) in pending {
             let done = match done {
                 DeleteRecordsOutcome::Known(done) => done,
                 DeleteRecordsOutcome::Waits(_, start) if stored.is_err() => stored.map(|()| start),
@@ -72,13 +72,13 @@ pub(super) async fn handle(
                     let waiter = PartitionWaiter::new();
                     partition.wait_for_low_watermark(&waiter);
                     match partition.low_watermark() {
-                        Ok(low) if low < start && is_late => break Err(ErrorCode::REQUEST_TIMED_OUT),
+                        Ok(low) if low < start && has_timed_out => break Err(ErrorCode::REQUEST_TIMED_OUT),
                         Ok(low) if low < start => {}
                         known => break known,
                     }
                     tokio::select! {
                         () = waiter.woken() => {}
-                        () = &mut late => is_late = true,
+                        () = &mut timeout => has_timed_out = true,
                         () = partitions.node.shutdown.begun() => break Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                     }
                 },

@@ -41,10 +41,10 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<DescribeConfigsResponse> {
     let with = (request.include_synonyms, request.include_documentation);
     let mut seen = HashSet::with_capacity(request.resources.len());
-    let fresh = request.resources.iter().filter(|resource| {
+    let unique = request.resources.iter().filter(|resource| {
         seen.insert((resource.resource_type, &resource.resource_name, &resource.configuration_keys))
     });
-    let results = fresh.map(|resource| {
+    let results = unique.map(|resource| {
         let mut result = DescribeConfigsResult {
             resource_type: resource.resource_type,
             resource_name: resource.resource_name.clone(),
@@ -72,7 +72,7 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
     let mut described = match ResourceType::from_code(resource.resource_type) {
         Some(ResourceType::Topic) => metadata.topic_values(name)?.describe_all(),
         Some(ResourceType::Broker) if name.is_empty() => {
-            metadata.node.values().describe_all().into_iter().filter_map(for_all).collect()
+            metadata.node.values().describe_all().into_iter().filter_map(cluster_default).collect()
         }
         Some(ResourceType::Broker) => {
             metadata.check_node_id(name)?;
@@ -147,7 +147,7 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
 }
 
 /// Returns a broker's config with the dynamic default of all brokers, without this broker's own value.
-fn for_all(mut config: DescribedConfig) -> Option<DescribedConfig> {
+fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
     config.synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicDefaultBroker);
     let set = config.synonyms.first()?;
     (config.value, config.source) = (set.value.clone(), set.source);

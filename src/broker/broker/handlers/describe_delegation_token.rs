@@ -43,7 +43,7 @@ pub(super) async fn handle(
     });
     let owners: Option<Vec<Principal>> = owners;
     let is_requested =
-        |token: &DelegationToken| owners.as_ref().is_none_or(|owners| owners.iter().any(|one| token.is_of(one)));
+        |token: &DelegationToken| owners.as_ref().is_none_or(|owners| owners.iter().any(|owner| token.is_of(owner)));
     let tokens = metadata.read(|image| {
         let tokens = image.delegation_tokens().iter();
         let tokens = tokens.filter(|token| is_requested(token) && may_describe(context, image, token));
@@ -73,9 +73,9 @@ fn may_describe(context: &RequestContext, image: &MetadataImage, token: &Delegat
 
 fn describe(token: &DelegationToken, key: &DelegationTokenSecretKey) -> DescribedDelegationToken {
     let text = |text: &str| Str::from(text);
-    let renewer = |one: &Principal| DescribedDelegationTokenRenewer {
-        principal_type: text(&one.kind),
-        principal_name: text(&one.name),
+    let renewer = |principal: &Principal| DescribedDelegationTokenRenewer {
+        principal_type: text(&principal.kind),
+        principal_name: text(&principal.name),
     };
     DescribedDelegationToken {
         principal_type: text(&token.owner.kind),

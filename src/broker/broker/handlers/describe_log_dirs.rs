@@ -24,8 +24,10 @@ pub(super) async fn handle(
     request: DescribeLogDirsRequest,
 ) -> ApiHandlerOutcome<DescribeLogDirsResponse> {
     let partitions = &broker.partitions;
-    let deadline =
-        partitions.remote_segments.as_ref().map(|old| partitions.node.socket_clock.monotonic() + old.fetch_wait());
+    let deadline = partitions
+        .remote_segments
+        .as_ref()
+        .map(|segments| partitions.node.socket_clock.monotonic() + segments.fetch_wait());
     let requested: Vec<(String, Vec<i32>)> = match request.topics {
         None => partitions.metadata.read(|image| {
             image.topics().map(|topic| (topic.name.clone(), (0..topic.partitions.len() as i32).collect())).collect()

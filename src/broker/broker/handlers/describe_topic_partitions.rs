@@ -43,14 +43,14 @@ pub(super) async fn handle(
         Some(cursor) => (cursor.topic_name.clone(), cursor.partition_index),
         None => (Str::default(), 0),
     };
-    let mut left = request
+    let mut remaining = request
         .response_partition_limit
         .clamp(1, metadata.node.values().get(key::MAX_REQUEST_PARTITION_SIZE_LIMIT).max(1));
     let mut topics = Vec::new();
     let mut next_cursor = None;
     for name in names.into_iter().filter(|name| *name >= first_topic) {
         let from = if name == first_topic { first_partition.max(0) } else { 0 };
-        if left == 0 {
+        if remaining == 0 {
             next_cursor = Some(Cursor { topic_name: name, partition_index: from });
             break;
         }
@@ -63,7 +63,7 @@ pub(super) async fn handle(
             });
             continue;
         }
-        let found = metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, from, left)));
+        let found = metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, from, remaining)));
         let Some((mut topic, more)) = found else {
             topics.push(DescribeTopicPartitionsResponseTopic {
                 error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -80,7 +80,7 @@ pub(super) async fn handle(
             next_cursor = Some(Cursor { topic_name: name, partition_index: from + count });
             break;
         }
-        left -= count;
+        remaining -= count;
     }
     ApiHandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
 }

@@ -24,7 +24,7 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: ElectLeadersRequest,
 ) -> ControllerHandlerResult<ElectLeadersResponse> {
-    let how = match request.election_type {
+    let election_type = match request.election_type {
         0 => ElectionType::Preferred,
         1 => ElectionType::Unclean,
         _ => {
@@ -41,7 +41,7 @@ pub(super) async fn handle(
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut results = Vec::new();
         let mut elect = |topic: &str, partition: i32| {
-            plan::elect_leader(image, topic, partition, how, &ends).map(|granted| records.extend(granted))
+            plan::elect_leader(image, topic, partition, election_type, &ends).map(|granted| records.extend(granted))
         };
         match requested {
             Some(topics) => {

@@ -36,8 +36,8 @@ pub(super) async fn handle(
         }
         Ok(None) => EndTxnResponse::default(),
         Err(code) => {
-            let old = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
-            let error_code = if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
+            let needs_legacy_code = context.version < 2 && code == ErrorCode::PRODUCER_FENCED;
+            let error_code = if needs_legacy_code { ErrorCode::INVALID_PRODUCER_EPOCH } else { code };
             EndTxnResponse { error_code, ..Default::default() }
         }
     };

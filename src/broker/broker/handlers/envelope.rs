@@ -18,7 +18,7 @@ use super::{ApiHandlerOutcome, RequestContext, forwarding};
 use crate::{Broker, ResponseAction};
 
 /// The length of the size field before a frame, in bytes.
-const SIZE: usize = 4;
+const SIZE_FIELD_BYTES: usize = 4;
 
 pub(super) async fn handle(
     broker: &Arc<Broker>,
@@ -51,7 +51,7 @@ pub(super) async fn handle(
     };
     match reply {
         ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
-            let response_data = Some(frame.into_bytes().slice(SIZE..));
+            let response_data = Some(frame.into_bytes().slice(SIZE_FIELD_BYTES..));
             ApiHandlerOutcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
         }
         ResponseAction::NotController => refuse(ErrorCode::NOT_CONTROLLER),

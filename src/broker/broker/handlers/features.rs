@@ -9,7 +9,7 @@ use super::{DynApiHandlerOutcome, RequestContext, permissions};
 use crate::metadata::ClusterMetadata;
 
 /// Returns the feature that must be enabled for an API.
-fn feature_of(api: ApiKey) -> Option<&'static str> {
+fn required_feature(api: ApiKey) -> Option<&'static str> {
     match api {
         ApiKey::ConsumerGroupHeartbeat | ApiKey::ConsumerGroupDescribe => Some(GROUP_FEATURE),
         ApiKey::StreamsGroupHeartbeat | ApiKey::StreamsGroupDescribe => Some(STREAMS_FEATURE),
@@ -34,7 +34,7 @@ pub(super) fn check(
     request: &mut dyn AnyMessage,
 ) -> Result<(), DynApiHandlerOutcome> {
     let is_disabled = |name| context.part::<ClusterMetadata>().read(|image| plan::served_level(image, name)) == 0;
-    match feature_of(api).is_some_and(is_disabled) {
+    match required_feature(api).is_some_and(is_disabled) {
         true => Err(permissions::refuse(context, api, request, ErrorCode::UNSUPPORTED_VERSION)),
         false => Ok(()),
     }

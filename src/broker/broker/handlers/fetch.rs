@@ -237,7 +237,7 @@ async fn find_all(
 }
 
 /// The errors of a fetch while another broker becomes the leader. They do not count as failures.
-const MOVES: [ErrorCode; 3] =
+const LEADER_CHANGE_ERRORS: [ErrorCode; 3] =
     [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH, ErrorCode::UNKNOWN_LEADER_EPOCH];
 
 /// Counts the fetch for the topic of each partition.
@@ -251,7 +251,7 @@ fn record_fetch_metrics(fetch: &ConsumerFetch<'_>) {
         }
         traffic.add(TopicCounterKind::Fetches, 1);
         traffic.add(TopicCounterKind::BytesOut, bytes);
-        if !data.error_code.is_none() && !MOVES.contains(&data.error_code) {
+        if !data.error_code.is_none() && !LEADER_CHANGE_ERRORS.contains(&data.error_code) {
             traffic.add(TopicCounterKind::FailedFetches, 1);
         }
     }
@@ -421,15 +421,18 @@ impl FetchReadParams<'_> {
             min_one: read.bytes == 0,
             read_committed: self.read_committed,
         };
-        let elsewhere = match (self.reader, self.near) {
+        let preferred_replica = match (self.reader, self.near) {
             (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
             _ => None,
         };
         // A consumer that is directed to another replica gets no records.
-        let from =
-            if elsewhere.is_some() { PartitionReadParams { max_bytes: 0, min_one: false, ..from } } else { from };
+        let from = if preferred_replica.is_some() {
+            PartitionReadParams { max_bytes: 0, min_one: false, ..from }
+        } else {
+            from
+        };
         let fetched = match self.reader {
             FetchRequester::Consumer { nearby: false } => partition.fetch(from),
             FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(from),
@@ -443,7 +446,7 @@ impl FetchReadParams<'_> {
         let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
         let has_room = from.min_one || from.max_bytes > 0;
         let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
-        if is_remote && elsewhere.is_none() && has_room && !self.skips_remote {
+        if is_remote && preferred_replica.is_none() && has_room && !self.skips_remote {
             read.due = true;
             // Later partitions get what may be left.
             read.bytes += from.max_bytes;
@@ -466,7 +469,7 @@ impl FetchReadParams<'_> {
             if matches!(self.reader, FetchRequester::Replica { .. }) && !withheld {
                 read.has_updates |= target.is_behind(sent(data.high_watermark, data.log_start_offset));
             }
-            data.preferred_read_replica = elsewhere.unwrap_or(-1);
+            data.preferred_read_replica = preferred_replica.unwrap_or(-1);
         }
         data
     }

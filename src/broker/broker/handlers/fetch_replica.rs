@@ -211,12 +211,12 @@ fn examine_partition(
             return found.replies.push((target.clone(), data));
         }
     };
-    let left = limit.saturating_sub(found.bytes);
+    let remaining_bytes = limit.saturating_sub(found.bytes);
     let from = PartitionReadParams {
         offset: target.fetch_offset,
         current_leader_epoch: target.current_leader_epoch,
         last_fetched_epoch: target.last_fetched_epoch,
-        max_bytes: (target.max_bytes.max(0) as usize).min(left),
+        max_bytes: (target.max_bytes.max(0) as usize).min(remaining_bytes),
         min_one: found.bytes == 0,
         read_committed: false,
     };
@@ -242,7 +242,7 @@ fn examine_partition(
     // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
     // fit.
     let next = match bytes {
-        0 if failed || has_more || left == 0 || !is_in_sync || withheld => PartitionFetchPriority::Due,
+        0 if failed || has_more || remaining_bytes == 0 || !is_in_sync || withheld => PartitionFetchPriority::Due,
         0 => PartitionFetchPriority::Idle,
         _ => PartitionFetchPriority::DueLast,
     };

@@ -32,7 +32,7 @@ pub(super) async fn handle(
     let is_denied = keys.iter().all(|(refusal, _)| refusal.is_some());
     let topic = match InternalTopic::with_key_type(request.key_type) {
         Some(topic) if is_denied => Ok(topic),
-        Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(explained),
+        Some(topic) => to_controller.ensure_internal_topic(topic).await.map(|()| topic).map_err(with_message),
         None => {
             let sentence = format!("there are no coordinators for key type {}", request.key_type);
             Err((ErrorCode::INVALID_REQUEST, Str::from(sentence)))
@@ -59,7 +59,7 @@ pub(super) async fn handle(
         }
         let find = |topic| match stale_leader::referred_coordinator(context, topic, &key) {
             Some(successor) => Ok(successor),
-            None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(explained),
+            None => to_controller.metadata.coordinator_of(topic, &key, context.listener()).map_err(with_message),
         };
         match topic.clone().and_then(find) {
             Ok((node_id, host, port)) => Coordinator { key, node_id, host, port, ..Default::default() },
@@ -92,11 +92,11 @@ fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (E
     };
     match context.authorize(operation, resource) {
         true => Ok(()),
-        false => Err(explained(code)),
+        false => Err(with_message(code)),
     }
 }
 
 /// Returns an error code with its default message.
-fn explained(code: ErrorCode) -> (ErrorCode, Str) {
+fn with_message(code: ErrorCode) -> (ErrorCode, Str) {
     (code, Str::from(code.message()))
 }

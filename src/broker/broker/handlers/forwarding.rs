@@ -32,7 +32,7 @@ pub(super) async fn answer_as_controller(
 /// Forwards a client's request to the active controller, and returns the response unchanged. If it says that the
 /// client must pause, the connection is muted.
 pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
-    let within = broker.node.request_timeout();
+    let timeout = broker.node.request_timeout();
     let address = match connection.peer.ip() {
         std::net::IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
         std::net::IpAddr::V6(address) => Bytes::copy_from_slice(&address.octets()),
@@ -53,7 +53,7 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
             if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
                 return reply;
             }
-            match broker.to_controller.try_once(&envelope, within).await {
+            match broker.to_controller.try_once(&envelope, timeout).await {
                 Ok(response) => match (response.error_code, response.response_data) {
                     (ErrorCode::NONE, Some(reply)) => {
                         // The controller counts what the client uses there, but has no connection to mute.
@@ -76,7 +76,7 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
     };
     tokio::select! {
         reply = forwarding => reply,
-        () = broker.node.socket_clock.sleep(within) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
+        () = broker.node.socket_clock.sleep(timeout) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
         () = broker.node.shutdown.begun() => ResponseAction::Close("the broker is stopping".to_owned()),
     }
 }

@@ -15,7 +15,7 @@ pub(super) async fn find<G>(
     groups: &GroupCoordinator,
     group_ids: Vec<Str>,
     kind: &str,
-    look: impl Fn(&GroupCoordinatorShard, &str) -> Option<G>,
+    get_group: impl Fn(&GroupCoordinatorShard, &str) -> Option<G>,
     may_describe_topics: impl Fn(&G) -> bool,
 ) -> Vec<(Str, Result<G, DescribeGroupError>)> {
     let mut found = Vec::with_capacity(group_ids.len());
@@ -24,22 +24,22 @@ pub(super) async fn find<G>(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        let group = match groups.look(&group_id, |shard| look(shard, &group_id).ok_or(shard.has_group(&group_id))).await
-        {
-            Err(error) => Err((error, None)),
-            Ok(Err(exists)) => {
-                let message = match exists {
-                    true => format!("Group {group_id} is not a {kind} group."),
-                    false => format!("Group {group_id} not found."),
-                };
-                Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
-            }
-            Ok(Ok(group)) if !may_describe_topics(&group) => {
-                let message = "The group has topics that the client is not authorized to describe.";
-                Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
-            }
-            Ok(Ok(group)) => Ok(group),
-        };
+        let group =
+            match groups.look(&group_id, |shard| get_group(shard, &group_id).ok_or(shard.has_group(&group_id))).await {
+                Err(error) => Err((error, None)),
+                Ok(Err(exists)) => {
+                    let message = match exists {
+                        true => format!("Group {group_id} is not a {kind} group."),
+                        false => format!("Group {group_id} not found."),
+                    };
+                    Err((ErrorCode::GROUP_ID_NOT_FOUND, Some(Str::from(message))))
+                }
+                Ok(Ok(group)) if !may_describe_topics(&group) => {
+                    let message = "The group has topics that the client is not authorized to describe.";
+                    Err((ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(Str::from_static(message))))
+                }
+                Ok(Ok(group)) => Ok(group),
+            };
         found.push((group_id, group));
     }
     found

@@ -60,8 +60,8 @@ pub(super) async fn handle(
             InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
         }
         Err(code) => {
-            let old = context.version < 4 && code == ErrorCode::PRODUCER_FENCED;
-            return refuse(if old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code });
+            let needs_legacy_code = context.version < 4 && code == ErrorCode::PRODUCER_FENCED;
+            return refuse(if needs_legacy_code { ErrorCode::INVALID_PRODUCER_EPOCH } else { code });
         }
     };
     ApiHandlerOutcome::Reply(response)

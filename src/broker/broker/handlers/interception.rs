@@ -41,7 +41,7 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
     let (header, body) = decode_request_header(frame.clone()).ok()?;
     let (api, version) = (header.api_key, header.api_version);
     let client_id = header.client_id.as_deref().unwrap_or_default();
-    if is_of_a_broker(client_id) || !api.spec().served.contains(version) {
+    if is_broker_client_id(client_id) || !api.spec().served.contains(version) {
         return None;
     }
     let named = content(broker, &mut *decode_any(&header, body).ok()?, version);
@@ -64,7 +64,7 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
 }
 
 /// Returns whether a `client.id` is one that brokers use: `broker-1`, `broker-1-fetcher-2` or `tables-1`.
-fn is_of_a_broker(client_id: &str) -> bool {
+fn is_broker_client_id(client_id: &str) -> bool {
     let ids = client_id.strip_prefix("broker-").or_else(|| client_id.strip_prefix("tables-"));
     ids.is_some_and(|ids| ids.split("-fetcher-").all(|id| id.parse::<i32>().is_ok()))
 }
@@ -104,7 +104,7 @@ impl InterceptedRequest {
             Poll::Pending => executing.await,
         };
         self.record(&reply);
-        match self.executed() {
+        match self.take_fault() {
             Some((_, TransportFault::LoseResponse)) => {
                 ResponseAction::Close(format!("an injected fault loses the response to {}", self.header.api_key))
             }
@@ -139,7 +139,7 @@ impl InterceptedRequest {
         let reply = match (api, is_known) {
             (ApiKey::ApiVersions, true) => {
                 let executing = execute(&self.broker, &self.connection, frame);
-                return Box::pin(async move { limited(executing.await, version, release) });
+                return Box::pin(async move { limit_to_release(executing.await, version, release) });
             }
             (_, true) => return execute(&self.broker, &self.connection, frame),
             (ApiKey::ApiVersions, false) => {
@@ -167,7 +167,7 @@ impl InterceptedRequest {
     }
 
     /// Returns the fault. If it takes the response, it has taken effect with this call.
-    fn executed(&mut self) -> Option<(u64, TransportFault)> {
+    fn take_fault(&mut self) -> Option<(u64, TransportFault)> {
         let fault = self.fault.take();
         if let Some((id, TransportFault::HoldResponse | TransportFault::LoseResponse)) = fault {
             self.broker.request_faults().applied(id);
@@ -178,12 +178,12 @@ impl InterceptedRequest {
 
 impl Drop for InterceptedRequest {
     fn drop(&mut self) {
-        self.executed();
+        self.take_fault();
     }
 }
 
 /// Returns the response to ApiVersions without what a release lacks.
-fn limited(reply: ResponseAction, version: i16, release: KafkaRelease) -> ResponseAction {
+fn limit_to_release(reply: ResponseAction, version: i16, release: KafkaRelease) -> ResponseAction {
     let ResponseAction::Send(frame) = reply else { return reply };
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
         Ok((correlation_id, mut response)) => {

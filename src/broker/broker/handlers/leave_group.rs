@@ -33,8 +33,8 @@ pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> ClassicLeaveR
         group_instance_id: member.group_instance_id.map(String::from),
         reason: member.reason.map(String::from),
     };
-    let one = || MemberIdentity { member_id: request.member_id.clone(), ..Default::default() };
-    let members = if version >= 3 { request.members } else { vec![one()] };
+    let single_member = || MemberIdentity { member_id: request.member_id.clone(), ..Default::default() };
+    let members = if version >= 3 { request.members } else { vec![single_member()] };
     ClassicLeaveRequest { group_id: request.group_id.to_string(), members: members.into_iter().map(leaving).collect() }
 }
 

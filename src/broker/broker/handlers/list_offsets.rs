@@ -40,7 +40,7 @@ use crate::tiered::RemoteSegments;
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;
 /// How many partitions are looked up at the same time if there is an object store, whose requests take long.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -65,13 +65,13 @@ pub(super) async fn handle(
         _ => partitions.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS),
     };
     let deadline = partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout.unsigned_abs());
-    let at_once = if partitions.remote_segments.is_some() { AT_ONCE } else { 1 };
+    let concurrency = if partitions.remote_segments.is_some() { MAX_CONCURRENT_LOOKUPS } else { 1 };
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());
-        for group in topic.partitions.chunks(at_once) {
-            let look = |requested| look_up(partitions, context, &topic.name, requested, reader, deadline);
-            let answers = join_all(group.iter().map(look)).await;
+        for group in topic.partitions.chunks(concurrency) {
+            let look_up_partition = |requested| look_up(partitions, context, &topic.name, requested, reader, deadline);
+            let answers = join_all(group.iter().map(look_up_partition)).await;
             results.extend(group.iter().zip(answers).map(|(requested, answer)| {
                 let partition_index = requested.partition_index;
                 match answer {
@@ -117,7 +117,7 @@ async fn look_up(
 ) -> Result<TimestampAndOffset, ErrorCode> {
     let none = TimestampAndOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
     // A special timestamp of a later version is invalid in an earlier one.
-    let since = match requested.timestamp {
+    let min_version = match requested.timestamp {
         MAX_TIMESTAMP => 7,
         EARLIEST_LOCAL => 8,
         LATEST_TIERED => 9,
@@ -125,7 +125,7 @@ async fn look_up(
         t if t < EARLIEST_PENDING_UPLOAD => return Err(ErrorCode::UNSUPPORTED_VERSION),
         _ => 1,
     };
-    if context.version < since {
+    if context.version < min_version {
         return Err(ErrorCode::UNSUPPORTED_VERSION);
     }
     let partition = stale_leader::find_unless_fenced(partitions, topic, requested.partition_index).await?;
@@ -142,17 +142,17 @@ async fn look_up(
         5.. => ErrorCode::OFFSET_NOT_AVAILABLE,
         _ => ErrorCode::LEADER_NOT_AVAILABLE,
     };
-    let catches_up = matches!(reader, ListOffsetsIsolation::Uncommitted | ListOffsetsIsolation::Committed)
+    let is_catching_up = matches!(reader, ListOffsetsIsolation::Uncommitted | ListOffsetsIsolation::Committed)
         && partition.is_catching_up();
     let at = |offset| TimestampAndOffset { timestamp: -1, offset, leader_epoch: partition.epoch_of(offset) };
     // Records that are not committed yet are treated as missing.
-    let safe = |found: Option<TimestampAndOffset>| match found {
+    let if_visible = |found: Option<TimestampAndOffset>| match found {
         Some(found) if found.offset < last => Ok(found),
-        _ if catches_up => Err(unknown),
+        _ if is_catching_up => Err(unknown),
         _ => Ok(none),
     };
     match requested.timestamp {
-        LATEST if catches_up => Err(unknown),
+        LATEST if is_catching_up => Err(unknown),
         LATEST => Ok(TimestampAndOffset { timestamp: -1, offset: last, leader_epoch: partition.leader_epoch() }),
         EARLIEST => Ok(at(partition.log_start_offset())),
         EARLIEST_LOCAL => Ok(at(partition.local_log_start_offset())),
@@ -177,7 +177,7 @@ async fn look_up(
                 None => None,
             };
             // The first one wins if both are equal.
-            safe(
+            if_visible(
                 old.into_iter().chain(here).reduce(|old, here| if here.timestamp > old.timestamp { here } else { old }),
             )
         }
@@ -187,8 +187,8 @@ async fn look_up(
                 None => None,
             };
             match old {
-                Some(found) => safe(Some(found)),
-                None => safe(partition.offset_for_timestamp(timestamp).map_err(read_error_code)?),
+                Some(found) => if_visible(Some(found)),
+                None => if_visible(partition.offset_for_timestamp(timestamp).map_err(read_error_code)?),
             }
         }
     }

@@ -8,7 +8,7 @@
 //!   all topics     version 0: an empty list; from 1: null. An empty list then returns the brokers only.
 //!   unknown topic  created, if both the client and `auto.create.topics.enable` allow it. The response contains the new
 //!                  topic, or LEADER_NOT_AVAILABLE if its creation is not finished. With `auto.create.topics.wait=false`
-//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka, and so have such requests for [`HIDDEN`]
+//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka, and so have such requests for [`NEW_TOPIC_HIDDEN_FOR`]
 //!   internal topic created with its own settings; LEADER_NOT_AVAILABLE while there are too few brokers for it
 //!   unknown id     UNKNOWN_TOPIC_ID
 //!   permissions    Describe on each topic, and Create to create it: TOPIC_AUTHORIZATION_FAILED, the same whether the
@@ -25,11 +25,11 @@
 //!
 //! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
 //! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
-//!   - A client with an older connection gets its response after [`HOLD`]. Most often it sends the request because it
+//!   - A client with an older connection gets its response after [`FAILURE_DETECTION_LAG`]. Most often it sends the request because it
 //!     lost another broker, and this broker will notice that too. Our own client is exempt: it retries soon by itself, and
 //!     requests metadata for each scan.
 //!   - If this broker has lost its connection to an unfenced broker, the response waits until the controller has fenced
-//!     that broker or the connection works again, for up to [`VERDICT`].
+//!     that broker or the connection works again, for up to [`MAX_FENCING_WAIT`].
 //!   - A broker stays in the list for a moment after it was lost. librdkafka also waits for a second if one response
 //!     contains both a new leader and the removal of the old one.
 
@@ -58,14 +58,14 @@ use crate::partitions::LocalPartitions;
 use crate::peers::controller_channel::ControllerChannel;
 
 /// How much later than a client this broker may notice that another broker has ended.
-const HOLD: Duration = Duration::from_millis(10);
+const FAILURE_DETECTION_LAG: Duration = Duration::from_millis(10);
 /// The age from which a connection no longer counts as new.
-const LONG: Duration = Duration::from_secs(1);
+const LONG_LIVED_CONNECTION_AGE: Duration = Duration::from_secs(1);
 /// How long to wait for the controller, which may have to be elected first.
-const VERDICT: Duration = Duration::from_millis(600);
+const MAX_FENCING_WAIT: Duration = Duration::from_millis(600);
 
 /// About as long as Apache Kafka needs to create a topic. librdkafka sends two requests for one question.
-const HIDDEN: Duration = Duration::from_millis(200);
+const NEW_TOPIC_HIDDEN_FOR: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
     to_controller: &ControllerChannel,
@@ -77,7 +77,7 @@ pub(super) async fn handle(
     if disk_hangs && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
     }
-    hold(partitions, context).await;
+    delay_during_failover(partitions, context).await;
     let mut topics = match request.topics {
         None => all(&partitions.metadata, context),
         Some(topics) if context.version == 0 && topics.is_empty() => all(&partitions.metadata, context),
@@ -90,7 +90,13 @@ pub(super) async fn handle(
                     continue;
                 }
                 answers.push(
-                    one(to_controller, topic, request.allow_auto_topic_creation || context.version < 4, context).await,
+                    describe_or_create_topic(
+                        to_controller,
+                        topic,
+                        request.allow_auto_topic_creation || context.version < 4,
+                        context,
+                    )
+                    .await,
                 );
             }
             answers
@@ -101,9 +107,9 @@ pub(super) async fn handle(
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
-        let known = image.brokers().filter(|known| with_fenced || !known.fenced || partitions.has_lost(known.id));
-        let known = known.filter(|known| !omits_itself || known.id != partitions.node.id);
-        let brokers: Vec<_> = known.filter_map(|known| address_of(known, context.listener())).collect();
+        let broker = image.brokers().filter(|broker| with_fenced || !broker.fenced || partitions.has_lost(broker.id));
+        let broker = broker.filter(|broker| !omits_itself || broker.id != partitions.node.id);
+        let brokers: Vec<_> = broker.filter_map(|broker| address_of(broker, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
     if brokers.is_empty() {
@@ -139,17 +145,18 @@ fn names_known_topics(metadata: &ClusterMetadata, request: &MetadataRequest) -> 
 }
 
 /// Delays the response while the metadata may be about to change. See the module documentation.
-async fn hold(partitions: &LocalPartitions, context: &RequestContext) {
+async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestContext) {
     let clock = &partitions.node.socket_clock;
-    let among_several = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
+    let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
     let is_ours = context.connection.software.get().is_some_and(|(name, _)| &**name == "strandline");
-    if among_several && !is_ours && clock.monotonic() >= context.connection.since + LONG {
-        clock.sleep(HOLD).await;
+    if has_several_brokers && !is_ours && clock.monotonic() >= context.connection.since + LONG_LIVED_CONNECTION_AGE {
+        clock.sleep(FAILURE_DETECTION_LAG).await;
     }
-    let until = clock.monotonic() + VERDICT;
-    let is_open = || partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.has_lost(other.id)));
-    while is_open() && clock.monotonic() < until {
-        clock.sleep(HOLD).await;
+    let deadline = clock.monotonic() + MAX_FENCING_WAIT;
+    let has_unfenced_lost_broker =
+        || partitions.metadata.read(|image| image.live_brokers().any(|other| partitions.has_lost(other.id)));
+    while has_unfenced_lost_broker() && clock.monotonic() < deadline {
+        clock.sleep(FAILURE_DETECTION_LAG).await;
     }
 }
 
@@ -173,7 +180,7 @@ fn all(metadata: &ClusterMetadata, context: &RequestContext) -> Vec<MetadataResp
     topics
 }
 
-async fn one(
+async fn describe_or_create_topic(
     to_controller: &ControllerChannel,
     requested: MetadataRequestTopic,
     may_create: bool,
@@ -241,7 +248,7 @@ async fn one(
     if !to_controller.node.values().get(AUTO_CREATE_TOPICS_WAIT) {
         let (mut hidden, now) = (to_controller.hidden_topics.lock(), now());
         hidden.retain(|_, until| now < *until);
-        hidden.insert(name, now + HIDDEN);
+        hidden.insert(name, now + NEW_TOPIC_HIDDEN_FOR);
         return refuse(requested, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let made = find(metadata, &name, context);

@@ -101,8 +101,8 @@ type DynApiHandlerOutcome = ApiHandlerOutcome<Box<dyn AnyMessage>>;
 type ControllerHandlerResult<R> = Result<ApiHandlerOutcome<R>, NotController>;
 
 impl<R> From<ControllerHandlerResult<R>> for ApiHandlerOutcome<R> {
-    fn from(led: ControllerHandlerResult<R>) -> ApiHandlerOutcome<R> {
-        led.unwrap_or(ApiHandlerOutcome::NotController)
+    fn from(result: ControllerHandlerResult<R>) -> ApiHandlerOutcome<R> {
+        result.unwrap_or(ApiHandlerOutcome::NotController)
     }
 }
 
@@ -207,7 +207,7 @@ pub(super) fn answer_here(broker: &Arc<Broker>, connection: &Arc<Connection>, fr
 /// Returns whether `key` is served on a controller's listener: requests between nodes, and requests that an admin
 /// client may send to controllers.
 fn is_for_controllers(key: ApiKey) -> bool {
-    let also = matches!(
+    let is_also_served = matches!(
         key,
         ApiKey::ApiVersions
             | ApiKey::DescribeCluster
@@ -216,7 +216,7 @@ fn is_for_controllers(key: ApiKey) -> bool {
             | ApiKey::SaslHandshake
             | ApiKey::SaslAuthenticate
     );
-    key.spec().internal || key.spec().on_controller || also
+    key.spec().internal || key.spec().on_controller || is_also_served
 }
 
 fn close(reason: String) -> ResponseActionFuture {

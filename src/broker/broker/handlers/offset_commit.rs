@@ -26,12 +26,12 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: OffsetCommitRequest,
 ) -> ApiHandlerOutcome<OffsetCommitResponse> {
-    let turn = context.connection.append_lock.lock().await;
+    let append_guard = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
     // The topics of the response in the order of the request. The results of the coordinator are filled in later.
     let mut answers: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
     let mut topics = Vec::new();
-    let mut places: HashMap<(String, i32), (usize, usize)> = HashMap::new();
+    let mut positions: HashMap<(String, i32), (usize, usize)> = HashMap::new();
     for topic in &request.topics {
         let (name, id, missing) = resolve(groups, topic, by_id);
         let mut committed = TopicOffsetCommit { name: name.clone(), topic_id: id, partitions: Vec::new() };
@@ -49,7 +49,7 @@ pub(super) async fn handle(
                 (false, None) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             };
             if known {
-                places.insert((name.clone(), index), (answers.len(), answer.partitions.len()));
+                positions.insert((name.clone(), index), (answers.len(), answer.partitions.len()));
                 committed.partitions.push(PartitionOffsetCommit {
                     partition: index,
                     offset: partition.committed_offset,
@@ -74,7 +74,7 @@ pub(super) async fn handle(
     };
     let committing = groups.ask(&group_id, |shard, token, now| {
         // The coordinator stays locked until this commit is appended, so the next one cannot overtake it.
-        drop(turn);
+        drop(append_guard);
         shard.commit(token, commit, now)
     });
     let reply = committing.await;
@@ -86,15 +86,15 @@ pub(super) async fn handle(
         Ok(reply) => {
             for (name, partitions) in reply.topics {
                 for (partition, code) in partitions {
-                    if let Some((topic, place)) = places.get(&(name.clone(), partition)) {
-                        answers[*topic].partitions[*place].error_code = code_of(code);
+                    if let Some((topic, position)) = positions.get(&(name.clone(), partition)) {
+                        answers[*topic].partitions[*position].error_code = code_of(code);
                     }
                 }
             }
         }
         Err(code) => {
-            for (topic, place) in places.into_values() {
-                answers[topic].partitions[place].error_code = code;
+            for (topic, position) in positions.into_values() {
+                answers[topic].partitions[position].error_code = code;
             }
         }
     }

@@ -21,14 +21,14 @@ pub(super) async fn handle(
     let mut topics = Vec::new();
     for topic in request.topics {
         let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-        let (here, gone): (Vec<i32>, Vec<i32>) =
+        let (existing, missing): (Vec<i32>, Vec<i32>) =
             indexes.partition(|index| groups.metadata.has_partition(&topic.name, *index));
-        if !gone.is_empty() {
-            let refused = gone.into_iter().map(|index| (index, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)).collect();
+        if !missing.is_empty() {
+            let refused = missing.into_iter().map(|index| (index, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)).collect();
             topics.push((topic.name.to_string(), refused));
         }
-        if !here.is_empty() {
-            known.push((topic.name.to_string(), here));
+        if !existing.is_empty() {
+            known.push((topic.name.to_string(), existing));
         }
     }
     let group_id = request.group_id.to_string();

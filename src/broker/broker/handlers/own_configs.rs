@@ -49,7 +49,7 @@ pub(super) async fn answer_own_first(
         replies.push(answer_on_controller(broker, connection, rest).await);
     }
     // There is at least one part.
-    replies.into_iter().reduce(|one, other| merged(&header, one, other)).unwrap_or(ResponseAction::Nothing)
+    replies.into_iter().reduce(|left, right| merged(&header, left, right)).unwrap_or(ResponseAction::Nothing)
 }
 
 /// Returns the parts of a request; `None` if nothing in it is this node's own.
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_split_by_who_looks_at_it_first() {
+    fn split_separates_local_resources_from_the_rest() {
         let parts = |resources: &[(i8, &str)]| {
             let resource = |(kind, name): &(i8, &str)| AlterConfigsResource {
                 resource_type: *kind,
@@ -108,7 +108,10 @@ mod tests {
                 let (header, body) = decode_request_header(frame).unwrap();
                 let request = decode::<IncrementalAlterConfigsRequest>(&header, body).unwrap();
                 assert!(request.validate_only && header.correlation_id == 7);
-                let names = request.resources.iter().map(|it| format!("{} {}", it.resource_type, it.resource_name));
+                let names = request
+                    .resources
+                    .iter()
+                    .map(|resource| format!("{} {}", resource.resource_type, resource.resource_name));
                 names.collect::<Vec<_>>().join(",")
             };
             Some((own.into_iter().map(named).collect::<Vec<_>>(), rest.map(named)))

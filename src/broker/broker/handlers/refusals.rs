@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn every_api_for_clients_can_be_refused_in_every_version() {
+    fn errors_can_be_injected_into_every_client_api_version() {
         for api in ApiKey::ALL.iter().filter(|api| can_be_refused(**api)) {
             for version in api.spec().served.iter() {
                 // The response of DescribeLogDirs has no field for an error before version 3.

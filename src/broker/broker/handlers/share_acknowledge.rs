@@ -40,8 +40,10 @@ pub(super) async fn handle(
     if let Err(code) = shares.sessions.acknowledge(&group_id, &member_id, epoch) {
         return refuse(code, code.message());
     }
-    let partitions =
-        request.topics.into_iter().flat_map(|topic| topic.partitions.into_iter().map(move |one| (topic.topic_id, one)));
+    let partitions = request
+        .topics
+        .into_iter()
+        .flat_map(|topic| topic.partitions.into_iter().map(move |partition| (topic.topic_id, partition)));
     let batches = partitions.map(|(topic, partition)| {
         let batches = partition.acknowledgement_batches.into_iter();
         let batches = batches.map(|batch| (batch.first_offset, batch.last_offset, decisions(&batch))).collect();

@@ -130,7 +130,11 @@ pub(super) async fn handle(
     if let Some(pause) = pause {
         context.mute(pause);
     }
-    let bytes: usize = deliveries.iter().filter_map(|one| one.found.as_ref().ok()).map(|haul| haul.records.len()).sum();
+    let bytes: usize = deliveries
+        .iter()
+        .filter_map(|delivery| delivery.found.as_ref().ok())
+        .map(|acquired| acquired.records.len())
+        .sum();
     if bytes > 0 {
         context.count_bytes(CONSUMER_BYTE_RATE, bytes);
     }
@@ -156,7 +160,7 @@ fn respond(
 ) -> ShareFetchResponse {
     let mut topics: BTreeMap<Uuid, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
-    let mut lead = |(topic, index): (Uuid, i32), code| {
+    let mut leader_hint = |(topic, index): (Uuid, i32), code| {
         let (leader, endpoint) = shared::leader(shares, context, (topic, index), code)?;
         if let Some((host, port, rack)) = endpoint
             && endpoints.iter().all(|known| known.node_id != leader.leader_id)
@@ -173,14 +177,14 @@ fn respond(
         let data = topics.entry(partition.0).or_default().entry(partition.1).or_default();
         data.partition_index = partition.1;
         match found {
-            Ok(haul) => {
+            Ok(acquired) => {
                 let key =
                     SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
-                if let Some(led) = shares.loaded(&key) {
-                    lock_ms = Some(led.lock_ms());
-                    if let Some(traffic) = led.partition.traffic().filter(|_| context.meter.is_some()) {
+                if let Some(share_partition) = shares.loaded(&key) {
+                    lock_ms = Some(share_partition.lock_ms());
+                    if let Some(traffic) = share_partition.partition.traffic().filter(|_| context.meter.is_some()) {
                         traffic.add(TopicCounterKind::Fetches, 1);
-                        traffic.add(TopicCounterKind::BytesOut, haul.records.len() as u64);
+                        traffic.add(TopicCounterKind::BytesOut, acquired.records.len() as u64);
                     }
                 }
                 let range = |range: &AcquiredOffsetRange| AcquiredRecords {
@@ -188,13 +192,13 @@ fn respond(
                     last_offset: range.last,
                     delivery_count: range.count,
                 };
-                data.acquired_records = haul.ranges.iter().map(range).collect();
-                data.records = Records::from(haul.records);
+                data.acquired_records = acquired.ranges.iter().map(range).collect();
+                data.records = Records::from(acquired.records);
             }
             Err(code) => {
                 data.error_code = code;
                 data.error_message = Some(Str::from(code.message()));
-                data.current_leader = lead(partition, code).unwrap_or_default();
+                data.current_leader = leader_hint(partition, code).unwrap_or_default();
             }
         }
     }

@@ -29,7 +29,10 @@ pub(super) async fn handle(
     let names = request.subscribed_topic_names.iter().flatten();
     if !names.map(|name| AuthorizerResource::topic(name)).all(|topic| context.authorize(Operation::Describe, topic)) {
         let reason = "The client is not authorized to describe all topics that it subscribes to.";
-        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason)));
+        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            reason,
+        )));
     }
     let heartbeat = ShareHeartbeat {
         group_id: request.group_id.to_string(),
@@ -46,7 +49,7 @@ pub(super) async fn handle(
     let ShareHeartbeatResult(result) = ask.await.unwrap_or_else(|code| ShareHeartbeatResult(Err(not_written(code))));
     let reply = match result {
         Ok(reply) => reply,
-        Err(reason) => return ApiHandlerOutcome::Reply(refused(reason)),
+        Err(reason) => return ApiHandlerOutcome::Reply(error_response(reason)),
     };
     let topic = |(topic_id, partitions): (Uuid, BTreeSet<i32>)| TopicPartitions {
         topic_id,
@@ -63,6 +66,6 @@ pub(super) async fn handle(
     })
 }
 
-fn refused(HeartbeatError { code, reason }: HeartbeatError) -> ShareGroupHeartbeatResponse {
+fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> ShareGroupHeartbeatResponse {
     ShareGroupHeartbeatResponse { error_code: code, error_message: Some(Str::from(reason)), ..Default::default() }
 }

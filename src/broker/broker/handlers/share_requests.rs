@@ -16,7 +16,7 @@ use crate::metadata::TopicRef;
 use crate::shares::SharePartitionManager;
 
 /// The longest id of a member.
-const LONGEST_ID: usize = 36;
+const MAX_MEMBER_ID_LEN: usize = 36;
 
 /// Ranges of offsets with what became of their records; `None` is an unknown type.
 type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
@@ -42,7 +42,7 @@ pub(super) fn check(
     if !context.authorize(Operation::Read, AuthorizerResource::group(group_id)) {
         return Err((ErrorCode::GROUP_AUTHORIZATION_FAILED, ErrorCode::GROUP_AUTHORIZATION_FAILED.message()));
     }
-    let member_id = member_id.filter(|id| (1..=LONGEST_ID).contains(&id.len()));
+    let member_id = member_id.filter(|id| (1..=MAX_MEMBER_ID_LEN).contains(&id.len()));
     let member_id = member_id.ok_or((ErrorCode::INVALID_REQUEST, "Invalid member id in the request."))?;
     Ok((group_id.to_string(), member_id.to_string()))
 }
@@ -77,7 +77,7 @@ pub(super) async fn acknowledge(
                 // Without a share partition nothing is locked.
                 None => Err(ErrorCode::INVALID_RECORD_STATE),
                 Some(_) if batches.is_empty() => Ok(()),
-                Some(led) => led.acknowledge(member_id, &batches).await,
+                Some(share_partition) => share_partition.acknowledge(member_id, &batches).await,
             }
         };
         ShareAcknowledgeResult { partition, result: result.await }

@@ -36,9 +36,9 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: StreamsGroupDescribeRequest,
 ) -> ApiHandlerOutcome<StreamsGroupDescribeResponse> {
-    let look = |shard: &GroupCoordinatorShard, group_id: &str| shard.streams_group(group_id).cloned();
+    let get_group = |shard: &GroupCoordinatorShard, group_id: &str| shard.streams_group(group_id).cloned();
     let may_describe_topics = |group: &_| may_describe_topics(context, group);
-    let found = found_groups::find(groups, request.group_ids, "streams", look, may_describe_topics).await;
+    let found = found_groups::find(groups, request.group_ids, "streams", get_group, may_describe_topics).await;
     let described = found.into_iter().map(|(group_id, group)| match group {
         Err((error_code, error_message)) => {
             DescribedGroup { error_code, error_message, group_id, ..Default::default() }
@@ -119,7 +119,7 @@ fn subtopology(part: &Subtopology) -> DescribedSubtopology {
     };
     let by_name = |topics: &[TopicInfo]| {
         let mut topics = topics.to_vec();
-        topics.sort_by(|one, other| one.name.cmp(&other.name));
+        topics.sort_by(|left, right| left.name.cmp(&right.name));
         topics
     };
     DescribedSubtopology {

@@ -41,15 +41,15 @@ pub(super) async fn handle(
     let protocols = groups.metadata.node.values().get(key::GROUP_COORDINATOR_REBALANCE_PROTOCOLS);
     if !protocols.iter().any(|name| name == "streams") {
         let reason = "group.coordinator.rebalance.protocols does not name streams: set group.protocol=classic";
-        return ApiHandlerOutcome::Reply(refused(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
+        return ApiHandlerOutcome::Reply(error_response(HeartbeatError::new(ErrorCode::UNSUPPORTED_VERSION, reason)));
     }
     if let Some(refusal) = request.topology.as_ref().and_then(|topology| check_names(topology, context)) {
-        return ApiHandlerOutcome::Reply(refused(refusal));
+        return ApiHandlerOutcome::Reply(error_response(refusal));
     }
     let (group_id, member_id) = (request.group_id.clone(), request.member_id.clone());
     let heartbeat = match read(request, context) {
         Ok(heartbeat) => heartbeat,
-        Err(refusal) => return ApiHandlerOutcome::Reply(refused(refusal)),
+        Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),
     };
     let ask = groups.ask(&group_id, |shard, token, now| {
         groups.metadata.read(|image| shard.streams_heartbeat(token, &heartbeat, image, now))
@@ -58,7 +58,7 @@ pub(super) async fn handle(
         ask.await.unwrap_or_else(|code| StreamsHeartbeatResult(Err(not_written(code))));
     let mut reply = match result {
         Ok(reply) => reply,
-        Err(refusal) => return ApiHandlerOutcome::Reply(refused(refusal)),
+        Err(refusal) => return ApiHandlerOutcome::Reply(error_response(refusal)),
     };
     create_missing(groups, context, &mut reply);
     let number = |number: i64| i32::try_from(number).unwrap_or(i32::MAX);
@@ -87,7 +87,7 @@ pub(super) async fn handle(
     })
 }
 
-fn refused(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGroupHeartbeatResponse {
+fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGroupHeartbeatResponse {
     StreamsGroupHeartbeatResponse {
         error_code: code,
         error_message: Some(Str::from(reason)),
@@ -165,15 +165,15 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     if reply.missing.is_empty() {
         return;
     }
-    let may_all = context.may(Operation::Create, AuthorizerResource::CLUSTER);
+    let may_create_any = context.may(Operation::Create, AuthorizerResource::CLUSTER);
     let names = reply.missing.iter().map(|topic| &*topic.name);
     let denied: BTreeSet<&str> = names
-        .filter(|name| !may_all && !context.authorize(Operation::Create, AuthorizerResource::topic(name)))
+        .filter(|name| !may_create_any && !context.authorize(Operation::Create, AuthorizerResource::topic(name)))
         .collect();
     let mut configs = reply.missing.iter().flat_map(|topic| &topic.topic_configs);
     let authorized = configs
         .try_for_each(|config| super::config_references::authorize_new_topic(context, &config.key, &config.value));
-    let more = if let Err(error) = authorized {
+    let detail = if let Err(error) = authorized {
         format!("; Creation failed: {}.", error.message)
     } else if denied.is_empty() {
         let topics = std::mem::take(&mut reply.missing).into_iter().map(|topic| CreateTopic {
@@ -184,8 +184,9 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
             ..CreateTopic::default()
         });
         // The interval is short while the group waits.
-        let rest = Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
-        let failures = groups.program_topics.create(topics.collect(), rest);
+        let backoff =
+            Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
+        let failures = groups.program_topics.create(topics.collect(), backoff);
         let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
         match failures.is_empty() {
             true => return,
@@ -196,6 +197,6 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
     };
     let mut conditions = reply.conditions.iter_mut();
     if let Some(condition) = conditions.find(|condition| condition.code == topology::MISSING_INTERNAL_TOPICS) {
-        condition.text.push_str(&more);
+        condition.text.push_str(&detail);
     }
 }

@@ -52,7 +52,7 @@ pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<Classic
         assignments: request
             .assignments
             .into_iter()
-            .map(|one| (one.member_id.to_string(), Bytes::copy_from_slice(&one.assignment)))
+            .map(|member| (member.member_id.to_string(), Bytes::copy_from_slice(&member.assignment)))
             .collect(),
     })
 }

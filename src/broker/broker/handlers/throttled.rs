@@ -24,10 +24,10 @@ pub(crate) fn read(frame: &Bytes, response: &Bytes) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
-fn with_time(response: &mut dyn VisitMessageFields, version: i16, code: &mut dyn FnMut(&mut i32)) {
+fn with_time(response: &mut dyn VisitMessageFields, version: i16, visit: &mut dyn FnMut(&mut i32)) {
     response.each_field(version, &mut |field| {
         if let ("throttle_time_ms", FieldValueMut::I32(time)) = (field.name, field.value) {
-            code(time);
+            visit(time);
         }
     });
 }

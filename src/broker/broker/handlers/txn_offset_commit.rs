@@ -61,7 +61,7 @@ pub(super) async fn handle(
             for partition in answer.partitions.iter_mut().filter(|partition| partition.error_code.is_none()) {
                 let known = codes.get(&(name.clone(), partition.partition_index)).copied();
                 let code = known.unwrap_or_else(|| committed.as_ref().err().copied().unwrap_or(ErrorCode::NONE));
-                partition.error_code = code_in(context.version, code);
+                partition.error_code = code_for_version(context.version, code);
             }
         }
     }
@@ -75,7 +75,7 @@ async fn commit(
     topics: Vec<TopicOffsetCommit>,
 ) -> Result<CommitOffsetsReply, ErrorCode> {
     let producer = ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch };
-    let joining = match context.version {
+    let mode = match context.version {
         5.. => TxnVerificationMode::Added,
         4 => TxnVerificationMode::Verified,
         _ => TxnVerificationMode::VerifiedInOldTerms,
@@ -88,7 +88,7 @@ async fn commit(
     }
     let guard = context
         .part::<TransactionCoordinator>()
-        .guard_offsets(&request.transactional_id, joining, partition, producer)
+        .guard_offsets(&request.transactional_id, mode, partition, producer)
         .await?;
     let group_id = request.group_id.to_string();
     let commit = CommitOffsetsRequest {
@@ -142,7 +142,7 @@ fn known_partitions(
 }
 
 /// Returns the error code as a client of this version knows it.
-fn code_in(version: i16, code: ErrorCode) -> ErrorCode {
+fn code_for_version(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH if version < 6 => ErrorCode::ILLEGAL_GENERATION,
         ErrorCode::COORDINATOR_LOAD_IN_PROGRESS if version < 2 => ErrorCode::COORDINATOR_NOT_AVAILABLE,

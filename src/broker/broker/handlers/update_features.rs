@@ -41,13 +41,13 @@ pub(super) async fn handle(
             UpdateFeaturesResponse { results, ..Default::default() }
         }
         Err(refusal) => {
-            let why = format!(
+            let message = format!(
                 "The update failed for all features since the following feature had an error: {}",
                 refusal.message
             );
             UpdateFeaturesResponse {
                 error_code: refusal.code,
-                error_message: Some(Str::from(why)),
+                error_message: Some(Str::from(message)),
                 ..Default::default()
             }
         }

@@ -27,7 +27,7 @@ use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
 use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput, done_ranges};
 
 /// How many records are written in one batch.
-const BATCH: usize = 1_000;
+const MAX_BATCH_RECORDS: usize = 1_000;
 
 /// The positions of the groups of a cluster.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl ClusterSnapshotRecovery<'_> {
         id: &TopicPartition,
         records: &[C::Record],
     ) -> Result<(), SnapshotRecoveryError> {
-        records.chunks(BATCH).try_for_each(|records| self.append::<C>(id, records, None))
+        records.chunks(MAX_BATCH_RECORDS).try_for_each(|records| self.append::<C>(id, records, None))
     }
 
     /// Sets committed offsets that are after the end of their partition to this end. If the logs were cut at a moment, groups
@@ -162,11 +162,11 @@ impl ClusterSnapshotRecovery<'_> {
                         "share group {group} keeps its later progress in {id}: its state at that time was deleted"
                     ));
                 }
-                let then = earlier.as_ref().and_then(|earlier| earlier.state(key));
+                let restored_state = earlier.as_ref().and_then(|earlier| earlier.state(key));
                 let end = self.end(copy, &id);
                 if cut.is_some() || state.reaches_beyond(end) {
-                    let mut snapshot = state.replaced_by(then.unwrap_or(state), end, self.now);
-                    if cut.is_some() && then.is_none() {
+                    let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
+                    if cut.is_some() && restored_state.is_none() {
                         // The group is back at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
@@ -274,9 +274,9 @@ pub fn expiring_groups(
     values: &ConfigValues,
     now: Timestamp,
 ) -> Result<Vec<String>, SnapshotRecoveryError> {
-    let (mut settling, mut groups) = (ClusterSnapshotRecovery::new(fs.clone(), root, image, now), Vec::new());
-    for index in 0..settling.count(&OFFSETS) {
-        let shard = settling.replayed::<GroupCoordinatorShard>(
+    let (mut recovery, mut groups) = (ClusterSnapshotRecovery::new(fs.clone(), root, image, now), Vec::new());
+    for index in 0..recovery.count(&OFFSETS) {
+        let shard = recovery.replayed::<GroupCoordinatorShard>(
             &TopicPartition::new(OFFSETS.name, index),
             Offset::MAX,
             values,
@@ -284,7 +284,7 @@ pub fn expiring_groups(
         groups.extend(shard.into_iter().flat_map(|shard| shard.expiring(now)));
     }
     groups.sort_unstable();
-    settling.close().map(|_| groups)
+    recovery.close().map(|_| groups)
 }
 
 /// Creates the internal topics for groups in a copy that has none, and writes these positions to them. Returns the ends of
@@ -311,13 +311,13 @@ pub fn write_positions(
             create(image, topic, node, values).map_err(|error| fail(error.to_string()))?;
         }
     }
-    let mut settling = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
+    let mut recovery = ClusterSnapshotRecovery::new(fs.clone(), root, image, now);
     for (group, offsets) in &positions.committed {
         let records: Vec<_> = offsets.iter().map(|offset| offset_record(group, offset.clone(), now)).collect();
-        settling.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
+        recovery.append_for::<GroupCoordinatorShard>(&OFFSETS, group, &records)?;
     }
     for (group, starts) in &positions.share_starts {
-        settling.add_share_group(group, starts)?;
+        recovery.add_share_group(group, starts)?;
     }
-    Ok(settling.close()?.ends)
+    Ok(recovery.close()?.ends)
 }

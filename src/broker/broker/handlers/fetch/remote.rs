@@ -29,7 +29,7 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
         async move { (index, read.await) }
     };
     let mut reads: FuturesUnordered<_> = remote.into_iter().map(read_one).collect();
-    let mut moment = partitions.node.socket_clock.sleep(WAIT_WITH_OTHERS);
+    let mut grace_period = partitions.node.socket_clock.sleep(WAIT_WITH_OTHERS);
     loop {
         tokio::select! {
             biased;
@@ -37,7 +37,7 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
                 Some(found) => add(fetch, found),
                 None => return,
             },
-            () = &mut moment => break,
+            () = &mut grace_period => break,
         }
     }
     if fetch.read.bytes > 0 || fetch.read.partitions.iter().any(|data| !data.error_code.is_none()) {

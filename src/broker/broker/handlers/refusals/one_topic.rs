@@ -53,7 +53,7 @@ pub(super) fn refused(
         }
         return Some(Box::pin(altered(broker.clone(), connection.clone(), header.clone(), frame.clone(), due)));
     }
-    due.into_iter().find_map(|due| divided(broker, connection, frame, &due))
+    due.into_iter().find_map(|due| handle_split(broker, connection, frame, &due))
 }
 
 /// A fault that applies to a topic.
@@ -64,7 +64,7 @@ struct InjectedTopicFault {
 }
 
 /// Answers a request in two parts; `None` if it does not contain the topic.
-fn divided(
+fn handle_split(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
     frame: &Bytes,
