@@ -1,14 +1,15 @@
-//! Settles the copy of a cluster: ends what the clients of the original have begun, because none of them can reach the copy.
+//! Finalizes a copy of a cluster by ending the work that clients of the original cluster had in progress, because those
+//! clients cannot reach the copy.
 //!
 //! ```text
-//! a transaction whose outcome was decided    each partition that lacks its marker gets it
-//! an open transaction                        is aborted
-//! the members of a group                     leave it; the committed offsets stay
-//! a position after the end of its partition  is set to that end
+//! a transaction with a decided outcome         missing markers are written to its partitions
+//! an open transaction                          is aborted
+//! group members                                are removed; committed offsets are kept
+//! a group offset past the end of a partition   is lowered to the log end offset
 //! ```
-//! The coordinators themselves do this, on the files of the copy, before a broker opens them. Their time-outs are due at
-//! once, their records go to the logs, and the calls to other brokers are answered here. So every reader of the copy finds
-//! whole transactions, with a broker or without.
+//! The regular coordinators do this work directly on the copy's files, before a broker opens them. Their timeouts
+//! expire immediately, their records are appended to the logs, and this module answers their calls to other brokers.
+//! Every reader of the copy therefore sees only complete transactions, with or without a broker.
 
 mod done_ranges;
 mod positions;
@@ -43,12 +44,12 @@ use super::topics::{InternalTopic, OFFSETS, SHARE_STATE, TRANSACTIONS};
 
 pub use positions::{ClusterGroupOffsets, expiring_groups, write_positions};
 
-/// How many files stay open.
+/// Capacity of the open file cache.
 const MAX_OPEN_FILES: usize = 64;
-/// How often time-outs may follow from earlier ones.
+/// The maximum number of times that a coordinator's timeouts are fired. One timeout may schedule another.
 const MAX_ROUNDS: usize = 1_000;
 
-/// Why a copy cannot be settled.
+/// The reason why a copy cannot be finalized.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotRecoveryError {
     /// A log cannot be opened or closed.
@@ -59,7 +60,7 @@ pub enum SnapshotRecoveryError {
     Load {
         /// The coordinator's partition.
         partition: TopicPartition,
-        /// What is wrong.
+        /// The error message.
         problem: String,
     },
     /// A record or marker cannot be written.
@@ -67,12 +68,12 @@ pub enum SnapshotRecoveryError {
     Append {
         /// The partition.
         partition: TopicPartition,
-        /// What is wrong.
+        /// The error message.
         problem: String,
     },
 }
 
-/// The files of a copy, which no broker has opened.
+/// Finalization state for a copy that no broker has opened yet.
 #[derive(Debug)]
 struct ClusterSnapshotRecovery<'a> {
     file_cache: FileCache,
@@ -86,41 +87,42 @@ struct ClusterSnapshotRecovery<'a> {
     notes: Vec<String>,
 }
 
-/// What is known of a copy whose logs were cut at a moment.
+/// Information about a copy whose logs were truncated to a point in time, the restore time.
 #[derive(Debug, Default)]
 pub struct PointInTimeRestore {
-    /// The first offset that was written at the moment or later, of each log that has one.
+    /// The truncation offset of each log: the first offset written at or after the restore time, if there is one.
     pub cuts: CheckpointOffsets,
-    /// The moment.
+    /// The restore time.
     pub moment: Timestamp,
-    /// The offset from which a log lacks all records up to its cut or its end, because they were compacted or deleted.
+    /// For each log, the offset from which all records up to the truncation offset or the log end are missing, because
+    /// they were compacted or deleted.
     pub unknown: CheckpointOffsets,
-    /// The partitions of internal topics that may lack records of the moment.
+    /// The partitions of internal topics that may be missing records that existed at the restore time.
     pub lossy: BTreeSet<TopicPartition>,
-    /// The time and the producer epoch of the last commit marker of each producer.
+    /// The timestamp and producer epoch of each producer's last commit marker.
     pub committed: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
-    /// The first later marker of each producer in each partition: whether it is a commit, and its producer epoch.
+    /// Each producer's first marker after the restore time in each partition, as (is a commit, producer epoch).
     pub outcomes: BTreeMap<(TopicPartition, ProducerId), (bool, ProducerEpoch)>,
-    /// The last offsets that groups have committed later, which a group without earlier ones gets. `None` if they belong to
-    /// a transaction, whose records were removed too.
+    /// The last offsets that groups committed after the restore time, used where a group has no earlier offset. `None`
+    /// for transactional commits, because the transaction's records were removed too.
     pub later: BTreeMap<(String, TopicPartition), Option<CommittedOffset>>,
-    /// The highest offset that each group has committed at any time, also in a transaction.
+    /// The highest offset that each group ever committed, including transactional commits.
     pub highest: BTreeMap<(String, TopicPartition), Offset>,
 }
 
 impl PointInTimeRestore {
-    /// Returns whether the log of a topic is truncated. That of share groups gets new records instead, because it may lack
-    /// their earlier states.
+    /// Returns whether a restore truncates the logs of `topic`. The share state log is corrected by appending records
+    /// instead, because its earlier states may have been deleted.
     pub fn is_truncated(topic: &str) -> bool {
         topic != SHARE_STATE.name
     }
 
-    /// Returns whether a job wrote its first state after the restored time.
+    /// Returns whether a job wrote its first state after the restore time.
     fn precedes_job(&self, name: &str) -> bool {
         self.cuts.get(&TopicPartition::new(job_names::state_topic(name), 0)) == Some(&0)
     }
 
-    /// Adds the offsets in a log of the offsets topic, before those from `cut` on are removed.
+    /// Collects the committed offsets from a `__consumer_offsets` log. Call this before truncating the log at `cut`.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -143,7 +145,7 @@ impl PointInTimeRestore {
             for record in batch.body(MAX_BATCH)?.iter().filter(|_| !batch.is_control()) {
                 let record = record?;
                 let (key, value) = (record.key.unwrap_or_default(), record.value.map(Bytes::copy_from_slice));
-                // Other records of groups are left out.
+                // Group records other than offset commits are skipped.
                 if let Ok(Some(GroupRecord::Offset { group_id, topic, partition, value })) =
                     GroupRecord::decode(Bytes::copy_from_slice(key), value)
                 {
@@ -163,37 +165,38 @@ impl PointInTimeRestore {
 /// A copy whose logs were closed cleanly.
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotRecoveryInput<'a> {
-    /// Its log dir.
+    /// The copy's log directory.
     pub root: &'a Path,
-    /// Its metadata.
+    /// The copy's metadata.
     pub image: &'a MetadataImage,
-    /// The ends of its logs.
+    /// The end offset of each log.
     pub ends: &'a CheckpointOffsets,
-    /// The partitions that may have an open transaction, or producer ids and leader epochs that the metadata lacks.
+    /// The partitions that may contain an open transaction, or producer ids and leader epochs that are missing from the
+    /// metadata.
     pub unchecked: &'a [TopicPartition],
-    /// Set if its logs were cut at a moment.
+    /// Set if the logs were truncated to a point in time.
     pub as_of: Option<&'a PointInTimeRestore>,
 }
 
-/// What has changed in a settled copy.
+/// The changes that finalization made to a copy.
 #[derive(Debug, Default)]
 pub struct SnapshotRecoveryReport {
-    /// The new ends of the logs that were opened.
+    /// The new end offsets of the logs that were opened.
     pub ends: CheckpointOffsets,
-    /// Their latest leader epochs.
+    /// The latest leader epoch of each opened log.
     pub epochs: BTreeMap<TopicPartition, LeaderEpoch>,
     /// The first producer id that was not assigned yet.
     pub next_producer_id: ProducerId,
-    /// The first offset of the transactions that were aborted here, of each log that had any.
+    /// For each log in which finalization aborted transactions, the first offset of the earliest such transaction.
     pub aborted: CheckpointOffsets,
-    /// A sentence for each group that is not as it was at the moment.
+    /// Warnings about groups whose progress may differ from their progress at the restore time.
     pub notes: Vec<String>,
 }
 
-/// Settles a copy.
+/// Finalizes a copy: ends its transactions, removes group members and clamps group offsets.
 ///
 /// # Errors
-/// The copy is then incomplete.
+/// A log cannot be read or written. The copy is left incomplete.
 pub fn settle(
     fs: SharedFs,
     copy: &SnapshotRecoveryInput<'_>,
@@ -201,19 +204,19 @@ pub fn settle(
     now: Timestamp,
 ) -> Result<SnapshotRecoveryReport, SnapshotRecoveryError> {
     let mut recovery = ClusterSnapshotRecovery::new(fs, copy.root, copy.image, now);
-    // A transaction may have committed offsets, so the groups come later.
+    // Transactions go first, because they may commit group offsets.
     recovery.settle_all::<TxnCoordinatorShard>(&TRANSACTIONS, values, |copy, call| Ok(Some(copy.answer(call)?)))?;
     for partition in copy.unchecked {
         recovery.end_orphaned_transactions(partition, copy.as_of)?;
     }
     recovery.limit_offsets(copy, values)?;
     recovery.limit_share_states(copy, values)?;
-    // The coordinator of a share group repeats its calls when a broker loads it.
+    // Share group calls are left unanswered: the coordinator repeats them when a broker loads it.
     recovery.settle_all::<GroupCoordinatorShard>(&OFFSETS, values, |_, _| Ok(None))?;
     recovery.close()
 }
 
-/// Answers a call of a coordinator, or leaves it unanswered.
+/// Handles a coordinator's call. Returns `None` to leave the call unanswered.
 type CoordinatorRpcHandler<C> = fn(
     &mut ClusterSnapshotRecovery<'_>,
     <C as Coordinator>::Call,
@@ -288,7 +291,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         Ok(self.logs.get_mut(partition))
     }
 
-    /// Runs the coordinators of an internal topic until no client is left.
+    /// Loads each coordinator shard of an internal topic and runs it until it has no clients left.
     fn settle_all<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
@@ -352,7 +355,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         records: &[C::Record],
         transactional: Option<TransactionalWrite>,
     ) -> Result<(), SnapshotRecoveryError> {
-        // Only clients write records of transactions, and markers go through `write_marker`.
+        // Only clients write transactional records, and markers go through `write_marker`.
         debug_assert!(transactional.is_none(), "a copy has no clients");
         let fail = |problem: String| SnapshotRecoveryError::Append { partition: partition.clone(), problem };
         let batch = batch::<C>(records, self.now).map_err(|error: CoordinatorBatchError| fail(error.to_string()))?;
@@ -361,7 +364,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         log.append(batch, epoch, AppendOrigin::Coordinator, now).map(drop).map_err(|error| fail(error.to_string()))
     }
 
-    /// Answers a call of the coordinator of transactions.
+    /// Handles a call from the transaction coordinator.
     fn answer(&mut self, call: TxnCoordinatorRpc) -> Result<TxnCoordinatorRpcResult, SnapshotRecoveryError> {
         Ok(match call {
             TxnCoordinatorRpc::AllocateProducerId => {
@@ -380,8 +383,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         })
     }
 
-    /// Ends the transactions of a partition that no coordinator knows. One that is committed in another partition is
-    /// committed here too, and the others are aborted.
+    /// Ends a partition's open transactions that no coordinator knows about. A transaction that was committed in
+    /// another partition is committed here too. All others are aborted.
     fn end_orphaned_transactions(
         &mut self,
         partition: &TopicPartition,
@@ -400,8 +403,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
             };
             let outcome = as_of.and_then(|as_of| as_of.outcomes.get(&(partition.clone(), id)));
             let committed = match (outcome, as_of.and_then(|as_of| as_of.committed.get(&id))) {
-                // The last commit belongs to this transaction if its marker has a producer epoch of its own (KIP-890), or
-                // if it is newer than the first record.
+                // The producer's last commit belongs to this transaction if the marker bumped the producer epoch
+                // (KIP-890), or if the marker is newer than the transaction's first record.
                 (Some((true, epoch)), Some((at, last_epoch))) if epoch == last_epoch => {
                     *epoch > entry.epoch || begun()?.is_some_and(|begun| *at > begun)
                 }
@@ -417,7 +420,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         ends.into_iter().try_for_each(|end| self.write_marker(partition, end))
     }
 
-    /// Writes the marker of a transaction to a partition, unless it has it.
+    /// Writes a transaction marker to a partition, unless the producer has no open transaction there.
     fn write_marker(
         &mut self,
         partition: &TopicPartition,
@@ -429,7 +432,8 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         let Some(log) = self.log(partition)? else { return Ok(()) };
         let producer = log.producers().get(end.producer.id);
         let Some(first) = producer.and_then(|producer| producer.current_txn_first_offset) else { return Ok(()) };
-        // A cut at a moment keeps all records before a marker that is older than the moment.
+        // The marker must not be older than any earlier record: a point-in-time restore keeps everything before a
+        // marker that precedes the restore time.
         let newest = log.reader().max_timestamp_offset().map_err(|error| fail(error.to_string()))?;
         let now = newest.map_or(now, |newest| now.max(newest.timestamp));
         let batch = shard::marker(&end, now).map_err(|error: BatchError| fail(error.to_string()))?;

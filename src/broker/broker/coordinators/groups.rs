@@ -1,4 +1,4 @@
-//! Requests to groups. Each goes to the partition of `__consumer_offsets` that is determined by the group id.
+//! Routes group requests to the `__consumer_offsets` partition that the group id maps to.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) struct GroupCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<GroupCoordinatorShard>>,
-    /// Finds offsets and the states of share groups.
+    /// Looks up partition offsets and share states for share groups.
     pub(crate) share_calls: Arc<ShareGroupRpcDispatcher>,
     pub(super) lookups: RecentFindCoordinatorRequests,
     /// Creates the internal topics of streams applications.
@@ -58,7 +58,7 @@ impl GroupCoordinator {
     /// Sends a request to the coordinator of a group, and waits for the reply.
     ///
     /// # Errors
-    /// The coordinator is not here or cannot be loaded, or the broker stops before there is a reply.
+    /// This broker is not the coordinator, the coordinator cannot be loaded, or the broker stops before it replies.
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         group_id: &str,
@@ -71,7 +71,7 @@ impl GroupCoordinator {
     /// Reads from the coordinator of a group.
     ///
     /// # Errors
-    /// The coordinator is not here or cannot be loaded.
+    /// This broker is not the coordinator, or the coordinator cannot be loaded.
     pub(crate) async fn look<R>(
         &self,
         group_id: &str,
@@ -94,10 +94,10 @@ impl GroupCoordinator {
         Ok(groups)
     }
 
-    /// Returns the groups of the coordinators that are loaded now, ordered by their ids.
+    /// Returns a metrics snapshot of each group in the currently loaded shards, sorted by group id.
     pub(crate) fn progress(&self) -> Vec<GroupMetricsSnapshot> {
         let shards = self.runtime.loaded();
-        // A coordinator that has just ended is reported by the next leader.
+        // The groups of a shard that has just been unloaded are reported by the next leader.
         let groups = shards.iter().flat_map(|shard| shard.look(GroupCoordinatorShard::progress).unwrap_or_default());
         let mut groups: Vec<GroupMetricsSnapshot> = groups.collect();
         groups.sort_unstable_by(|a, b| a.group_id.cmp(&b.group_id));

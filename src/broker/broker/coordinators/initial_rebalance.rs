@@ -1,11 +1,11 @@
 //! Waits for more members while a group is forming.
 //!
-//! With `group.initial.rebalance.delay.ms=0` the first member of a group is assigned all partitions at once. If another
-//! member joins a millisecond later, it must wait for the first one's next heartbeat, 3 s by default, because the
-//! protocol cannot interrupt a member that has its assignment. Apache Kafka accepts this delay.
+//! With `group.initial.rebalance.delay.ms=0` the first member of a group is assigned all partitions immediately. If
+//! another member joins a millisecond later, it must wait for the first member's next heartbeat, 3 s by default,
+//! because the protocol cannot interrupt a member that already has its assignment. Apache Kafka accepts this delay.
 //!
-//! A member that still waits for its assignment can rejoin at once. So the first assignment of a group is delayed for a
-//! moment, which ends as soon as another member joins:
+//! A member that is still waiting for its assignment can rejoin immediately. So a group's first assignment is delayed
+//! briefly, and the delay ends as soon as another member joins:
 //!
 //! | other clients | maximum delay |
 //! |---|---|
@@ -25,15 +25,15 @@ use super::GroupCoordinator;
 const DEFAULT_DELAY: Duration = Duration::from_millis(5);
 /// The delay if another client is expected to join.
 const EXPECTED_MEMBER_DELAY: Duration = Duration::from_millis(100);
-/// The maximum time between a lookup and the assignment for the lookup to count. A single librdkafka client looks up
-/// twice, 50 ms apart.
+/// Only lookups this recent at the time of the assignment are counted. A single librdkafka client looks up its
+/// coordinator twice, 50 ms apart.
 const LOOKUP_WINDOW: Duration = Duration::from_millis(20);
-/// The interval of the check whether a member has joined.
+/// How often to check whether another member has joined.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The maximum number of remembered lookups.
 const MAX_LOOKUPS: usize = 1_000;
 
-/// The latest lookups of groups' coordinators.
+/// Recent FindCoordinator requests for groups.
 #[derive(Debug, Default)]
 pub(super) struct RecentFindCoordinatorRequests {
     hasher: RandomState,
@@ -43,7 +43,7 @@ pub(super) struct RecentFindCoordinatorRequests {
 #[derive(Debug)]
 struct RecentFindCoordinatorRequest {
     at: Duration,
-    /// The hash of the group id. A rare collision only delays an assignment for a moment.
+    /// The hash of the group id. A rare collision only delays an assignment briefly.
     group: u64,
     connection: u64,
 }
@@ -73,7 +73,7 @@ impl GroupCoordinator {
         self.lookups.note(group_id, connection, self.metadata.node.socket_clock.monotonic());
     }
 
-    /// Waits for a moment if a group is forming and others may join it. See the module documentation.
+    /// Waits briefly if a group is forming and other members may join it. See the module documentation.
     pub(crate) async fn gather_members(&self, group_id: &str) {
         if self.metadata.node.values().get(key::GROUP_INITIAL_REBALANCE_DELAY_MS) > 0 {
             return;

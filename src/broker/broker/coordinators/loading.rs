@@ -1,7 +1,7 @@
-//! Loading: a coordinator replays all records of its partition in order.
+//! Loads a coordinator by replaying all records of its partition in order.
 //!
 //! This includes the records above the high watermark. A new leader knows its predecessor's high watermark only as of
-//! its last fetch, so the records that were acknowledged last may be above it. Loading them is safe, because a leader's
+//! its last fetch, so the most recently acknowledged records may be above it. Loading them is safe, because a leader's
 //! log is not truncated while it leads.
 //!
 //! A coordinator is loaded for one leader epoch. Until this broker leads in that epoch, the log may still be truncated
@@ -20,13 +20,13 @@ pub(super) const MAX_BATCH: usize = 64 << 20;
 /// The reason why a shard cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum CoordinatorLoadError {
-    /// Another broker leads the partition, or this one leads it in another epoch.
+    /// Another broker leads the partition, or this broker leads it in a different epoch.
     #[error("this broker does not lead the partition in epoch {0}")]
     NotLed(LeaderEpoch),
-    /// Its log cannot be read.
+    /// The partition's log cannot be read.
     #[error("{0}")]
     Read(#[from] FetchError),
-    /// Its log contains an invalid batch.
+    /// The partition's log contains an invalid batch.
     #[error("{0}")]
     Batch(#[from] BatchError),
     /// The broker is stopping.

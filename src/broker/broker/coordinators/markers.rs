@@ -1,14 +1,15 @@
-//! Writes the markers of transactions to the leaders of their partitions.
+//! Writes transaction markers to partition leaders.
 //!
 //! ```text
-//! the partition is led here        the marker is appended directly
-//! another broker leads             WriteTxnMarkers. Markers for the same broker that are due at the same moment share a
-//!                                  request, and no request waits for the one before
-//! no leader, or any failure        the leader is looked up again after a moment, without end
+//! this broker is the leader        the marker is appended directly
+//! another broker is the leader     WriteTxnMarkers is sent. Markers that are pending for the same broker share a
+//!                                  request, and requests do not wait for earlier ones
+//! no leader, or any failure        the leader is looked up again after a backoff, with no retry limit
 //! the topic was deleted            there is nothing to do
-//! a newer marker is there          a later coordinator has ended the transaction already: there is nothing to do
+//! a newer marker exists            a later coordinator has already ended the transaction: there is nothing to do
 //! ```
-//! The markers of `__consumer_offsets` go through the coordinator of its groups, because they decide which offsets hold.
+//! Markers for `__consumer_offsets` go through the group coordinator, because they decide which transactional offset
+//! commits take effect.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -35,14 +36,14 @@ use crate::peers::broker_channel::InterBrokerChannel;
 /// The delay before the leader of a partition is looked up again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Writes markers, here and on other brokers.
+/// Writes transaction markers to local and remote partitions.
 #[derive(Debug)]
 pub(crate) struct TxnMarkerWriter {
     pub(super) node: Arc<LocalNode>,
     partitions: Arc<LocalPartitions>,
     groups: Arc<GroupCoordinator>,
     broker_channel: Arc<InterBrokerChannel>,
-    /// The markers that are due for other brokers.
+    /// Markers waiting to be sent to other brokers, by leader.
     by_leader: Mutex<HashMap<NodeId, Vec<PendingTxnMarker>>>,
 }
 
@@ -68,7 +69,7 @@ impl TxnMarkerWriter {
         }
     }
 
-    /// Writes a marker to its partition, and repeats this until it is replicated or no longer needed.
+    /// Writes a marker to its partition, retrying until the marker is replicated or no longer needed.
     pub(super) async fn deliver(self: &Arc<Self>, marker: &TxnMarker) {
         let TxnMarker { partition, producer, committed, coordinator_epoch, version, .. } = marker.clone();
         let end = CoordinatorEndTxnMarker { producer, committed, coordinator_epoch, version };
@@ -108,7 +109,7 @@ impl TxnMarkerWriter {
         match self.groups.runtime.ask(partition, |groups, token, _| groups.end_transaction(token, end)).await {
             Ok(TxnMarkerWriteResult(ErrorCode::NONE)) => Ok(()),
             Ok(TxnMarkerWriteResult(code)) => Err(code),
-            // The coordinator of transactions knows only the errors of partitions.
+            // The transaction coordinator expects partition errors, not coordinator errors.
             Err(_) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         }
     }
@@ -133,7 +134,7 @@ impl TxnMarkerWriter {
         }
     }
 
-    /// Sends a marker to the leader of its partition, together with others that are due.
+    /// Sends a marker to its partition's leader, batched with other pending markers for that broker.
     async fn send(
         self: &Arc<Self>,
         leader: NodeId,
@@ -150,7 +151,7 @@ impl TxnMarkerWriter {
         if is_first {
             let markers = self.clone();
             self.node.shutdown.spawn(async move {
-                // The other markers of the transaction are added meanwhile.
+                // Yield so that the transaction's other markers can join this request.
                 tokio::task::yield_now().await;
                 let due = markers.by_leader.lock().remove(&leader).unwrap_or_default();
                 tokio::select! {
@@ -159,7 +160,7 @@ impl TxnMarkerWriter {
                 }
             });
         }
-        // The sender is dropped if there was no answer.
+        // The sender is dropped if the request got no response.
         receiver.await.unwrap_or(ErrorCode::NETWORK_EXCEPTION)
     }
 
@@ -170,7 +171,7 @@ impl TxnMarkerWriter {
                 let mut codes = codes(response);
                 for PendingTxnMarker { end, partition, written } in due {
                     let code = codes.remove(&(end.producer.id, partition)).unwrap_or(ErrorCode::NETWORK_EXCEPTION);
-                    // The receiver is dropped if the coordinator has ended.
+                    // The receiver is dropped if the coordinator has been unloaded.
                     let _ = written.send(code);
                 }
             }

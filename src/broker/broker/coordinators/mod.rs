@@ -1,23 +1,23 @@
-//! Coordinators: each runs a state machine of `coordinator/` over its internal topic.
+//! Coordinator runtimes. Each runs a state machine from `coordinator/` on top of its internal topic.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`topics`] | the internal topics: their names, settings and replicas |
-//! | [`runtime`] | the partitions of one internal topic that this broker leads: loading, requests, release |
-//! | [`shard`] | one of these partitions: it runs steps, writes records and keeps deadlines |
+//! | [`runtime`] | loads, unloads and routes requests to the partitions of an internal topic that this broker leads |
+//! | [`shard`] | one such partition: runs state machine steps, writes records and fires timers |
 //! | [`loading`] | replays the records of a partition |
 //! | [`groups`] | sends requests to the coordinator of a group id |
 //! | [`share`] | sends requests to the coordinator of a share partition's state |
-//! | [`share_groups`] | carries out what the coordinator of a share group asks of the cluster |
+//! | [`share_groups`] | executes the group coordinator's calls for share groups |
 //! | [`transactions`] | sends requests to the coordinator of a transactional id |
-//! | [`markers`] | writes the markers of transactions to the leaders of their partitions |
-//! | [`copy_finalizer`] | ends transactions and memberships in the files of a copy |
+//! | [`markers`] | writes transaction markers to partition leaders |
+//! | [`copy_finalizer`] | ends transactions and group memberships in a copy of a cluster |
 //! | [`initial_rebalance`] | waits for members that are about to join a new group |
 //! | [`streams_topics`] | creates the internal topics of streams applications |
 //!
-//! To add a coordinator, implement [`Coordinator`] and [`CoordinatorRpcDispatcher`], add its topic to the table, and a type with its
-//! [`CoordinatorRuntime`](runtime::CoordinatorRuntime) to [`Coordinators`]. The coordinator contains the rules. Only the handlers know the
-//! request formats.
+//! To add a coordinator, implement [`Coordinator`] and [`CoordinatorRpcDispatcher`], declare its topic in [`topics`],
+//! and add a type that owns its [`CoordinatorRuntime`](runtime::CoordinatorRuntime) to [`Coordinators`]. The rules
+//! belong in the coordinator, and only the handlers know the request formats.
 
 pub(crate) mod copy_finalizer;
 mod groups;
@@ -79,8 +79,8 @@ impl Coordinators {
         Coordinators { groups, share, transactions }
     }
 
-    /// Handles a change of partition leaders of `topic`. Coordinators of partitions that this broker no longer leads
-    /// end. Coordinators of partitions that it was elected for are loaded in the background.
+    /// Handles a leader change in `topic`. Unloads the coordinators of partitions that this broker no longer leads, and
+    /// loads those of newly led partitions in the background.
     pub(super) fn leaders_changed(&self, topic: &str, partitions: &[i32]) {
         if topic == topics::OFFSETS.name {
             self.groups.runtime.leaders_changed(partitions);
@@ -107,7 +107,7 @@ impl Coordinators {
         self.group_configs_changed();
     }
 
-    /// Handles a change of the configs of groups, or of the broker's that they inherit.
+    /// Handles a change of group configs, or of the broker configs that groups inherit.
     pub(super) fn group_configs_changed(&self) {
         self.share.configs_changed();
         self.groups.runtime.metadata_changed(&[]);

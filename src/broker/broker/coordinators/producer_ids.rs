@@ -63,7 +63,8 @@ impl ProducerIdManager {
         }
     }
 
-    /// The only voter can always allocate ids to itself, so it needs no reserve.
+    /// Returns whether allocating ids involves another node. A sole voter can always allocate ids to itself, so it
+    /// needs no reserve.
     fn depends_on_other_nodes(&self) -> bool {
         let metadata = &self.to_controller.metadata;
         !metadata.is_active_controller() || !metadata.controller.other_voters().is_empty()

@@ -1,14 +1,14 @@
-//! The partitions of one internal topic that this broker leads, each with its coordinator.
+//! Runs one coordinator shard for each partition of an internal topic that this broker leads.
 //!
 //! ```text
-//! elected    a partition that has records is loaded in the background, so that its deadlines apply from then on. An
-//!            empty one costs nothing until the first request for it
-//! request    waits until the partition is loaded, and starts to load it if necessary
-//! replaced   another broker leads, this one was elected again, or the topic was deleted: the coordinator ends, all
-//!            waiting requests get NOT_COORDINATOR, and it writes nothing more
+//! elected    a non-empty partition is loaded in the background, so that its timers start running. An empty
+//!            partition costs nothing until its first request
+//! request    waits until the partition is loaded, and starts loading it if necessary
+//! replaced   another broker leads, this broker was re-elected, or the topic was deleted: the shard is unloaded, all
+//!            waiting requests get NOT_COORDINATOR, and the shard writes nothing more
 //! ```
-//! A coordinator belongs to one [`TopicIdAndLeaderEpoch`]. Even if the image is outdated, a request never reaches the coordinator of
-//! an earlier election.
+//! A shard belongs to one [`TopicIdAndLeaderEpoch`]. Even if the metadata image is stale, a request never reaches a
+//! shard from an earlier election.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,7 +27,7 @@ use super::shard::CoordinatorShard;
 use super::topics::InternalTopic;
 use crate::partitions::LocalPartitions;
 
-/// The coordinators over one internal topic.
+/// The coordinator shards of one internal topic.
 #[derive(Debug)]
 pub(super) struct CoordinatorRuntime<C: CoordinatorRpcDispatcher> {
     /// The topic that stores the records.
@@ -51,7 +51,7 @@ struct CoordinatorShardEntry<C: Coordinator> {
     election: TopicIdAndLeaderEpoch,
     /// Set once requests may reach the coordinator.
     loaded: OnceCell<()>,
-    /// Set a moment earlier, so that the coordinator learns of every deleted topic in between.
+    /// Set just before `loaded`, so that the coordinator does not miss a topic that is deleted in between.
     shard: OnceLock<Arc<CoordinatorShard<C>>>,
     /// Every request retries a failed load, but only the first failure is logged.
     has_logged_failure: AtomicBool,
@@ -70,7 +70,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
     /// Sends a request to the coordinator of a partition, and waits for the reply.
     ///
     /// # Errors
-    /// As [`CoordinatorRuntime::shard`]; NOT_COORDINATOR if the coordinator ends before there is a reply.
+    /// As [`CoordinatorRuntime::shard`], and NOT_COORDINATOR if the shard is unloaded before it replies.
     pub(super) async fn ask<T: TryFrom<C::Reply>>(
         &self,
         index: i32,
@@ -87,13 +87,13 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         T::try_from(reply).map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)
     }
 
-    /// Returns the coordinator of a partition, loaded.
+    /// Returns a partition's shard, loading it if necessary.
     ///
     /// # Errors
     /// NOT_COORDINATOR if this broker does not lead the partition, COORDINATOR_NOT_AVAILABLE if it cannot be read.
     pub(super) async fn shard(&self, index: i32) -> Result<Arc<CoordinatorShard<C>>, ErrorCode> {
         self.election(index).ok_or(ErrorCode::NOT_COORDINATOR)?;
-        // Until the broker has joined, the image may be outdated.
+        // The metadata image may be stale until the broker has joined the cluster.
         self.partitions.metadata.until_joined().await?;
         let slot = {
             let mut slots = self.slots.lock();
@@ -123,7 +123,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         Ok(shard.clone())
     }
 
-    /// Returns the coordinators of all partitions that this broker leads, except for partitions without records.
+    /// Returns the shards of all non-empty partitions that this broker leads.
     ///
     /// # Errors
     /// A partition cannot be read.
@@ -139,13 +139,13 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         Ok(shards)
     }
 
-    /// Ends the coordinators whose partition has a new leader or a new election, and loads those of `partitions` that
-    /// this broker was elected for.
+    /// Unloads shards whose partition has a new leader or leader epoch, and loads the shards of any `partitions` that
+    /// this broker was elected to lead.
     pub(super) fn leaders_changed(self: &Arc<Self>, partitions: &[i32]) {
         self.slots.lock().retain(|index, slot| {
             let stays = self.election(*index) == Some(slot.election);
             if !stays {
-                // This must happen before a request can load it again.
+                // Unload the shard before a request can load its replacement.
                 slot.end();
             }
             stays
@@ -155,7 +155,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         if elected.is_empty() || !self.partitions.metadata.has_joined() {
             return;
         }
-        // A test that advances the clock waits until the deadlines are known.
+        // Mark the clock busy, so that a test that advances it waits until the shards have set their timers.
         let turn = self.partitions.node.clock.busy();
         let runtime = self.clone();
         self.partitions.node.shutdown.spawn(async move {
@@ -178,8 +178,8 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         }
     }
 
-    /// Lets the coordinator read the image. It writes only after the image is released, because an append may read the
-    /// image too.
+    /// Passes the current configs and metadata image to the coordinator. Its writes happen only after the image lock is
+    /// released, because an append may read the image too.
     fn apply_metadata(&self, shard: &CoordinatorShard<C>, deleted: &[&str]) {
         shard.step(self.partitions.node.clock.now(), |machine, now| {
             machine.on_configs(&self.partitions.node.values());
@@ -187,7 +187,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         });
     }
 
-    /// Returns the coordinators that are loaded now.
+    /// Returns the shards that are currently loaded.
     pub(super) fn loaded(&self) -> Vec<Arc<CoordinatorShard<C>>> {
         let slots = self.slots.lock();
         slots.values().filter(|slot| slot.loaded.initialized()).filter_map(|slot| slot.shard.get().cloned()).collect()
@@ -203,7 +203,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         (0..count.and_then(|count| i32::try_from(count).ok()).unwrap_or(0)).collect()
     }
 
-    /// Returns those of the partitions that are loaded or have records.
+    /// Filters `partitions` down to the ones that are loaded or contain records.
     async fn in_use(&self, partitions: Vec<i32>) -> Vec<i32> {
         let (loaded, others): (Vec<i32>, Vec<i32>) = partitions.into_iter().partition(|index| self.is_loaded(*index));
         let (replicas, topic) = (self.partitions.replicas.clone(), self.topic.name);
@@ -215,7 +215,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         loaded.into_iter().chain(others).collect()
     }
 
-    /// Returns the election by which this broker currently leads a partition; `None` if it does not lead the partition.
+    /// Returns the topic id and leader epoch of a partition, or `None` if this broker does not lead it.
     fn election(&self, index: i32) -> Option<TopicIdAndLeaderEpoch> {
         self.partitions.metadata.read(|image| {
             let topic_id = image.topic(self.topic.name)?.id;
@@ -259,7 +259,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         Ok(())
     }
 
-    /// Opens a partition that this broker was elected for.
+    /// Opens a partition that this broker was elected to lead.
     async fn open(&self, index: i32, election: TopicIdAndLeaderEpoch) -> Result<Arc<Partition>, ErrorCode> {
         // If a topic of this name was just deleted, its files must be removed first.
         self.partitions.metadata.published().await;
@@ -271,14 +271,14 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         if spec.topic_id != election.topic_id || partition.topic_id() != election.topic_id {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
-        // The request may arrive before the partition has applied its election.
+        // A request may arrive before the partition has applied the leader change.
         partition.apply(&spec, self.partitions.node.clock.monotonic());
         Ok(partition)
     }
 }
 
 impl<C: Coordinator> CoordinatorShardEntry<C> {
-    /// Ends the coordinator if it is loaded. Otherwise the task that loads it does so.
+    /// Unloads the shard if it is loaded. If it is still loading, the loading task unloads it.
     fn end(&self) {
         if let Some(shard) = self.shard.get() {
             shard.end();

@@ -1,13 +1,13 @@
-//! One partition of an internal topic with its coordinator.
+//! A coordinator shard: one partition of an internal topic and its state machine.
 //!
-//! A request goes to the coordinator together with a token. The coordinator returns a step: replies to waiting
-//! requests, and records to write. The records of a write become one batch in the partition. The coordinator learns when
-//! the batch is in the log, when all in-sync replicas have it, and when that takes longer than the time-out, which begins
-//! with the write. Each of these may lead to a further step.
+//! Each request is passed to the coordinator with a token. The coordinator returns a step, which contains replies to
+//! waiting requests and records to write. Each write is appended to the partition as one batch. The coordinator is
+//! notified when the batch is in the log, when all in-sync replicas have it, and when replication exceeds the write
+//! timeout. Each notification may produce another step.
 //!
-//! The coordinator is locked during each step and its appends, and receives the results in the order of the writes. Its
-//! log and its state therefore change in the same order. One task sleeps until the coordinator's first deadline, on the
-//! broker's clock.
+//! The coordinator is locked during each step and its appends, and receives write results in write order. Its log and
+//! its state therefore change in the same order. A timer task sleeps on the broker's clock until the coordinator's next
+//! deadline.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -42,37 +42,37 @@ use crate::node::LocalNode;
 pub struct CoordinatorShard<C: Coordinator> {
     state: Mutex<CoordinatorShardState<C>>,
     partition: Arc<Partition>,
-    /// Begins when the coordinator ends. Its tasks then end, and it writes nothing more.
+    /// Triggered when the shard is unloaded. The shard's tasks then stop, and it writes nothing more.
     ended: Shutdown,
-    /// Writes that wait for replicas, in order.
+    /// Queue of writes awaiting replication, in log order.
     written: mpsc::UnboundedSender<(CoordinatorWriteId, Option<PendingProduceAck>)>,
     /// Requests to other brokers.
     calls: mpsc::UnboundedSender<C::Call>,
     clock: SharedClock,
-    /// Notified when the first deadline has changed.
+    /// Notified when the coordinator's next deadline changes.
     deadline: Notify,
-    /// Whether the last write has failed. Requests are retried quickly, so only the first failure is logged.
+    /// Whether the last write failed. Requests are retried quickly, so only the first failure is logged.
     is_failing: AtomicBool,
 }
 
 struct CoordinatorShardState<C: Coordinator> {
     machine: C,
     waiting: HashMap<PendingRequestId, oneshot::Sender<C::Reply>>,
-    /// How many writes wait for replicas.
+    /// The number of writes awaiting replication.
     unreplicated: usize,
-    /// Held from a new first deadline until the timer task waits for it.
+    /// Keeps the clock busy from a deadline change until the timer task has started waiting for the new deadline.
     turn: Option<ClockWorkGuard>,
 }
 
-/// What the tasks of a shard receive.
+/// The receiving ends of a shard's channels, for its background tasks.
 pub struct CoordinatorShardChannels<C: Coordinator> {
-    /// Writes that wait for replicas.
+    /// Writes awaiting replication.
     pub(super) writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
     pub calls: mpsc::UnboundedReceiver<C::Call>,
 }
 
 impl<C: CoordinatorRpcDispatcher> CoordinatorShard<C> {
-    /// Starts the tasks of a loaded coordinator. The request of a write fails if the write is not replicated within
+    /// Starts the background tasks of a loaded coordinator. A request fails if its write is not replicated within
     /// `timeout`.
     pub(super) fn start(
         node: &LocalNode,
@@ -115,7 +115,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         (Arc::new(shard), CoordinatorShardChannels { writes, calls: called })
     }
 
-    /// Sends a request to the coordinator. The receiver fails if the coordinator ends first.
+    /// Sends a request to the coordinator. The receiver returns an error if the shard is unloaded before it replies.
     pub fn ask(
         &self,
         token: PendingRequestId,
@@ -123,7 +123,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
     ) -> oneshot::Receiver<C::Reply> {
         let (sender, receiver) = oneshot::channel();
         self.run(self.clock.now(), |state, now| {
-            // A coordinator without its state would reply that there is no such member.
+            // An unloaded coordinator has lost its state, and would wrongly reply that the member is unknown.
             if self.ended.has_begun() {
                 return CoordinatorResultOf::<C>::default();
             }
@@ -136,19 +136,19 @@ impl<C: Coordinator> CoordinatorShard<C> {
     /// Reads from the coordinator.
     ///
     /// # Errors
-    /// NOT_COORDINATOR if it has ended.
+    /// NOT_COORDINATOR if the shard has been unloaded.
     pub fn look<R>(&self, read: impl FnOnce(&C) -> R) -> Result<R, ErrorCode> {
         let state = self.state.lock();
         if self.ended.has_begun() { Err(ErrorCode::NOT_COORDINATOR) } else { Ok(read(&state.machine)) }
     }
 
-    /// Runs a step and all that follow from it.
+    /// Runs a state machine step and any follow-up steps.
     pub fn step(&self, now: Timestamp, work: impl FnOnce(&mut C, Timestamp) -> CoordinatorResultOf<C>) {
         self.run(now, |state, now| work(&mut state.machine, now));
     }
 
-    /// Ends the coordinator, because this broker no longer leads the partition or was elected again. It writes nothing
-    /// from here on, so that the next coordinator loads all records.
+    /// Unloads the shard, because this broker no longer leads the partition or was re-elected. The shard writes nothing
+    /// afterwards, so the next coordinator loads every record.
     pub(super) fn end(&self) {
         let mut state = self.state.lock();
         if self.ended.has_begun() {
@@ -167,7 +167,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         now: Timestamp,
         work: impl FnOnce(&mut CoordinatorShardState<C>, Timestamp) -> CoordinatorResultOf<C>,
     ) {
-        // This must happen before a reply is sent, because the receiver of a reply may advance the clock.
+        // Mark the clock busy before sending any reply, because the receiver of a reply may advance the clock.
         let turn = self.clock.busy();
         let mut state = self.state.lock();
         let before = state.machine.next_deadline();
@@ -177,7 +177,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 answer(&mut state, token, reply);
             }
             for call in step.calls {
-                // There is no receiver after the coordinator has ended.
+                // The receiver is gone once the shard is unloaded.
                 let _ = self.calls.send(call);
             }
             for write in step.writes {
@@ -187,8 +187,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                     Ok(replication) => {
                         steps.push(state.machine.on_appended(id, now));
                         state.unreplicated += 1;
-                        // There is no receiver after the coordinator has ended. Its requests have been answered by
-                        // then.
+                        // The receiver is gone once the shard is unloaded. All requests have been answered by then.
                         let _ = self.written.send((id, replication));
                     }
                     Err(code) => steps.push(state.machine.on_written(id, Err(code), now)),
@@ -201,7 +200,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
         }
     }
 
-    /// Appends records, or the end of a transaction. Returns what to wait for until all in-sync replicas have them.
+    /// Appends records or a transaction marker. Returns the pending acknowledgement if the write must wait for
+    /// replication.
     fn append(
         &self,
         machine: &C,
@@ -237,7 +237,8 @@ impl<C: Coordinator> CoordinatorShard<C> {
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
         appended.map(|(_, replication)| replication).map_err(|error| {
             let code = error.code();
-            // A producer may be fenced, or its transaction may have ended. The producer gets that error.
+            // Transactional failures are not logged: the producer may be fenced or its transaction may have ended, and
+            // the producer receives that error.
             if transactional.is_none() && !was_failing {
                 tracing::error!(partition = %self.partition.id(), %error, "could not write coordinator records");
             }
@@ -245,7 +246,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         })
     }
 
-    /// Reports the writes that wait for replicas until the coordinator ends.
+    /// Reports replication results to the coordinator until the shard is unloaded.
     pub(super) async fn report_writes(
         self: Arc<Self>,
         writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
@@ -260,7 +261,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         }
     }
 
-    /// Reports the result of each write, in their order, and each write that takes longer than `timeout`.
+    /// Reports the result of each write in log order, and reports each write that exceeds `timeout` as late.
     async fn report_each(
         &self,
         mut writes: mpsc::UnboundedReceiver<(CoordinatorWriteId, Option<PendingProduceAck>)>,
@@ -268,7 +269,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         clock: &SharedClock,
     ) {
         let mut waiting = VecDeque::new();
-        // How many of them have been reported as late.
+        // The number of waiting writes that were already reported as late.
         let mut late = 0;
         loop {
             if waiting.is_empty() {
@@ -305,7 +306,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
                 }
             };
             if result == Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) {
-                // The records are in the log for good, on fewer replicas than the topic requires.
+                // The records are permanently in the log, but on fewer replicas than the topic requires.
                 self.report_late(id, ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
                 result = Ok(());
             }
@@ -342,7 +343,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
         }
     }
 
-    /// Calls the coordinator when its first deadline has passed.
+    /// The timer task: calls the coordinator whenever its next deadline passes.
     async fn run_timer(self: Arc<Self>, shutdown: Shutdown) {
         let mut turn = None;
         loop {
@@ -388,12 +389,12 @@ fn answer<C: Coordinator>(state: &mut CoordinatorShardState<C>, token: PendingRe
     }
 }
 
-/// Returns records encoded as one batch.
+/// Encodes records as one batch.
 pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<Bytes, CoordinatorBatchError> {
     build_batch(records.iter().map(C::encode), None, now)
 }
 
-/// Returns records encoded as one batch, which belongs to the transaction of `producer` if there is one.
+/// Builds one batch from encoded records. The batch is transactional if `producer` is set.
 fn build_batch(
     records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
     producer: Option<ProducerIdAndEpoch>,
@@ -414,7 +415,7 @@ fn build_batch(
     Ok(builder.build()?)
 }
 
-/// Returns the batch with the marker of a transaction.
+/// Builds the control batch for a transaction marker.
 pub fn marker(end: &CoordinatorEndTxnMarker, now: Timestamp) -> Result<Bytes, BatchError> {
     let marker = EndTxnMarker { committed: end.committed, coordinator_epoch: end.coordinator_epoch };
     marker.build(now, end.producer.id, end.producer.epoch)

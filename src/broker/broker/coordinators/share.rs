@@ -1,7 +1,7 @@
-//! Requests to the share coordinator: the broker that leads a share partition's part of `__share_group_state`.
+//! Requests to the share coordinator: the broker that leads a share partition's `__share_group_state` partition.
 //!
-//! Each of them goes to the coordinator here, or to another broker. If the coordinator moves or is not loaded yet, the caller
-//! tries again ([`ShareStatePersister::until_done`]).
+//! Each request goes either to the local coordinator or to another broker. If the coordinator moves or is not loaded
+//! yet, the caller retries ([`ShareStatePersister::until_done`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,30 +31,30 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// The first and the longest delay between two attempts.
+/// The initial and the maximum retry backoff.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// The state of a share partition for its leader.
+/// A share partition's stored state, as returned to the partition leader.
 #[derive(Debug, Clone)]
 pub(crate) struct LoadedShareState {
     pub(crate) state_epoch: i32,
-    /// -1 if the leader decides about it.
+    /// The start offset, or -1 if the partition leader chooses it.
     pub(crate) start: Offset,
     pub(crate) batches: Vec<ShareStateBatch>,
 }
 
-/// How far a share partition was read.
+/// A summary of a share partition's progress.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ShareStateSummary {
     pub(crate) state_epoch: i32,
     pub(crate) leader_epoch: LeaderEpoch,
-    /// -1 if there is no state, or if its start is not decided.
+    /// The start offset, or -1 if there is no state or the start offset has not been chosen yet.
     pub(crate) start: Offset,
-    /// The number of finished records from the start on; -1 if unknown.
+    /// The number of completed records at or after the start offset, or -1 if unknown.
     pub(crate) done: i32,
 }
 
-/// The parts of the broker that carry out the calls of the share coordinator.
+/// Executes the share coordinator's calls on its own log.
 impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
     type Caller = LocalPartitions;
 
@@ -78,20 +78,20 @@ impl CoordinatorRpcDispatcher for ShareCoordinatorShard {
     }
 }
 
-/// Where the coordinator of a share partition is.
+/// Whether a share partition's coordinator is on this broker or another.
 enum ShareCoordinatorLocation {
     Here,
     There(NodeId),
 }
 
-/// The stored states of share partitions.
+/// Reads and writes the stored state of share partitions.
 #[derive(Debug)]
 pub(crate) struct ShareStatePersister {
     pub(crate) metadata: Arc<ClusterMetadata>,
     to_controller: Arc<ControllerChannel>,
     broker_channel: Arc<InterBrokerChannel>,
     pub(super) runtime: Arc<CoordinatorRuntime<ShareCoordinatorShard>>,
-    /// Increases when configs of groups change.
+    /// Incremented whenever group configs change.
     configs: AtomicU64,
 }
 
@@ -110,7 +110,7 @@ impl ShareStatePersister {
         }
     }
 
-    /// Returns a number that changes with the configs of groups.
+    /// Returns a version number that changes whenever group configs change.
     pub(crate) fn config_version(&self) -> u64 {
         self.configs.load(Ordering::Acquire)
     }
@@ -119,7 +119,7 @@ impl ShareStatePersister {
         self.configs.fetch_add(1, Ordering::Release);
     }
 
-    /// Creates a state that begins at `start`; -1 if the leader of the partition decides.
+    /// Creates a share partition's state with start offset `start`. Pass -1 to let the partition leader choose.
     pub(crate) async fn initialize(
         &self,
         key: &SharePartitionKey,
@@ -153,7 +153,7 @@ impl ShareStatePersister {
         self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
-    /// Returns a state to the leader of the partition. Leaders of earlier epochs can no longer change it.
+    /// Reads a share partition's state for the partition leader, and fences leaders of earlier epochs.
     pub(crate) async fn read(
         &self,
         key: &SharePartitionKey,
@@ -193,7 +193,7 @@ impl ShareStatePersister {
         Ok(LoadedShareState { state_epoch: state.state_epoch, start: state.start, batches: state.states.batches() })
     }
 
-    /// Adds changes to a state.
+    /// Applies an update to a share partition's state.
     pub(crate) async fn write(
         &self,
         key: &SharePartitionKey,
@@ -238,7 +238,7 @@ impl ShareStatePersister {
         self.runtime.ask(index, ask).await.and_then(|ShareStateChangeResult(result)| result)
     }
 
-    /// Deletes a state.
+    /// Deletes a share partition's state.
     pub(crate) async fn delete(&self, key: &SharePartitionKey) -> Result<(), ErrorCode> {
         match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.delete_here(key.clone()).await,
@@ -260,7 +260,7 @@ impl ShareStatePersister {
         result
     }
 
-    /// Returns how far a share partition was read.
+    /// Returns a summary of a share partition's progress.
     pub(crate) async fn summary(&self, key: &SharePartitionKey) -> Result<ShareStateSummary, ErrorCode> {
         match self.find_coordinator(key).await? {
             ShareCoordinatorLocation::Here => self.summary_here(key).await,
@@ -295,10 +295,10 @@ impl ShareStatePersister {
         })
     }
 
-    /// Repeats a request until the coordinator has answered it, for `attempts` times at most.
+    /// Retries a request after retriable errors, making at most `attempts` attempts.
     ///
     /// # Errors
-    /// The answer of the coordinator, or the last error.
+    /// The first non-retriable error, or the last retriable error.
     pub(crate) async fn until_done<T, F: Future<Output = Result<T, ErrorCode>>>(
         &self,
         attempts: usize,
@@ -340,7 +340,7 @@ impl ShareStatePersister {
     }
 }
 
-/// Returns whether a later attempt may succeed.
+/// Returns whether an error is retriable.
 fn is_retriable(code: ErrorCode) -> bool {
     matches!(
         code,

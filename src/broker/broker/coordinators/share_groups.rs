@@ -1,4 +1,4 @@
-//! Carries out what the coordinator of a share group asks of the share coordinator, and decides where a group begins to read.
+//! Executes the group coordinator's calls to the share coordinator, and chooses where a share group starts reading.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +18,16 @@ use super::share::ShareStatePersister;
 use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 
-/// The timestamps that stand for the ends of a log.
+/// The special ListOffsets timestamps for the end and the start of a log.
 const LATEST: Timestamp = -1;
 const EARLIEST: Timestamp = -2;
 
-/// The delay before the coordinator repeats a call that failed.
+/// The backoff before the group coordinator repeats a failed call.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
-/// How often the coordinator tries before it looks at the group again.
+/// The number of attempts to create a state before the failure is reported to the group coordinator.
 const ATTEMPTS: usize = 10;
 
-/// The parts of the broker that carry out the calls of the coordinator.
+/// The broker components that execute the group coordinator's calls.
 #[derive(Debug)]
 pub struct ShareGroupRpcDispatcher {
     pub(super) states: Arc<ShareStatePersister>,
@@ -57,7 +57,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                 });
                 let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(created).await;
                 if created.contains(&None) {
-                    // The coordinator repeats the call for these.
+                    // Back off, because the coordinator repeats the call for the partitions that failed.
                     caller.partitions.node.socket_clock.sleep(RETRY_BACKOFF).await;
                 }
                 let partitions = created.into_iter().flatten().collect();
@@ -79,8 +79,8 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
 }
 
 impl ShareGroupRpcDispatcher {
-    /// Creates the state of a share partition. The offset is decided here, so that the group gets every later record, even
-    /// if it reads the partition only after a while.
+    /// Creates a share partition's state. The start offset is resolved here, so that the group receives every later
+    /// record even if it does not read the partition right away.
     async fn create(
         &self,
         key: &SharePartitionKey,
@@ -96,7 +96,7 @@ impl ShareGroupRpcDispatcher {
         self.states.initialize(key, epoch, start).await
     }
 
-    /// Returns the offset that `share.auto.offset.reset` determines.
+    /// Returns the start offset according to `share.auto.offset.reset`.
     pub(crate) async fn first_offset(&self, key: &SharePartitionKey) -> Result<Offset, ErrorCode> {
         let values = self.partitions.metadata.read(|image| {
             plan::group_values(image, &self.partitions.node.values(), &key.group_id).get(share::AUTO_OFFSET_RESET)
@@ -113,13 +113,13 @@ impl ShareGroupRpcDispatcher {
             }
         };
         match self.offset_at(key.topic_id, key.partition, timestamp).await? {
-            // No record is that young.
+            // No record is that recent.
             -1 => self.offset_at(key.topic_id, key.partition, LATEST).await,
             offset => Ok(offset),
         }
     }
 
-    /// Asks the leader of a partition for an offset.
+    /// Looks up the offset for a timestamp on the partition's leader.
     pub(crate) async fn offset_at(
         &self,
         topic_id: Uuid,
@@ -159,7 +159,7 @@ impl ShareGroupRpcDispatcher {
     }
 }
 
-/// Returns the error of a partition as one after which the caller tries again, unless the partition is gone.
+/// Maps a partition error to a retriable coordinator error, unless the partition no longer exists.
 fn to_retriable(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => code,

@@ -1,7 +1,7 @@
 //! Creates the internal topics of Kafka Streams applications: changelogs and repartition topics.
 //!
-//! The coordinator of the group names them in each reply until they exist. The broker that serves the heartbeat creates them in
-//! the background, because the reply must not wait for the controller.
+//! The group coordinator lists missing topics in each reply until they exist. The broker that serves the heartbeat
+//! creates them in the background, because the reply must not wait for the controller.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use strandline_protocol::ErrorCode;
 
 use crate::peers::controller_channel::ControllerChannel;
 
-/// The topics that are being created, and those that could not be.
+/// Creates topics in the background, and tracks running and failed attempts.
 #[derive(Debug)]
 pub(crate) struct StreamsTopicCreator {
     to_controller: Arc<ControllerChannel>,
@@ -31,7 +31,8 @@ impl StreamsTopicCreator {
         StreamsTopicCreator { to_controller: to_controller.clone(), attempts: Mutex::default() }
     }
 
-    /// Creates topics, except those whose creation is under way, or has failed within the time `backoff`. Returns these failures.
+    /// Starts creating topics, skipping any whose creation is in progress or failed within the last `backoff`. Returns
+    /// those recent failures as (topic, reason).
     pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
         let now = self.to_controller.node.socket_clock.monotonic();
         let (mut failures, mut wanted) = (Vec::new(), Vec::new());
@@ -65,7 +66,7 @@ impl StreamsTopicCreator {
         let name = topic.name.clone();
         let reason = match self.to_controller.create_topic(topic).await {
             Ok(()) => None,
-            // Another broker may have created it meanwhile.
+            // Another broker may have created the topic concurrently.
             Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => None,
             Err(refusal) => Some(refusal.message),
         };

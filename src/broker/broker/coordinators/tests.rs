@@ -1,4 +1,4 @@
-//! Tests of shards over a partition of `__consumer_offsets` on an in-memory disk. Followers are simulated by calls.
+//! Tests of coordinator shards on an in-memory `__consumer_offsets` partition. Followers are simulated by direct calls.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -33,7 +33,7 @@ use super::*;
 
 const NOW: Timestamp = 1_700_000_000_000;
 
-/// Returns the partition on broker 1. Broker 2 has a replica of it too.
+/// Returns the partition spec as broker 1 sees it. Broker 2 holds the other replica.
 fn spec(leader: i32, epoch: LeaderEpoch) -> PartitionSpec {
     PartitionSpec {
         id: TopicPartition::new(OFFSETS.name, 0),
@@ -168,7 +168,7 @@ async fn each_commit_has_its_own_replication_timeout() {
     assert_eq!(error(second.await), ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(error(third.await), ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(shard.look(committed), Ok(None));
-    // The other replica is no longer in sync, so that this one is enough.
+    // Shrink the ISR to this replica, so that writes need no follower.
     partition.apply(&PartitionSpec { isr: vec![1], partition_epoch: 1, ..spec(1, 0) }, Duration::ZERO);
     assert_eq!(error(send(4).await), ErrorCode::NONE);
     assert_eq!(shard.look(committed), Ok(Some(4)));

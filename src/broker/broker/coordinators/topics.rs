@@ -1,18 +1,18 @@
-//! Internal topics: their settings, which do not depend on the request that creates them, and their replicas.
+//! The settings and replication of internal topics.
 //!
-//! A request that creates an internal topic and leaves settings out gets those of the table below, not the defaults of
-//! ordinary topics. For example, an offsets topic with `cleanup.policy=delete` would lose every group.
+//! When a request creates an internal topic, omitted settings come from the definitions below, not from the defaults
+//! for ordinary topics. For example, an offsets topic with `cleanup.policy=delete` would lose every group.
 //!
 //! The topic gets the configured number of replicas if there are enough brokers. While a cluster starts, not all of its
 //! brokers have registered yet, so the first request waits for them:
 //!
 //! | cluster | the first request |
 //! |---|---|
-//! | one voter | creates the topic at once, on the registered brokers |
+//! | one voter | creates the topic immediately, on the registered brokers |
 //! | several voters | returns COORDINATOR_NOT_AVAILABLE until enough brokers have registered, for at most [`REGISTRATION_TIMEOUT`] after this broker has joined |
 //!
-//! If the topic still has fewer replicas than configured, the active controller adds some as soon as another broker is
-//! available.
+//! If the topic still has fewer replicas than configured, the active controller adds replicas as soon as another broker
+//! is available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ use crate::peers::controller_channel::ControllerChannel;
 use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
-/// How long after this broker has joined the other brokers of its cluster are expected to register.
+/// How long to wait for the other brokers to register, measured from when this broker joined.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before the next attempt to add replicas after a failure.
 const RETRY: Duration = Duration::from_secs(1);
@@ -50,7 +50,8 @@ pub(crate) struct InternalTopic {
     pub(crate) write_timeout: fn(&ConfigValues) -> Duration,
 }
 
-/// Returns the `segment.bytes` of an internal topic. Its broker key allows smaller values than any topic may have.
+/// Returns an internal topic's `segment.bytes`, raised to the minimum for topics. The broker config allows smaller
+/// values.
 fn segment_bytes(configured: i64) -> String {
     const SMALLEST: i64 = 1 << 20;
     if configured < SMALLEST {
@@ -119,7 +120,7 @@ fn millis(millis: i64) -> Duration {
 }
 
 impl InternalTopic {
-    /// Returns the internal topic of this name.
+    /// Looks up an internal topic by name.
     pub(crate) fn named(name: &str) -> Option<&'static InternalTopic> {
         ALL.into_iter().find(|topic| topic.name == name)
     }
@@ -129,8 +130,8 @@ impl InternalTopic {
         ALL.into_iter().find(|topic| topic.key_type == key_type)
     }
 
-    /// Fills in the settings that a request to create the topic leaves out. `brokers` is the number of brokers that may
-    /// have replicas.
+    /// Fills in the settings that a request to create the topic omits. `brokers` is the number of brokers that can host
+    /// replicas.
     pub(crate) fn complete(&self, topic: &mut CreateTopic, values: &ConfigValues, brokers: usize) {
         if topic.assignments.is_empty() {
             if topic.partitions == -1 {
@@ -141,14 +142,14 @@ impl InternalTopic {
                 topic.replication_factor = (self.replication_factor)(values).min(max_factor);
             }
         }
-        // As long as there are fewer replicas than this, all of them must be in sync.
+        // While the topic has fewer replicas than this minimum, all of its replicas must be in sync.
         let min_in_sync = self.min_in_sync.map(|min| (MIN_IN_SYNC, min(values).to_string()));
         for (name, value) in (self.configs)(values).into_iter().chain(min_in_sync) {
             topic.configs.entry(name.to_owned()).or_insert(value);
         }
     }
 
-    /// Returns the records that add missing replicas, and the number of their partitions.
+    /// Returns the number of partitions that are missing replicas, and the metadata records that add them.
     fn add_replicas(
         &self,
         image: &MetadataImage,
@@ -166,8 +167,8 @@ impl InternalTopic {
         Ok((partitions, records))
     }
 
-    /// Returns the configured `min.insync.replicas` if the topic has the number of its replicas instead. Data dirs of
-    /// other releases contain such topics.
+    /// Returns the configured `min.insync.replicas` if the topic's stored value was capped at its replica count. Data
+    /// directories from other releases contain such topics.
     fn raised_min_in_sync(&self, image: &MetadataImage, values: &ConfigValues) -> Option<i32> {
         let configured = (self.min_in_sync?)(values);
         let stored: i32 = image.configs(ResourceType::Topic, self.name)?.get(MIN_IN_SYNC)?.parse().ok()?;
@@ -176,7 +177,7 @@ impl InternalTopic {
     }
 }
 
-/// Returns how many brokers can have replicas of a new topic, including those that are down.
+/// Returns the number of brokers that can host replicas of a new topic, including brokers that are down.
 pub(crate) fn registered_brokers(image: &MetadataImage) -> usize {
     image.brokers().filter(|broker| !image.is_cordoned(broker.id)).count()
 }
@@ -220,7 +221,7 @@ impl ControllerChannel {
 }
 
 impl ClusterMetadata {
-    /// Returns the broker that is the coordinator of a key, with its address on a listener.
+    /// Returns the id, host and port of a key's coordinator on the given listener.
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE if no broker leads the key's partition now.
@@ -240,19 +241,19 @@ impl ClusterMetadata {
         self.read(find).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
     }
 
-    /// Returns how many brokers are registered, and for how many to wait.
+    /// Returns the number of registered brokers and the number of brokers to wait for.
     fn brokers_for(&self, topic: &InternalTopic, values: &ConfigValues) -> (usize, usize) {
         let registered = self.read(registered_brokers);
         let factor = usize::try_from((topic.replication_factor)(values)).unwrap_or(1);
         if registered >= factor || self.joined_since().is_some_and(|time| time > REGISTRATION_TIMEOUT) {
             return (registered, registered.min(factor));
         }
-        // A voter may not be a broker, hence the time limit.
+        // Some voters may be controllers only and never register, hence the timeout above.
         (registered, factor.min(self.controller.quorum().voters.len()))
     }
 
-    /// Adds missing replicas of internal topics whenever a broker becomes available that can have them. Runs on the
-    /// active controller.
+    /// Adds missing replicas of internal topics whenever a broker becomes available to host them. Runs on the active
+    /// controller.
     pub(crate) async fn complete_internal_topics(&self) {
         let mut updates = self.controller.subscribe();
         while let Some(applied) = updates.recv().await {

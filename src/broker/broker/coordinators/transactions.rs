@@ -1,5 +1,5 @@
-//! Requests to transactions. Each goes to the partition of `__transaction_state` that is determined by the transactional
-//! id. Also carries out what the coordinator asks of the cluster.
+//! Routes transaction requests to the `__transaction_state` partition that the transactional id maps to, and executes
+//! the transaction coordinator's calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,13 +23,13 @@ use crate::partitions::LocalPartitions;
 use crate::peers::broker_channel::InterBrokerChannel;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// How long the coordinator waits before it writes the end of a transaction again.
+/// The backoff before the coordinator retries writing the end of a transaction.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
-/// How long EndTxn waits for the markers at most. A partition without a leader must not delay the producer for longer.
+/// The maximum time that EndTxn waits for markers, so that a leaderless partition cannot stall the producer.
 const LONGEST_WAIT_FOR_MARKERS: Duration = Duration::from_millis(500);
 
-/// The parts of the broker that carry out the calls of the coordinator.
+/// The broker components that execute the transaction coordinator's calls.
 #[derive(Debug)]
 pub struct TxnRpcDispatcher {
     markers: Arc<TxnMarkerWriter>,
@@ -56,7 +56,7 @@ impl CoordinatorRpcDispatcher for TxnCoordinatorShard {
     }
 }
 
-/// The transactions that this broker coordinates, and its part in those of others.
+/// Coordinates this broker's transactions, and verifies and ends transactions for coordinators on other brokers.
 #[derive(Debug)]
 pub(crate) struct TransactionCoordinator {
     pub(crate) metadata: Arc<ClusterMetadata>,
@@ -88,7 +88,7 @@ impl TransactionCoordinator {
     /// Sends a request to the coordinator of a transactional id, and waits for the reply.
     ///
     /// # Errors
-    /// The coordinator is not here or cannot be loaded, or the broker stops before there is a reply.
+    /// This broker is not the coordinator, the coordinator cannot be loaded, or the broker stops before it replies.
     pub(crate) async fn ask<T: TryFrom<Reply>>(
         &self,
         transactional_id: &str,
@@ -98,11 +98,12 @@ impl TransactionCoordinator {
         self.runtime.ask(partition, ask).await
     }
 
-    /// Waits until readers see the end of a transaction whose outcome is in the log, but not for long. With a data dir in an
-    /// object store there is no limit, because a reader without a broker would lack the last transaction of a job.
+    /// Waits briefly for the markers of a decided transaction, so that readers see its outcome. If the data directory
+    /// is in an object store there is no timeout, because a reader without a broker would otherwise miss a job's last
+    /// transaction.
     ///
     /// # Errors
-    /// Such a broker has stopped before it had stored the markers.
+    /// The data directory is in an object store, and the broker stopped before it had stored the markers.
     pub(crate) async fn wait_for_markers(&self, transactional_id: &str) -> Result<(), ErrorCode> {
         let settled =
             self.ask::<TxnCompletedReply>(transactional_id, |shard, token, _| shard.settle(token, transactional_id));
@@ -110,7 +111,7 @@ impl TransactionCoordinator {
             return settled.await.map(drop);
         }
         tokio::select! {
-            // If the coordinator has moved, the next one writes the markers.
+            // If the coordinator has moved, the new coordinator writes the markers.
             _ = settled => {}
             () = self.markers.node.socket_clock.sleep(LONGEST_WAIT_FOR_MARKERS) => {}
         }
@@ -120,7 +121,7 @@ impl TransactionCoordinator {
     /// Reads from the coordinator of a transactional id.
     ///
     /// # Errors
-    /// The coordinator is not here or cannot be loaded.
+    /// This broker is not the coordinator, or the coordinator cannot be loaded.
     pub(crate) async fn look<R>(
         &self,
         transactional_id: &str,
@@ -143,8 +144,8 @@ impl TransactionCoordinator {
         Ok(listed)
     }
 
-    /// Adds partitions to a transaction that this broker coordinates, or verifies that they are in it. Returns a code for
-    /// each partition. If one of them is unknown, none is added.
+    /// Adds partitions to a transaction that this broker coordinates, or verifies that they are part of it. Returns an
+    /// error code for each partition. If any partition is unknown, none is added.
     pub(crate) async fn join(
         &self,
         request: AddTxnPartitionsRequest,

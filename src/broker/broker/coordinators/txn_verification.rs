@@ -1,11 +1,11 @@
-//! Verifies the first batches of transactions: the leader of a partition asks the transaction's coordinator before it
-//! appends one. Later batches see the open transaction in the log.
+//! Verifies a transaction's first batch in each partition: the partition leader checks with the transaction coordinator
+//! before appending the batch. Later batches need no check, because the transaction is already open in the log.
 //!
 //! ```text
-//! the client sends                        the leader asks      if the partition is not in the transaction
-//! Produce up to 10, TxnOffsetCommit 3     whether it is in it  INVALID_TXN_STATE
-//! Produce 11, TxnOffsetCommit 4           whether it is in it  TRANSACTION_ABORTABLE
-//! Produce 12, TxnOffsetCommit 5 and up    to add it            it is added
+//! the client sends                        the leader asks to   if the partition is not in the transaction
+//! Produce up to 10, TxnOffsetCommit 3     verify it            INVALID_TXN_STATE
+//! Produce 11, TxnOffsetCommit 4           verify it            TRANSACTION_ABORTABLE
+//! Produce 12, TxnOffsetCommit 5 and up    add it               it is added
 //! ```
 //! With `transaction.partition.verification.enable=false`, the leader does not ask whether a partition is in a transaction.
 
@@ -27,20 +27,20 @@ use strandline_replica::Partition;
 use crate::coordinators::TransactionCoordinator;
 use crate::coordinators::topics::TRANSACTIONS;
 
-/// The first and the longest delay before a busy coordinator is asked again. It is busy while the markers of the last
-/// transaction are under way, and while it replicates the partitions that another leader has added.
+/// The initial and the maximum backoff before retrying a busy coordinator. A coordinator is busy while the previous
+/// transaction's markers are in flight, and while it replicates partitions that another leader has added.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
 /// How long a produce request waits for a busy coordinator.
 const BUSY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What a client's version of a request expects.
+/// How a partition joins a transaction, depending on the client's request version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TxnVerificationMode {
-    /// The client has added the partitions. It does not know TRANSACTION_ABORTABLE.
+    /// The client adds the partitions itself, and does not support TRANSACTION_ABORTABLE.
     VerifiedInOldTerms,
-    /// The client has added the partitions.
+    /// The client adds the partitions itself.
     Verified,
-    /// The write adds them.
+    /// The write adds the partitions implicitly.
     Added,
 }
 
@@ -48,7 +48,7 @@ impl TxnVerificationMode {
     /// Returns the error for the client if the coordinator did not confirm a partition.
     pub fn refusal(self, code: ErrorCode) -> ErrorCode {
         match code {
-            // A client may abort and go on after this error.
+            // A client can abort the transaction and continue after this error.
             ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
             ErrorCode::TRANSACTION_ABORTABLE if self == TxnVerificationMode::VerifiedInOldTerms => {
                 ErrorCode::INVALID_TXN_STATE
@@ -57,7 +57,7 @@ impl TxnVerificationMode {
         }
     }
 
-    /// Returns the error for the client if a batch has no guard because of `code`.
+    /// Maps a verification error to the error code for a Produce response.
     pub fn produce_refusal(self, code: ErrorCode) -> ErrorCode {
         match code {
             // Old clients do not retry after these errors.
@@ -71,12 +71,13 @@ impl TxnVerificationMode {
     }
 }
 
-/// The guard for appending, or the error.
+/// The guard that permits an append, or the verification error.
 pub(crate) type TxnVerificationResult = Result<TxnVerificationGuard, ErrorCode>;
 
 impl TransactionCoordinator {
-    /// Verifies or adds the partitions of a produce request. While markers of the last transaction are under way, it waits
-    /// for a moment, because a refused request would have to be sent again with all its records.
+    /// Verifies or adds the partitions of a produce request. When adding, retries briefly while the previous
+    /// transaction's markers are in flight, because the client would have to resend a rejected request with all its
+    /// records.
     pub(crate) async fn guard_batches(
         &self,
         transactional_id: &str,
@@ -102,7 +103,7 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Verifies or adds the partition of `__consumer_offsets` that gets the offsets of a transaction.
+    /// Verifies or adds the `__consumer_offsets` partition that a transaction commits offsets to.
     pub(crate) async fn guard_offsets(
         &self,
         transactional_id: &str,
@@ -157,7 +158,7 @@ impl TransactionCoordinator {
         guards
     }
 
-    /// Asks the coordinator of a transaction, which is this broker or another one.
+    /// Sends the request to the transaction's coordinator, on this broker or another.
     async fn ask_coordinator(
         &self,
         request: AddTxnPartitionsRequest,

@@ -1,4 +1,4 @@
-//! AddOffsetsToTxn (key 25): adds a group's partition of `__consumer_offsets` to a transaction. This may begin the
+//! AddOffsetsToTxn (key 25): adds a group's `__consumer_offsets` partition to a transaction. This may start the
 //! transaction.
 //!
 //! Versions 0-4 are served.

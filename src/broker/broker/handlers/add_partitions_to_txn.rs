@@ -1,12 +1,12 @@
 //! AddPartitionsToTxn (key 24): adds partitions to a transaction, or verifies that they are in it.
 //!
-//! Versions 0-5 are served. Clients use 0-3, and the leaders of partitions 4 and 5.
+//! Versions 0-5 are served. Clients use 0-3, and partition leaders use 4 and 5.
 //!   2  PRODUCER_FENCED     3  flexible     4  several transactions, verify only     5  TRANSACTION_ABORTABLE
 //!
 //! Rules
 //!   an unknown partition   UNKNOWN_TOPIC_OR_PARTITION, and OPERATION_NOT_ATTEMPTED for the others: none is added
 //!   permissions            0-3: Write on the transactional id, and on the topics. 4 and 5: ClusterAction
-//!   the rest               in the coordinator: `coordinator/transactions/partitions.rs`
+//!   other rules            in the coordinator: `coordinator/transactions/partitions.rs`
 
 use strandline_common::ids::TopicPartition;
 use strandline_coordinator::ProducerIdAndEpoch;
@@ -57,7 +57,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(AddPartitionsToTxnResponse { results_by_transaction, ..Default::default() })
 }
 
-/// Returns the results if the client may not write with this transactional id, or to all of the topics.
+/// Returns error results if the client is not authorized to write with this transactional id or to one of the topics.
 fn authorization_errors(
     context: &RequestContext,
     transaction: &AddPartitionsToTxnTransaction,

@@ -4,7 +4,7 @@
 //!   1  whether to wait until the change is committed: this broker always waits
 //!
 //! Rules
-//!   the node first catches up as an observer, and stays one if it does not within timeout_ms (REQUEST_TIMED_OUT)
+//!   the node first catches up as an observer; if that exceeds timeout_ms, it stays an observer (REQUEST_TIMED_OUT)
 //!   DUPLICATE_VOTER for a node that is already a voter; INCONSISTENT_CLUSTER_ID for a node of another cluster
 
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! Version 0 is served, on a controller's listener.
 //!
 //! Rules
-//!   STALE_BROKER_EPOCH   if the broker has registered again since
+//!   STALE_BROKER_EPOCH   if the broker is not registered with the request's broker epoch
 
 use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::ErrorCode;

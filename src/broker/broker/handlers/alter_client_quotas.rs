@@ -1,10 +1,10 @@
-//! AlterClientQuotas (key 49): sets and removes the quotas of clients.
+//! AlterClientQuotas (key 49): sets and removes client quotas.
 //!
 //! Versions 0-1 are served; 1 is flexible.
 //!
 //! Rules
-//!   independent   a refused entity does not affect the others; all accepted changes are one write
-//!   the rest      in `metadata/quotas.rs`
+//!   independent   a rejected entity does not affect the others; all accepted changes are written together
+//!   other rules   in `metadata/quotas.rs`
 
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};

@@ -1,4 +1,4 @@
-//! AlterConfigs (key 33): replaces all configs of a topic, broker or group. Keys that the request leaves out go back to their
+//! AlterConfigs (key 33): replaces all configs of a topic, broker or group. Keys that the request omits revert to their
 //! defaults.
 //!
 //! Versions 0-2 are served; 2 is flexible. Deprecated: IncrementalAlterConfigs (key 44) changes single keys instead.

@@ -3,10 +3,10 @@
 //! Versions 2-3 are served, on a controller's listener.
 //!
 //! Rules
-//!   independent      a refused partition does not affect the others; all accepted changes are one write
+//!   independent      a rejected partition does not affect the others; all accepted changes are written together
 //!   former leader    if the change completes a reassignment that removes the leader itself: NEW_LEADER_ELECTED
-//!   recovering       a leader after an unclean election has recovered its log when it requests a new ISR
-//!   the rest         in `metadata/plan/failover.rs`; the response contains the partition's resulting state
+//!   recovering       after an unclean election, a new ISR request means that the leader has recovered its log
+//!   other rules      in `metadata/plan/failover.rs`; the response contains the partition's resulting state
 
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_metadata::plan::{self, AlterIsr};
@@ -77,8 +77,8 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(AlterPartitionResponse { topics, ..Default::default() })
 }
 
-/// Refuses a request of a leader that still recovers, unless its ISR is the leader alone. Leaders of this
-/// implementation send no request in that state.
+/// Rejects a request from a leader that is still recovering, unless the ISR contains only the leader. Strandline
+/// leaders never send a request in that state.
 fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<(), ApiError> {
     if partition.leader_recovery_state == 0 || alteration.isr.len() == 1 {
         return Ok(());

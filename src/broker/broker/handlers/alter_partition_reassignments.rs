@@ -4,10 +4,10 @@
 //!   1  whether a move may change the number of replicas (KIP-860)
 //!
 //! Rules
-//!   independent      a refused partition does not affect the others; all accepted changes are one write
-//!   no waiting       the response is sent when the move has begun; ListPartitionReassignments reports the progress
-//!   named twice      is refused the second time
-//!   the rest         in `metadata/plan/reassign.rs`
+//!   independent      a rejected partition does not affect the others; all accepted changes are written together
+//!   no waiting       the response is sent once the move has started; ListPartitionReassignments reports progress
+//!   duplicates       the second occurrence of a partition is rejected
+//!   other rules      in `metadata/plan/reassign.rs`
 
 use std::collections::HashSet;
 

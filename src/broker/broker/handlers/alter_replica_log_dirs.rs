@@ -3,8 +3,8 @@
 //! Versions 1-2 are served; 2 is flexible.
 //!
 //! Rules
-//!   the broker's only log dir       accepted: the replica is there, or will be when it is created
-//!   any other                       LOG_DIR_NOT_FOUND
+//!   the broker's only log dir       accepted: the replica is already there, or will be created there
+//!   any other directory             LOG_DIR_NOT_FOUND
 
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_replica_log_dirs::{

@@ -1,9 +1,10 @@
-//! AlterShareGroupOffsets (key 91): sets the offsets at which a share group without members goes on (KIP-932).
+//! AlterShareGroupOffsets (key 91): sets the offsets at which an empty share group resumes (KIP-932).
 //!
 //! Version 0 is served.
 //!
 //! Rules
-//!   NON_EMPTY_GROUP if the group has members, GROUP_ID_NOT_FOUND if it is of another type. A missing group is created
+//!   NON_EMPTY_GROUP if the group has members, GROUP_ID_NOT_FOUND if it is not a share group
+//!   a missing group is created
 //!   UNKNOWN_TOPIC_OR_PARTITION for each partition that does not exist
 
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
-//! AlterUserScramCredentials (key 51): sets and deletes the passwords of users for SCRAM (KIP-554).
+//! AlterUserScramCredentials (key 51): sets and deletes users' SCRAM passwords (KIP-554).
 //!
 //! Version 0 is served. It is flexible.
 //!
-//! The rules are in `metadata/plan/scram.rs`. Connections that are logged in stay open.
+//! The rules are in `metadata/plan/scram.rs`. Connections that are already authenticated stay open.
 
 use strandline_metadata::plan::{NewScramCredential, ScramCredentialChange};
 use strandline_protocol::messages::alter_user_scram_credentials::{

@@ -1,17 +1,17 @@
 //! ApiVersions (key 18): returns the APIs that this broker serves, and the finalized features of the cluster.
 //!
-//! Versions 0-5 are served. An unknown version gets a version 0 response with UNSUPPORTED_VERSION and the range that is
-//! served of this API, so that a newer client can retry. The response header always has version 0, because the client
-//! does not know the served versions yet.
+//! Versions 0-5 are served. An unknown version gets a version 0 response with UNSUPPORTED_VERSION and this API's
+//! supported version range, so that a newer client can retry. The response header is always version 0, because the
+//! client does not know the supported versions yet.
 //!   3  flexible: the client's software name and version; features     4  features with a minimum of 0
 //!
-//!   5  the cluster and node that the client means
+//!   5  the cluster id and node id that the client expects
 //!
 //! Rules
-//!   a client may say which cluster and node it means, always both. If it reached another: REBOOTSTRAP_REQUIRED
-//!   the list is built from the API table, so it contains exactly the served APIs. APIs between brokers and
-//!   controllers are listed only on a controller's listener, and APIs that only brokers serve only on the other
-//!   listeners. Those for the metrics of clients are listed if there is a subscription: librdkafka logs that it uses them
+//!   the expected cluster id and node id are optional, but must be sent together. A mismatch gets REBOOTSTRAP_REQUIRED
+//!   the list is built from the API table, so it contains exactly the served APIs. Broker-to-controller APIs are listed
+//!   only on a controller listener, and broker-only APIs only on client listeners
+//!   the client telemetry APIs are listed only if a subscription exists, because librdkafka logs that it uses them
 
 use strandline_metadata::{ResourceType, plan};
 use strandline_protocol::messages::api_versions::{
@@ -23,7 +23,7 @@ use super::{ApiHandlerOutcome, RequestContext};
 use crate::Listener;
 use crate::metadata::ClusterMetadata;
 
-/// The APIs for the metrics of clients.
+/// The client telemetry APIs.
 const TELEMETRY: [ApiKey; 2] = [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry];
 
 pub(super) async fn handle(
@@ -38,7 +38,7 @@ pub(super) async fn handle(
         return refuse(ErrorCode::INVALID_REQUEST);
     }
     if context.version >= 3 {
-        // A client that sends the request again has the same library.
+        // Ignore repeated requests: a connection's client library does not change.
         let _ = context.connection.software.set((request.client_software_name, request.client_software_version));
     }
     let node = &metadata.node;
@@ -99,7 +99,7 @@ fn served(listener: Listener) -> Vec<ApiVersion> {
     keys.collect()
 }
 
-/// Kafka's rule: letters, digits, '-' and '.', an alphanumeric at both ends.
+/// Applies Kafka's rule: only letters, digits, '-' and '.', starting and ending with a letter or digit.
 fn is_software_name(name: &str) -> bool {
     let alphanumeric = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     alphanumeric(name.chars().next())

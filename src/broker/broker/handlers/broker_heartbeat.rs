@@ -3,12 +3,12 @@
 //! Versions 0-1 are served, on a controller's listener.
 //!
 //! Rules
-//!   fenced     until it has applied the metadata up to its registration, and no longer asks to be fenced
-//!   stopping   its partitions get other leaders first (`metadata/plan/heartbeat.rs`)
-//!   log ends   of partitions without a leader may elect one (`metadata/plan/recovery.rs`)
-//!   full       its partitions go to replicas that have room (`metadata/plan/full_disks.rs`)
-//!   damage     its damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
-//!   clocks     the response has the median of the times that the nodes report (`clock_skew.rs`)
+//!   fenced     a broker is fenced until it has applied the metadata up to its registration and asks to be unfenced
+//!   stopping   leadership of the broker's partitions moves away first (`metadata/plan/heartbeat.rs`)
+//!   log ends   reported log ends may elect a leader for leaderless partitions (`metadata/plan/recovery.rs`)
+//!   disk full  the broker's partitions move to replicas with free space (`metadata/plan/full_disks.rs`)
+//!   damage     the broker's damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
+//!   clocks     the response contains the median of the times that the nodes report (`clock_skew.rs`)
 
 use strandline_common::ids::Timestamp;
 use strandline_metadata::MetadataImage;
@@ -46,7 +46,7 @@ pub(super) async fn handle(
         want_fence: request.want_fence,
         want_shut_down: request.want_shut_down,
     };
-    // Most heartbeats change nothing, so they need not wait for other changes.
+    // Most heartbeats change nothing, so they need not queue behind other metadata changes.
     let planned = active_controller.metadata.read(|image| plan::heartbeat(image, &heartbeat));
     let has_changes = matches!(&planned, Ok((_, records)) if !records.is_empty());
     let result = match planned {

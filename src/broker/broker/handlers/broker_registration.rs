@@ -6,9 +6,10 @@
 //!   another cluster   INCONSISTENT_CLUSTER_ID
 //!   a duplicate       DUPLICATE_BROKER_REGISTRATION, if another broker with this id has a live session and a
 //!                     connection
-//!   a bucket          INVALID_REGISTRATION, if the controller's data dir is in an object store: it has no other brokers
-//!   a repetition      a broker that did not receive the response gets the same one again
-//!   the rest          in `metadata/plan/brokers.rs`
+//!   object store      INVALID_REGISTRATION, if the controller's data directory is in an object store: such a
+//!                     cluster has only one broker
+//!   a retry           a broker that did not receive the response gets the same response again
+//!   other rules       in `metadata/plan/brokers.rs`
 
 use strandline_config::bucket;
 use strandline_metadata::MetadataImage;
@@ -88,7 +89,7 @@ pub(super) async fn handle(
             tracing::info!(broker = id, epoch, "registered a broker");
             ApiHandlerOutcome::Reply(BrokerRegistrationResponse { broker_epoch: epoch, ..Default::default() })
         }
-        // The broker repeats its request until the session has ended, and logs that once.
+        // Debug level only: the broker retries until the old session has expired, and logs the rejection once itself.
         Err(refusal) if is_alive && refusal.code == ErrorCode::DUPLICATE_BROKER_REGISTRATION => {
             tracing::debug!(broker = id, %refusal, "rejected the registration of a broker");
             refuse(refusal.code)

@@ -1,7 +1,7 @@
-//! Measures for how long a request keeps the broker's threads busy, for the quota `request_percentage`.
+//! Measures how long a request keeps the broker's threads busy, for the `request_percentage` quota.
 //!
-//! The time counts while the request's future is polled: not while it waits for records, for other brokers or for the
-//! disk. Only the requests of clients with such a quota are measured.
+//! Only time spent polling the request's future counts, not time spent waiting for records, other brokers or the disk.
+//! Requests are measured only if their client has this quota.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::access::AccessControl;
 use crate::access::client_quotas::ClientQuotaLimit;
 use crate::{Connection, Listener, ResponseActionFuture};
 
-/// Requests of brokers to each other, and those whose responses cannot make a client pause.
+/// APIs that are exempt from the quota: inter-broker requests, and requests whose responses cannot throttle a client.
 const EXEMPT: [ApiKey; 3] = [ApiKey::WriteTxnMarkers, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
 /// Measures one request.
@@ -30,14 +30,14 @@ pub(super) struct RequestQuotaTimer {
 
 #[derive(Debug, Default)]
 struct RequestQuotaTimerState {
-    /// The length of all earlier polls.
+    /// The total duration of all earlier polls.
     before: Duration,
-    /// When the current poll began.
+    /// When the current poll started.
     resumed: Duration,
 }
 
 impl RequestQuotaTimer {
-    /// Returns the measurement of a request that begins now; `None` if its client has no such quota.
+    /// Starts a timer for a new request. Returns `None` if the request is exempt or its client has no such quota.
     pub(super) fn new(
         access: &AccessControl,
         connection: &Connection,
@@ -55,7 +55,7 @@ impl RequestQuotaTimer {
         RequestQuotaTimer { clock, limit: Mutex::new(limit), times: Mutex::default() }
     }
 
-    /// Excludes the request, because a follower sent it.
+    /// Exempts the request from the quota, because a follower sent it.
     pub(super) fn exempt(&self) {
         *self.limit.lock() = None;
     }
@@ -71,14 +71,14 @@ impl RequestQuotaTimer {
         }))
     }
 
-    /// Counts the time until now against the quota. Returns for how long the client must pause. Call it in the request's
-    /// own future.
+    /// Charges the busy time so far to the quota, and returns the client's throttle time. Must be called from within
+    /// the request's own future.
     pub(super) fn count(&self, access: &AccessControl) -> Duration {
         let limit = self.limit.lock().take();
         limit.map(|limit| access.count_time(&limit, self.elapsed())).unwrap_or_default()
     }
 
-    /// Returns for how long the request has kept a thread busy, during a poll.
+    /// Returns the request's total busy time. Only valid during a poll.
     fn elapsed(&self) -> Duration {
         let times = self.times.lock();
         times.before + self.clock.monotonic().saturating_sub(times.resumed)

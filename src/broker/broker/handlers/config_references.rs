@@ -28,7 +28,7 @@ pub(super) fn authorize_new_topic(context: &RequestContext, key: &str, value: &s
     };
     for origin in TopicOrigin::parse(value).ok_or_else(invalid)?.lives() {
         let dir = RemotePartitionDir::in_folder(&origin.folder, 0);
-        // In a deeper path, the last component need not be the whole name of a topic.
+        // With a deeper path, the last component might not be the topic's full name.
         let dir = dir.filter(|dir| !dir.cluster_id.contains('/')).ok_or_else(invalid)?;
         require(context, key, Operation::Read, &dir.topic)?;
     }

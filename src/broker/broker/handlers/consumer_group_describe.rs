@@ -4,8 +4,8 @@
 //!   1  whether a member uses the classic protocol
 //!
 //! Rules
-//!   other groups   GROUP_ID_NOT_FOUND, also for classic groups
-//!   topics         a group whose members have a topic that the client may not describe: TOPIC_AUTHORIZATION_FAILED
+//!   other types    GROUP_ID_NOT_FOUND, including for classic groups
+//!   topics         TOPIC_AUTHORIZATION_FAILED if a member subscribes to a topic that the client may not describe
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use super::{ApiHandlerOutcome, RequestContext, found_groups};
 use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::GroupCoordinator;
 
-/// The number for members that use the classic protocol.
+/// The member type code for the classic protocol.
 const CLASSIC: i8 = 0;
-/// The number for members that send ConsumerGroupHeartbeat.
+/// The member type code for the consumer protocol (ConsumerGroupHeartbeat).
 const CONSUMER: i8 = 1;
 
 pub(super) async fn handle(
@@ -93,7 +93,7 @@ fn describe(group: &ConsumerGroup, image: &MetadataImage, assignors: &[ServerSid
     }
 }
 
-/// Returns partitions with the names of their topics. Deleted topics are left out.
+/// Converts partitions to an assignment with topic names. Deleted topics are omitted.
 fn assignment(partitions: &BTreeMap<Uuid, BTreeSet<i32>>, image: &MetadataImage) -> Assignment {
     let topics = partitions.iter().filter_map(|(topic_id, partitions)| {
         Some(TopicPartitions {

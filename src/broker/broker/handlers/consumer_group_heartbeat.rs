@@ -1,13 +1,13 @@
-//! ConsumerGroupHeartbeat (key 68): members of consumer groups (KIP-848) join, report changes and leave with it.
+//! ConsumerGroupHeartbeat (key 68): lets members join a consumer group, report changes and leave (KIP-848).
 //!
 //! Versions 0-1 are served.
 //!   1  regular expressions; the client chooses its own member id
 //!
 //! Rules
-//!   switched off   UNSUPPORTED_VERSION if `group.coordinator.rebalance.protocols` does not name `consumer`
-//!   topics         TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names. Regular expressions
-//!                  match only topics that it may describe
-//!   the rest       in the coordinator: `coordinator/groups/consumer/heartbeat.rs`
+//!   disabled       UNSUPPORTED_VERSION if `group.coordinator.rebalance.protocols` does not include `consumer`
+//!   topics         TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it subscribes to. Regular
+//!                  expressions match only topics that the client may describe
+//!   other rules    in the coordinator: `coordinator/groups/consumer/heartbeat.rs`
 
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
@@ -60,7 +60,8 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(|code| Err(not_written(code))), member_id))
 }
 
-/// Returns the heartbeat for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
+/// Converts the request to the coordinator's heartbeat type. `fresh_id` is a random id, used if the broker must choose
+/// the member id.
 pub fn to_coordinator(
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
@@ -72,7 +73,7 @@ pub fn to_coordinator(
     ConsumerHeartbeat {
         group_id: request.group_id.to_string(),
         member_id: match &*request.member_id {
-            // Clients of version 0 may leave the choice to the broker.
+            // Version 0 clients may let the broker choose their member id.
             "" if version == 0 && request.member_epoch == 0 => fresh_id.to_string(),
             id => id.to_owned(),
         },
@@ -90,7 +91,7 @@ pub fn to_coordinator(
     }
 }
 
-/// Returns the response for the client.
+/// Converts the coordinator's result to the response.
 pub fn to_client(result: ConsumerHeartbeatResult, member_id: Str) -> ConsumerGroupHeartbeatResponse {
     let reply = match result {
         Ok(reply) => reply,

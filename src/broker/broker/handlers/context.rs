@@ -1,4 +1,4 @@
-//! The context of a request: who sent it, what the client may do, and the part of the broker that its handler uses.
+//! The request context: who sent a request, what the client may do, and the broker component that its handler uses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,7 +27,7 @@ use crate::shares::SharePartitionManager;
 use crate::telemetry::ClientMetricsManager;
 use crate::{Broker, Connection, LocalNode};
 
-/// A part of the broker. A handler gets the part that its signature names.
+/// A broker component. A handler receives the component that its signature names.
 pub(super) trait RequestHandlerDependency {
     fn of(broker: &Arc<Broker>) -> &Self;
 }
@@ -71,11 +71,11 @@ pub(super) struct RequestContext {
     pub(super) client_id: Option<Str>,
     /// The connection on which the request arrived.
     pub(super) connection: Arc<Connection>,
-    /// For how many milliseconds the connection is muted after the response.
+    /// How long the connection is muted after the response, in milliseconds.
     mute_ms: AtomicU32,
-    /// Measures the request, if the broker has metrics.
+    /// Records request metrics, if the broker has metrics enabled.
     pub(super) meter: Option<Arc<RequestMetricsRecorder>>,
-    /// Measures how long it keeps threads busy, if the client has a quota for that.
+    /// Measures the request's busy time, if the client has a `request_percentage` quota.
     busy: Option<Arc<RequestQuotaTimer>>,
 }
 
@@ -98,12 +98,12 @@ impl RequestContext {
         }
     }
 
-    /// Returns the part of the broker that the caller names.
+    /// Returns the broker component of type `P`.
     pub(super) fn part<P: RequestHandlerDependency>(&self) -> &P {
         P::of(&self.broker)
     }
 
-    /// Returns the authorizer that decides about this request; `None` allows everything.
+    /// Returns the authorizer for this request. `None` means that everything is allowed.
     fn authorizer(&self) -> Option<&Authorizer> {
         self.broker.access.authorizer.as_deref().filter(|_| !self.connection.is_own)
     }
@@ -113,8 +113,8 @@ impl RequestContext {
         self.authorizer().is_none()
     }
 
-    /// Counts transferred bytes against a quota of the client. If it is over its limit, the connection is muted after the
-    /// response.
+    /// Charges transferred bytes to one of the client's quotas. If the quota is exceeded, the connection is muted after
+    /// the response.
     pub(super) fn count_bytes(&self, key: &'static str, bytes: usize) {
         let client_id = self.client_id.as_deref().unwrap_or_default();
         self.mute(self.broker.access.count_bytes(key, &self.connection, client_id, bytes));
@@ -125,22 +125,23 @@ impl RequestContext {
         self.broker.access.client_limit(key, &self.connection, self.client_id.as_deref().unwrap_or_default())
     }
 
-    /// Counts the records of a fetch response if the limit allows them.
+    /// Charges the bytes of a fetch response to the quota, if the limit allows them.
     ///
     /// # Errors
-    /// For how long the client must pause before it may have them.
+    /// The time that the client must wait before it may fetch these bytes.
     pub(super) fn allow_bytes(&self, limit: &ClientQuotaLimit, bytes: usize) -> Result<(), Duration> {
         self.broker.access.allow_bytes(limit, bytes)
     }
 
-    /// Returns the quota for the partitions that this request creates or deletes. From version `strict` on, topics are
-    /// refused while the client is over it. Call [`RequestContext::mute`] with its pause at the end.
+    /// Returns the quota for the partitions that this request creates or deletes. Starting at request version `strict`,
+    /// topics are rejected while the client exceeds the quota. Afterwards, pass the quota's pause to
+    /// [`RequestContext::mute`].
     pub(super) fn mutation_quota(&self, strict: i16) -> Arc<ControllerMutationQuota> {
         let client_id = self.client_id.as_deref().unwrap_or_default();
         self.broker.access.mutation_quota(&self.connection, client_id, self.version >= strict)
     }
 
-    /// Records that a follower sent this request: it is measured on its own, and has no quota.
+    /// Marks this as a follower's request, which has separate metrics and is exempt from the request quota.
     pub(super) fn is_of_follower(&self) {
         if let Some(meter) = &self.meter {
             meter.is_of_follower();
@@ -150,8 +151,8 @@ impl RequestContext {
         }
     }
 
-    /// Counts the errors of the response, and the time for which the request kept a thread busy. Call it in the
-    /// request's own future.
+    /// Records the response's errors in the metrics, and charges the request's busy time to the quota. Must be called
+    /// from within the request's own future.
     pub(super) fn count(&self, outcome: &mut DynApiHandlerOutcome) {
         if let (Some(meter), Some(response)) = (&self.meter, outcome.response()) {
             meter.count_errors(response);
@@ -162,20 +163,20 @@ impl RequestContext {
         }
     }
 
-    /// Returns for how many milliseconds the connection is muted after the response.
+    /// Returns how long the connection is muted after the response, in milliseconds.
     pub(super) fn muted_ms(&self) -> u32 {
         self.mute_ms.load(Ordering::Relaxed)
     }
 
     /// Mutes the connection after the response, for at least this long.
     pub(super) fn mute(&self, pause: Duration) {
-        // Rounded up, so that a client that retries after it is not refused again.
+        // Round up, so that a client that retries after the pause is not rejected again.
         let millis = pause.as_nanos().div_ceil(1_000_000);
         let millis = u32::try_from(millis).unwrap_or(i32::MAX as u32).min(i32::MAX as u32);
         self.mute_ms.fetch_max(millis, Ordering::Relaxed);
     }
 
-    /// Returns whether the client may carry out an operation on a resource, and logs the decision.
+    /// Returns whether the client may perform an operation on a resource, and logs the decision.
     pub(super) fn authorize(&self, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         let is_allowed = self.may(operation, resource);
         if !self.allows_all() {
@@ -189,8 +190,8 @@ impl RequestContext {
         is_allowed
     }
 
-    /// Does the same without a log message, for results that are left out of a response, and if another permission may
-    /// be enough.
+    /// Like [`RequestContext::authorize`], but without logging. Use it to filter results out of a response, or when
+    /// another permission may also grant access.
     pub(super) fn may(&self, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
@@ -198,7 +199,7 @@ impl RequestContext {
         })
     }
 
-    /// Does the same for a caller that reads the metadata already.
+    /// Like [`RequestContext::may`], for a caller that already holds the metadata image.
     pub(super) fn may_in(&self, image: &MetadataImage, operation: Operation, resource: AuthorizerResource<'_>) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
@@ -206,7 +207,7 @@ impl RequestContext {
         })
     }
 
-    /// Returns whether the client may carry out an operation on at least one resource of this type.
+    /// Returns whether the client may perform an operation on at least one resource of this type.
     pub(super) fn may_on_any(&self, operation: Operation, kind: ResourceKind) -> bool {
         self.authorizer().is_none_or(|authorizer| {
             let principal = self.connection.principal();
@@ -219,16 +220,16 @@ impl RequestContext {
         plan::may_use_tokens(&self.connection.principal(), self.connection.is_delegated())
     }
 
-    /// Logs why a request about delegation tokens is refused, because the response has no message. Returns the error code
-    /// for the response.
+    /// Logs why a delegation token request was rejected, because the response has no error message field. Returns the
+    /// error code for the response.
     pub(super) fn token_refused(&self, refusal: &ApiError) -> ErrorCode {
         let principal = self.connection.principal();
         tracing::info!(%principal, reason = %refusal, "rejected a delegation token request");
         refusal.code
     }
 
-    /// Returns the operations that the client may carry out on a resource, one bit for each. If the request does not ask
-    /// for them, this is `i32::MIN`.
+    /// Returns the client's authorized operations on a resource as a bit field, or `i32::MIN` if the request did not
+    /// ask for them.
     pub(super) fn operations(&self, resource: AuthorizerResource<'_>, is_requested: bool) -> i32 {
         if !is_requested {
             return i32::MIN;
@@ -245,8 +246,8 @@ impl RequestContext {
         self.client_id.as_deref().unwrap_or_default().to_owned()
     }
 
-    /// Returns the name of the listener that the client connected to. Responses contain the addresses of brokers on
-    /// that listener.
+    /// Returns the name of the listener that the client connected to. Responses contain the broker addresses for that
+    /// listener.
     pub(super) fn listener(&self) -> &str {
         &self.connection.listener_name
     }

@@ -5,9 +5,9 @@
 //!
 //! Rules
 //!   without an authorizer   SECURITY_DISABLED for each entry
-//!   independent             a refused entry does not affect the others; all accepted ones are one write
+//!   independent             a rejected entry does not affect the others; all accepted entries are written together
 //!   a duplicate             succeeds, and changes nothing
-//!   the rest                in `metadata/plan/acls.rs`
+//!   other rules             in `metadata/plan/acls.rs`
 
 use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::acl::{Acl, Operation, PatternType, Permission, ResourceKind};

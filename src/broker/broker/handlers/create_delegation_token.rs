@@ -1,12 +1,12 @@
-//! CreateDelegationToken (key 38): creates a token with which other clients log in as its owner (KIP-48).
+//! CreateDelegationToken (key 38): creates a token that lets other clients authenticate as the token's owner (KIP-48).
 //!
 //! Versions 1-3 are served.
-//!   2  flexible     3  another owner than the client
+//!   2  flexible     3  an owner other than the client
 //!
 //! Rules
-//!   connection    one without authentication, or with a login by token, gets DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-//!   other owner   needs CREATE_TOKENS on that USER, otherwise DELEGATION_TOKEN_AUTHORIZATION_FAILED
-//!   the rest      in `metadata/plan/delegation_tokens.rs`
+//!   connection    DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if it is unauthenticated or authenticated with a token
+//!   other owner   requires CREATE_TOKENS on that USER, otherwise DELEGATION_TOKEN_AUTHORIZATION_FAILED
+//!   other rules   in `metadata/plan/delegation_tokens.rs`
 
 use strandline_common::principal::Principal;
 use strandline_metadata::ApiError;

@@ -1,12 +1,12 @@
-//! CreatePartitions (key 37): adds partitions to topics. The partition of a key may then change.
+//! CreatePartitions (key 37): adds partitions to topics. A key may then map to a different partition.
 //!
 //! Versions 0-3 are served. 2 is flexible.
 //!
 //! Rules
-//!   count  the new total, which must be greater than the current one
-//!   twice  a topic that is listed more than once gets INVALID_REQUEST and no partitions
-//!   quota  `controller_mutation_rate`: from version 3 on, THROTTLING_QUOTA_EXCEEDED for each topic while the client is
-//!          over it; before, its connection is muted afterwards
+//!   count       the new total, which must be greater than the current count
+//!   duplicates  a topic that is listed more than once gets INVALID_REQUEST and no new partitions
+//!   quota       while the client exceeds `controller_mutation_rate`, each topic gets THROTTLING_QUOTA_EXCEEDED.
+//!               Before version 3, the connection is muted after the response instead
 
 use std::collections::HashMap;
 

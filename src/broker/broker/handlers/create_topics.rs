@@ -1,15 +1,15 @@
-//! CreateTopics (key 19): creates topics. A refused topic does not affect the others.
+//! CreateTopics (key 19): creates topics. A rejected topic does not affect the others.
 //!
 //! Versions 2-7 are served.
-//!   4  -1 for "the broker's default" of partitions and replicas     5  returns the created topic     7  its id
+//!   4  -1 selects the default partition count or replication factor     5  returns the created topic     7  topic id
 //!
 //! Rules
-//!   twice in a request   INVALID_REQUEST for that name
+//!   duplicates           INVALID_REQUEST for a name that is listed more than once
 //!   validate only        the same response, and nothing is created
-//!   quota                `controller_mutation_rate`: from version 6 on, THROTTLING_QUOTA_EXCEEDED for each topic while
-//!                        the client is over it; before, its connection is muted afterwards
-//!   permissions          besides Create: without DescribeConfigs the response lacks the configs. A config that
-//!                        names another topic needs a permission on it (`config_references`)
+//!   quota                while the client exceeds `controller_mutation_rate`, each topic gets
+//!                        THROTTLING_QUOTA_EXCEEDED. Before version 6, the connection is muted afterwards instead
+//!   permissions          Create. Without DescribeConfigs, the response omits the configs. A config that names
+//!                        another topic requires a permission on that topic (`config_references`)
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! DeleteAcls (key 31): deletes the ACLs that filters select, and returns them.
+//! DeleteAcls (key 31): deletes the ACLs that match the filters, and returns them.
 //!
 //! Versions 1-3 are served.
 //!   2  flexible     3  the resource type USER
 //!
 //! Rules
 //!   without an authorizer   SECURITY_DISABLED for each filter
-//!   independent             a refused filter does not affect the others; all deletions are one write
+//!   independent             a rejected filter does not affect the others; all deletions are written together
 
 use strandline_metadata::{ApiError, MetadataImage, plan};
 use strandline_protocol::Str;

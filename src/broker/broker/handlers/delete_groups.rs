@@ -1,6 +1,6 @@
-//! DeleteGroups (key 42): deletes groups without members, and their offsets.
+//! DeleteGroups (key 42): deletes empty groups and their offsets.
 //!
-//! Versions 0-3 are served. 2 is flexible, and 3 has an error message for each group.
+//! Versions 0-3 are served. 2 is flexible, and 3 adds an error message for each group.
 //!
 //! Rules
 //!   NON_EMPTY_GROUP if the group has members, GROUP_ID_NOT_FOUND if there is no such group

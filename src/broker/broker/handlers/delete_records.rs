@@ -4,13 +4,13 @@
 //!
 //! Rules
 //!   -1             means the high watermark
-//!   out of range   OFFSET_OUT_OF_RANGE above the high watermark; below the log start offset nothing happens
-//!   compacted      POLICY_VIOLATION if cleanup.policy is only compact, because each key's latest value must stay;
+//!   out of range   OFFSET_OUT_OF_RANGE above the high watermark; an offset below the log start offset is a no-op
+//!   compacted      POLICY_VIOLATION if cleanup.policy is only compact, because each key's latest value must be kept;
 //!                  allowed if cleanup.policy is empty
 //!   replicas       the response waits until all live replicas have the new log start offset. After timeout_ms it is
-//!                  REQUEST_TIMED_OUT, and the replicas still follow later
-//!   durability     each replica saves the new log start offset before it confirms it
-//!   a bucket       the response waits in the same way until the object store has the new log start offset
+//!                  REQUEST_TIMED_OUT, and the replicas still catch up later
+//!   durability     each replica persists the new log start offset before acknowledging it
+//!   object store   the response also waits until the object store has the new log start offset
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use strandline_replica::{Partition, PartitionWaiter};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::partitions::LocalPartitions;
 
-/// The result for a partition, or what it waits for.
+/// A partition's final result, or the log start offset that its replicas must still reach.
 enum DeleteRecordsOutcome {
     Known(Result<Offset, ErrorCode>),
     Waits(Arc<Partition>, Offset),
@@ -37,7 +37,7 @@ pub(super) async fn handle(
     _context: &RequestContext,
     request: DeleteRecordsRequest,
 ) -> ApiHandlerOutcome<DeleteRecordsResponse> {
-    // All deletions start first. Then the handler waits for all of them.
+    // Start all deletions before waiting for any of them.
     let mut pending = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut results = Vec::with_capacity(topic.partitions.len());

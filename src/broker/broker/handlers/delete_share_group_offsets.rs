@@ -1,4 +1,4 @@
-//! DeleteShareGroupOffsets (key 92): makes a share group without members forget topics (KIP-932).
+//! DeleteShareGroupOffsets (key 92): deletes an empty share group's offsets for the given topics (KIP-932).
 //!
 //! Version 0 is served.
 //!

@@ -1,9 +1,8 @@
-//! DeleteShareGroupState (key 86): deletes the stored state of share partitions (KIP-932). The coordinators of
-//! share groups send it.
+//! DeleteShareGroupState (key 86): deletes the stored state of share partitions (KIP-932). Sent by group coordinators.
 //!
 //! Version 0 is served.
 //!
-//! A state that does not exist is no error.
+//! Deleting a state that does not exist succeeds.
 
 use strandline_protocol::messages::delete_share_group_state::{
     DeleteShareGroupStateRequest, DeleteShareGroupStateResponse, DeleteStateResult, PartitionResult,

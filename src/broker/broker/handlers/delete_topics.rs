@@ -5,10 +5,11 @@
 //!
 //! Rules
 //!   delete.topic.enable=false   TOPIC_DELETION_DISABLED (INVALID_REQUEST before version 3)
-//!   quota                       `controller_mutation_rate`: from version 5 on, THROTTLING_QUOTA_EXCEEDED for each topic
-//!                               while the client is over it; before, its connection is muted afterwards
-//!   the files                   stay in a folder named `-delete` until file.delete.delay.ms has passed
-//!   a bucket                    the response waits until the store has that name, because readers without a broker go by it
+//!   quota                       while the client exceeds `controller_mutation_rate`, each topic gets
+//!                               THROTTLING_QUOTA_EXCEEDED. Before version 5, the connection is muted afterwards instead
+//!   files                       stay in a directory with the suffix `-delete` until file.delete.delay.ms has passed
+//!   object store                the response waits until the store has that directory name, because readers without a
+//!                               broker rely on it
 
 use strandline_log::fs::RemoteFs;
 use strandline_protocol::messages::delete_topics::{
@@ -50,7 +51,7 @@ pub(super) async fn handle(
     Ok(ApiHandlerOutcome::Reply(DeleteTopicsResponse { responses, ..Default::default() }))
 }
 
-/// Looks up a topic, and returns the result that it gets unless the deletion itself fails.
+/// Looks up a topic, and returns its result assuming that the deletion itself succeeds.
 fn resolve(metadata: &ClusterMetadata, context: &RequestContext, requested: &DeleteTopicState) -> DeletableTopicResult {
     if !metadata.deletes_topics() {
         let code = if context.version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };

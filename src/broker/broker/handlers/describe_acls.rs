@@ -1,12 +1,12 @@
-//! DescribeAcls (key 29): returns the ACLs that a filter selects.
+//! DescribeAcls (key 29): returns the ACLs that match a filter.
 //!
 //! Versions 1-3 are served.
 //!   2  flexible     3  the resource type USER
 //!
 //! Rules
 //!   without an authorizer   SECURITY_DISABLED
-//!   a new entry             may be missing for a moment: the response comes from this broker's own metadata
-//!   the rest                in `metadata/acls.rs`
+//!   a new entry             may be missing briefly, because the response comes from this broker's local metadata
+//!   other rules             in `metadata/acls.rs`
 
 use std::collections::BTreeMap;
 
@@ -70,8 +70,7 @@ pub(super) fn check_enabled(access: &AccessControl) -> Result<(), ApiError> {
     }
 }
 
-/// Returns the filter with these numbers (resource type, pattern type, operation, permission) and texts (resource name,
-/// principal, address).
+/// Builds an ACL filter from a request's numeric codes and string fields.
 pub(super) fn filter(
     (kind, pattern, operation, permission): (i8, i8, i8, i8),
     [name, principal, host]: [Option<Str>; 3],

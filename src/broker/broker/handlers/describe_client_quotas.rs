@@ -1,12 +1,13 @@
-//! DescribeClientQuotas (key 48): returns the quotas of the entities that a filter selects.
+//! DescribeClientQuotas (key 48): returns the quotas of the entities that match a filter.
 //!
 //! Versions 0-1 are served; 1 is flexible.
 //!
 //! Rules
-//!   components   an entity must match all of them: 0 this name, 1 the default, 2 either. Only 0 has a name
-//!   types        user, client-id or both, or ip alone, each once: otherwise INVALID_REQUEST. Another type is
-//!                UNSUPPORTED_VERSION
-//!   strict       leaves out entities that have further types
+//!   components   an entity must match all components. Match types: 0 the given name, 1 the default entity, 2 any.
+//!                Only match type 0 takes a name
+//!   types        user, client-id or both, or ip alone, each at most once: otherwise INVALID_REQUEST. Any other type
+//!                gets UNSUPPORTED_VERSION
+//!   strict       omits entities that have additional types
 
 use std::collections::BTreeSet;
 

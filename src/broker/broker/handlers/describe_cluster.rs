@@ -4,14 +4,15 @@
 //!   1  endpoint type     2  fenced brokers
 //!
 //! Rules
-//!   a client listener returns the brokers. A controller's listener returns the voters of the metadata quorum and their
-//!   leader. Brokers are listed with the address of their listener of the same name, and left out if they lack it. A
-//!   request for the other type gets MISMATCHED_ENDPOINT_TYPE, and for an unknown type UNSUPPORTED_ENDPOINT_TYPE
-//!   fenced brokers are listed on request, and if all brokers are fenced, stopping or unreachable
-//!   the health of this node is added on request, which only Strandline's clients make. That needs Describe on the cluster
-//!   a request for both health and fenced brokers also returns the health of controller-only voters, after this node's
-//!   a controller's listener answers a request for health with nothing else. That needs ClusterAction on the cluster
-//!   permission: none on a client listener, Alter on the cluster on a controller's
+//!   endpoint type   a client listener returns the brokers, and a controller listener returns the metadata quorum's
+//!                   voters and leader. The other type gets MISMATCHED_ENDPOINT_TYPE, and an unknown type gets
+//!                   UNSUPPORTED_ENDPOINT_TYPE
+//!   addresses       from each broker's listener of the same name. Brokers without that listener are omitted
+//!   fenced brokers  listed on request, or if all brokers are fenced, stopping or unreachable
+//!   health          this node's health is added on request (Strandline clients only; requires Describe on the
+//!                   cluster). If fenced brokers are requested too, the health of controller-only voters follows.
+//!                   A controller listener returns the health alone (requires ClusterAction on the cluster)
+//!   permissions     none on a client listener, Alter on the cluster on a controller listener
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ pub(super) async fn handle(
         && request.include_health
         && context.may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
     {
-        // Listing the voters would wait for a hung disk.
+        // Return the health alone, because listing the voters would block on a hung disk.
         let health = vec![broker.health()];
         return ApiHandlerOutcome::Reply(DescribeClusterResponse {
             endpoint_type: CONTROLLERS,

@@ -1,18 +1,19 @@
-//! DescribeConfigs (key 32): the configs of topics, brokers, groups and client metrics, each with its source.
+//! DescribeConfigs (key 32): returns the configs of topics, brokers, groups and client metrics, with their sources.
 //!
 //! Versions 1-4 are served.
 //!   1  synonyms     3  types and documentation     4  flexible
 //!
 //! Rules
-//!   a topic         all of its keys; keys that it does not set come from the broker or the default
-//!   a broker        by node id; an empty name returns only the dynamic defaults of all brokers
-//!   a group         all of its keys, also if it does not exist
-//!   client metrics  the same
-//!   loggers         of the broker with this node id, each with its level
-//!   foreign keys    dynamic broker configs for plug-ins: listed as sensitive, without type and value
-//!   keys            null returns all of them; unknown keys are left out
-//!   twice           a repeated resource is returned once. Apache Kafka repeats it: 8 bytes would request 25,000
-//!   other kinds     INVALID_REQUEST
+//!   a topic         all topic keys; keys that the topic does not set come from the broker or the default
+//!   a broker        by node id; an empty name returns only the cluster-wide dynamic defaults
+//!   a group         all group keys, even if the group does not exist
+//!   client metrics  all client metrics keys, even if the subscription does not exist
+//!   loggers         the loggers of the broker with this node id, with their levels
+//!   foreign keys    dynamic broker configs for plug-ins are listed as sensitive, without type or value
+//!   keys            null returns all keys; unknown keys are omitted
+//!   duplicates      a repeated resource is returned once. Apache Kafka repeats it, so that 8 request bytes can
+//!                   produce 25,000 response bytes
+//!   other types     INVALID_REQUEST
 
 use std::collections::HashSet;
 
@@ -29,9 +30,9 @@ use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::ClusterMetadata;
 use crate::metadata::configs::unknown_type;
 
-/// The type of a broker's loggers.
+/// The resource type of broker loggers.
 const LOGGERS: i8 = 8;
-/// The source of their levels (DYNAMIC_BROKER_LOGGER_CONFIG).
+/// The config source of logger levels (DYNAMIC_BROKER_LOGGER_CONFIG).
 const LOGGER_SOURCE: i8 = 6;
 
 pub(super) async fn handle(
@@ -92,7 +93,7 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
     Ok(described)
 }
 
-/// Returns whether the request wants this key of the resource.
+/// Returns whether the request asks for this key of the resource.
 fn is_requested(resource: &DescribeConfigsResource, name: &str) -> bool {
     resource.configuration_keys.as_ref().is_none_or(|keys| keys.iter().any(|key| **key == *name))
 }
@@ -112,7 +113,7 @@ fn loggers(resource: &DescribeConfigsResource) -> Vec<DescribeConfigsResourceRes
     loggers.map(result).collect()
 }
 
-/// Returns what is set for single listeners of a broker.
+/// Returns a broker's per-listener configs.
 fn of_listeners(
     metadata: &ClusterMetadata,
     resource: &DescribeConfigsResource,
@@ -146,7 +147,7 @@ fn foreign(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Ve
     foreign.map(result).collect()
 }
 
-/// Returns a broker's config with the dynamic default of all brokers, without this broker's own value.
+/// Replaces a broker config's value with the cluster-wide dynamic default. Returns `None` if there is no such default.
 fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
     config.synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicDefaultBroker);
     let set = config.synonyms.first()?;
@@ -154,7 +155,7 @@ fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
     Some(config)
 }
 
-/// Returns a topic's configs for the response of CreateTopics.
+/// Returns a topic's configs for the CreateTopics response.
 pub(super) fn of_topic(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
     values.describe_all().into_iter().map(|config| response(config, (false, false))).collect()
 }

@@ -4,11 +4,11 @@
 //!   2  flexible     3  the principal that created the token
 //!
 //! Rules
-//!   connection    one without authentication, or with a login by token, gets DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-//!   owners        null means all, an empty list none. A principal also selects the tokens that it may renew
-//!   other tokens  than those that the client owns or may renew need DESCRIBE on the DELEGATION_TOKEN, or DESCRIBE_TOKENS
-//!                 on the owner's USER. Otherwise they are left out
-//!   a new token   may be missing for a moment: the response comes from this broker's own metadata
+//!   connection    DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if it is unauthenticated or authenticated with a token
+//!   owners        null means all, an empty list none. A principal also matches the tokens that it may renew
+//!   other tokens  a token that the client neither owns nor may renew is omitted, unless the client has DESCRIBE on
+//!                 the DELEGATION_TOKEN or DESCRIBE_TOKENS on the owner's USER
+//!   a new token   may be missing briefly, because the response comes from this broker's local metadata
 
 use strandline_common::principal::Principal;
 use strandline_metadata::MetadataImage;

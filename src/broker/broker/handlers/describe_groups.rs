@@ -4,8 +4,8 @@
 //!   3  authorized operations (only with an authorizer)     4  static members     5  flexible     6  an error message
 //!
 //! Rules
-//!   an unknown group   is Dead without an error; from version 6 on GROUP_ID_NOT_FOUND, with Kafka's text, which tools
-//!                      print
+//!   an unknown group   is reported as Dead with no error. Starting at version 6 it gets GROUP_ID_NOT_FOUND, with
+//!                      Kafka's exact message, because tools print it
 
 use std::collections::HashSet;
 
@@ -27,7 +27,8 @@ pub(super) async fn handle(
     let mut results = Vec::with_capacity(request.groups.len());
     let mut seen = HashSet::with_capacity(request.groups.len());
     for group_id in request.groups {
-        // A repeated group is returned once. Apache Kafka repeats it, but a response is far larger than its request.
+        // A repeated group is returned only once. Apache Kafka repeats it, which lets a small request produce a huge
+        // response.
         if !seen.insert(group_id.clone()) {
             continue;
         }

@@ -4,8 +4,8 @@
 //!   2  flexible     3  error code     4  the volume's total and usable bytes     5  whether the dir is cordoned
 //!
 //! Rules
-//!   null topics return all partitions; those without any writes have 0 bytes
-//!   a leader adds tagged fields that Apache Kafka lacks: the size of its remote records, and the lag of its table
+//!   a null topic list returns all partitions; partitions that were never written to report 0 bytes
+//!   a leader adds Strandline-specific tagged fields: the size of the remote records, and the lag of the topic's table
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     for (name, indexes) in requested {
         let mut results = Vec::with_capacity(indexes.len());
         for index in indexes {
-            // A partition that this broker lacks is skipped, as in Apache Kafka.
+            // A partition that this broker does not host is skipped, as in Apache Kafka.
             if let Ok(found) = partitions.find(&name, index).await {
                 let remote_size = match partitions.remote_segments.as_ref().zip(deadline).filter(|_| found.is_leader())
                 {

@@ -7,7 +7,7 @@
 //!
 //! Rules
 //!   only partition 0 of __cluster_metadata has a quorum: others get UNKNOWN_TOPIC_OR_PARTITION
-//!   only the leader knows the offsets of the others: other nodes answer NOT_LEADER_OR_FOLLOWER
+//!   only the leader knows the other replicas' offsets: other nodes respond with NOT_LEADER_OR_FOLLOWER
 
 use strandline_controller::Controller;
 use strandline_controller::{QuorumReplicaStatus, QuorumStatus};
@@ -19,7 +19,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::{ApiHandlerOutcome, RequestContext};
 
-/// The name of the controllers' listener if the configs give no other.
+/// The controller listener name that is reported for every voter.
 const LISTENER: &str = "CONTROLLER";
 
 pub(super) async fn handle(

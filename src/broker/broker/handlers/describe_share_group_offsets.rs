@@ -1,15 +1,16 @@
-//! DescribeShareGroupOffsets (key 90): returns how far share groups have read (KIP-932).
+//! DescribeShareGroupOffsets (key 90): returns the start offsets and lag of share groups (KIP-932).
 //!
 //! Versions 0-1 are served.
 //!   1  the lag
 //!
 //! Rules
-//!   topics       those that the request names, or all that the group has read. Unknown ones have
+//!   topics       the requested topics, or all topics that the group has read. Unknown topics get
 //!                UNKNOWN_TOPIC_OR_PARTITION
 //!   offset       -1 without an error if the group never read the partition
-//!   lag          records up to the end of the log that are not done; -1 if unknown
-//!   for a leader `is_for_leader`: the locked and the given-up records of the named partitions that this broker leads
-//!   permissions  Describe on the group and on each topic. Without names, other topics are left out
+//!   lag          the number of unfinished records up to the end of the log; -1 if unknown
+//!   leader data  with `is_for_leader`, returns the counts of locked and given-up records for the requested
+//!                partitions that this broker leads
+//!   permissions  Describe on the group and on each topic. A request for all topics omits unauthorized topics
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,9 +31,9 @@ use crate::access::authorizer::AuthorizerResource;
 use crate::coordinators::{GroupCoordinator, ShareStatePersister};
 use crate::shares::SharePartitionManager;
 
-/// The timestamp for the end of a log.
+/// The special ListOffsets timestamp for the end of a log.
 const LATEST: i64 = -1;
-/// The one that requests its start.
+/// The special ListOffsets timestamp for the start of a log.
 const EARLIEST: i64 = -2;
 
 pub(super) async fn handle(
@@ -123,7 +124,7 @@ async fn describe(
     DescribeShareGroupOffsetsResponseGroup { topics, group_id, ..Default::default() }
 }
 
-/// Returns the numbers that only the leader of a partition has.
+/// Returns the counts of locked and given-up records, which only a partition's leader knows.
 fn count(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
@@ -154,7 +155,7 @@ fn count(
     DescribeShareGroupOffsetsResponseGroup { group_id, topics, ..Default::default() }
 }
 
-/// Returns the start offset of a share partition, the epoch of its leader, and its lag.
+/// Returns a share partition's start offset, leader epoch and lag.
 async fn progress(
     groups: &GroupCoordinator,
     states: &ShareStatePersister,
@@ -164,7 +165,7 @@ async fn progress(
     let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
     let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
     let lag = match end {
-        // Deleted records are not done, but no member gets them.
+        // Deleted records are not marked done, but can never be delivered, so they do not count as lag.
         Ok(end) if summary.start >= 0 && summary.done >= 0 => {
             (end - summary.start - i64::from(summary.done)).min(end - log_start).max(0)
         }

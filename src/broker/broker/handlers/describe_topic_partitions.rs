@@ -3,10 +3,10 @@
 //! Version 0 is served.
 //!
 //! Rules
-//!   order    topics by name, partitions by index
-//!   cursor   the first partition of the next page; topics before it are skipped
-//!   limit    of partitions in a page, at most `max.request.partition.size.limit` (2000)
-//!   permissions   Describe on each topic: TOPIC_AUTHORIZATION_FAILED, and left out if the request is for all topics
+//!   order        topics by name, partitions by index
+//!   cursor       the first partition of the next page; topics before it are skipped
+//!   limit        the number of partitions per page, at most `max.request.partition.size.limit` (2000)
+//!   permissions  Describe on each topic, or TOPIC_AUTHORIZATION_FAILED. A request for all topics omits such topics
 
 use strandline_common::ids::NodeId;
 use strandline_config::broker as key;
@@ -85,7 +85,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(DescribeTopicPartitionsResponse { topics, next_cursor, ..Default::default() })
 }
 
-/// Returns at most `limit` partitions of a topic, beginning with `from`, and whether there are more.
+/// Returns at most `limit` partitions of a topic, starting at index `from`, and whether there are more.
 fn describe(
     image: &MetadataImage,
     topic: &TopicImage,

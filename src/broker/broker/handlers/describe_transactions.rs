@@ -5,7 +5,7 @@
 //! Rules
 //!   an unknown id         TRANSACTIONAL_ID_NOT_FOUND
 //!   another coordinator   NOT_COORDINATOR
-//!   permissions           Describe on each id. Topics that the client may not describe are left out
+//!   permissions           Describe on each id. Topics that the client may not describe are omitted
 
 use strandline_common::ids::TopicPartition;
 use strandline_protocol::acl::Operation;

@@ -1,10 +1,10 @@
-//! DescribeUserScramCredentials (key 50): the mechanisms of SCRAM that users have passwords for (KIP-554).
+//! DescribeUserScramCredentials (key 50): returns the SCRAM mechanisms for which users have passwords (KIP-554).
 //!
 //! Version 0 is served. It is flexible.
 //!
 //! Rules
 //!   no users     null or an empty list means all users
-//!   twice        a user that is listed twice gets DUPLICATE_RESOURCE
+//!   duplicates   a user that is listed twice gets DUPLICATE_RESOURCE
 //!   unknown      a user without a password gets RESOURCE_NOT_FOUND
 
 use std::collections::BTreeMap;

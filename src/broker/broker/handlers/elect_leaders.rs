@@ -4,9 +4,9 @@
 //!   1  unclean elections (KIP-460)     2  flexible
 //!
 //! Rules
-//!   all partitions   (null): partitions that need no election are left out of the response, as in Apache Kafka
-//!   independent      a refused partition does not affect the others; all elections are one write
-//!   the rest         in `metadata/plan/failover.rs`
+//!   all partitions   with a null list, partitions that need no election are omitted, as in Apache Kafka
+//!   independent      a rejected partition does not affect the others; all elections are written together
+//!   other rules      in `metadata/plan/failover.rs`
 
 use strandline_metadata::plan::{self, ElectionType};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};

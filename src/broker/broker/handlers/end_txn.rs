@@ -1,8 +1,9 @@
-//! EndTxn (key 26): commits or aborts a transaction. The response is sent when the partitions have their markers, so that a
-//! read after a commit finds its records. If that takes long, it is sent earlier: the outcome is certain by then.
+//! EndTxn (key 26): commits or aborts a transaction. The response waits until the markers are written, so that a read
+//! after a commit sees the records. If the markers are slow, the response is sent earlier, because the outcome is
+//! already decided.
 //!
 //! Versions 0-5 are served.
-//!   2  PRODUCER_FENCED     3  flexible     4  TRANSACTION_ABORTABLE     5  the epoch is raised, and returned
+//!   2  PRODUCER_FENCED     3  flexible     4  TRANSACTION_ABORTABLE     5  the epoch is bumped and returned
 //!
 //! The rules are in the coordinator: `coordinator/transactions/end.rs`.
 

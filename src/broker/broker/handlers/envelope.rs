@@ -1,11 +1,11 @@
-//! Envelope (key 58): a client's request that another broker forwards to the controller.
+//! Envelope (key 58): carries a client's request that another broker has forwarded to the controller.
 //!
 //! Version 0 is served, on a controller's listener.
 //!
 //! Rules
-//!   NOT_CONTROLLER    if this node is not the active controller: the broker retries with the next one
+//!   NOT_CONTROLLER    if this node is not the active controller: the broker retries with the next controller
 //!   INVALID_REQUEST   if brokers do not forward this API
-//!   the client        has its own permissions here: those of the principal and the address in the envelope
+//!   permissions       the request is authorized with the client principal and address in the envelope
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -55,7 +55,8 @@ pub(super) async fn handle(
             ApiHandlerOutcome::Reply(EnvelopeResponse { response_data, error_code: ErrorCode::NONE })
         }
         ResponseAction::NotController => refuse(ErrorCode::NOT_CONTROLLER),
-        // For these, the client's own broker would close the connection.
+        // None of these actions can be returned in an envelope. The forwarding broker then closes the client's
+        // connection.
         ResponseAction::Nothing
         | ResponseAction::Mute(None, _)
         | ResponseAction::Close(_)

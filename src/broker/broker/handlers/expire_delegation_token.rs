@@ -1,11 +1,11 @@
-//! ExpireDelegationToken (key 40): lets a delegation token expire, or deletes it (KIP-48).
+//! ExpireDelegationToken (key 40): changes a delegation token's expiry time, or deletes the token (KIP-48).
 //!
 //! Versions 1-2 are served.
 //!   2  flexible
 //!
 //! Rules
-//!   connection    one without authentication, or with a login by token, gets DELEGATION_TOKEN_REQUEST_NOT_ALLOWED
-//!   the rest      in `metadata/plan/delegation_tokens.rs`
+//!   connection    DELEGATION_TOKEN_REQUEST_NOT_ALLOWED if it is unauthenticated or authenticated with a token
+//!   other rules   in `metadata/plan/delegation_tokens.rs`
 
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::expire_delegation_token::{

@@ -1,6 +1,6 @@
-//! The feature levels that requests need, checked before anything else.
+//! Checks the feature level that a request requires, before any other check.
 //!
-//! A request of a disabled feature is refused with UNSUPPORTED_VERSION: as a whole, or for each group that it names.
+//! A request for a disabled feature is rejected with UNSUPPORTED_VERSION, either as a whole or for each group in it.
 
 use strandline_metadata::plan::{self, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE};
 use strandline_protocol::{AnyMessage, ApiKey, ErrorCode};
@@ -24,10 +24,10 @@ fn required_feature(api: ApiKey) -> Option<&'static str> {
     }
 }
 
-/// Checks that the cluster serves a request.
+/// Checks that the feature that a request requires is enabled.
 ///
 /// # Errors
-/// The whole response, if it does not.
+/// The complete error response, if the feature is disabled.
 pub(super) fn check(
     context: &RequestContext,
     api: ApiKey,

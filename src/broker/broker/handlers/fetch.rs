@@ -1,4 +1,4 @@
-//! Fetch (key 1): returns whole record batches, and waits if there are too few.
+//! Fetch (key 1): returns whole record batches, and waits if there is too little data.
 //!
 //! Versions 4-18 are served.
 //!    7  fetch sessions (KIP-227)           12  diverging epochs       16  leader hints (KIP-951)
@@ -6,33 +6,33 @@
 //!   11  closest replica (KIP-392)          15  replica state
 //!
 //! Rules
-//!   followers   read to the end of the log from the leader, if it knows them as replicas. Their position is recorded
-//!               before the read, so that the response has the resulting high watermark. They wait for records, but
-//!               only a moment if just the high watermark or the log start offset is new
-//!   throttled   a follower that is not in sync gets no records of a throttled partition while the leader's quota is
+//!   followers   read from the leader up to the log end offset, if the leader knows them as replicas. Their position
+//!               is recorded before the read, so that the response contains the resulting high watermark. They wait
+//!               for records, but only briefly if there is a new high watermark or log start offset to report
+//!   throttled   an out-of-sync follower gets no records from a throttled partition while the leader's quota is
 //!               exceeded (KIP-73), and waits until the quota allows more
-//!   consumers   read up to the high watermark: from the leader, or from version 11 on from any replica; a consumer
-//!               that sends its rack is directed to an in-sync replica there, if replica.selector.class says so
-//!   long poll   with less than min.bytes and no error, the response waits for max.wait. It does not wait if a limit or
-//!               the end of a segment leaves out more records, because waiting would not make it larger
+//!   consumers   read up to the high watermark, from the leader or (since version 11) from any replica. With
+//!               replica.selector.class, a consumer that sends its rack is redirected to an in-sync replica there
+//!   long poll   with less than min.bytes and no error, the response waits for max.wait. It does not wait if a size
+//!               limit or a segment boundary cut the read short, because waiting would not add records
 //!   lookups     with the default min.bytes, a FindCoordinator request on the same connection ends the long poll:
 //!               `queued_lookups.rs`
-//!   order       a fetch reads when the earlier ones of its connection have their responses
-//!   first       the first batch is sent even if it is larger than every limit, because otherwise its reader would be
-//!               stuck
-//!   limits      max.bytes over all partitions, partition max.bytes for each; both cut at a batch
+//!   order       a fetch reads only after the earlier fetches on its connection have their responses
+//!   first batch is sent even if it exceeds every limit, because otherwise the reader would be stuck
+//!   limits      max.bytes for the response and partition max.bytes for each partition, both at batch boundaries
 //!   epochs      FENCED_LEADER_EPOCH / UNKNOWN_LEADER_EPOCH if the client's epoch is behind / ahead of the leader's
-//!   diverging   a client that sends the epoch of its last record gets the end offset of that epoch if it must truncate
-//!   tiered      records that only the object store has are read there, for all partitions at the same time; a consumer that
-//!               the store is too slow for gets none, and asks again. Records of other partitions wait for them only a
-//!               moment. A follower gets OFFSET_MOVED_TO_TIERED_STORAGE
+//!   diverging   if a client sends the epoch of its last record and must truncate, it gets that epoch's end offset
+//!   tiered      records that exist only in the object store are read from it, for all partitions concurrently. If
+//!               the store is too slow, the consumer gets none of them and fetches again. Other partitions wait only
+//!               briefly for these reads. A follower gets OFFSET_MOVED_TO_TIERED_STORAGE
 //!   range       OFFSET_OUT_OF_RANGE below the log start offset and above the log end offset
-//!   leaders     NOT_LEADER_OR_FOLLOWER if another broker leads, from version 16 on with its id and address
-//!   replaced    a broker that may have been replaced sends consumers elsewhere: `stale_leader.rs`
-//!   permissions a consumer needs Read on each topic, and a follower ClusterAction: TOPIC_AUTHORIZATION_FAILED for each
-//!               partition
-//!   quotas      a consumer whose `consumer_byte_rate` does not allow the records gets a response without partitions, and
-//!               must pause. The records then count when they are sent. Its session stays, but a new one is not opened
+//!   leaders     NOT_LEADER_OR_FOLLOWER if another broker leads, with the leader's id and address since version 16
+//!   replaced    a broker that may have been replaced as leader redirects consumers: `stale_leader.rs`
+//!   permissions a consumer needs Read on each topic, and a follower needs ClusterAction. Otherwise each partition
+//!               gets TOPIC_AUTHORIZATION_FAILED
+//!   quotas      if the records would exceed `consumer_byte_rate`, the consumer gets an empty response and is
+//!               throttled. Records are charged only when they are sent. An existing session is kept, but no new
+//!               session is opened
 
 mod remote;
 
@@ -70,9 +70,9 @@ use crate::tiered::RemoteFetch;
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
 enum FetchRequester {
-    /// A consumer, and whether it may read from a follower.
+    /// A consumer. `nearby` is whether it may read from a follower.
     Consumer { nearby: bool },
-    /// A follower with its broker epoch, and whether its position has been recorded for this request.
+    /// A follower. `noted` is whether its position has already been recorded for this request.
     Replica { node: NodeId, broker_epoch: i64, noted: bool },
 }
 
@@ -82,7 +82,8 @@ pub(super) async fn handle(
     request: FetchRequest,
 ) -> ApiHandlerOutcome<FetchResponse> {
     let (clock, metadata) = (&partitions.node.clock, &partitions.metadata);
-    // It takes its place in the line at once, and waits for its turn after its session has woken the fetch before it.
+    // Join the connection's read queue now, but await the lock only after the session update has woken the previous
+    // fetch.
     let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.reading.lock())));
     poll_immediate(turn.as_mut()).await;
     let sessions: &FetchSessions = context.part();
@@ -162,7 +163,7 @@ pub(super) async fn handle(
         partitions,
         sessions,
         reader,
-        // One response has at most as many bytes as the quota allows at once.
+        // Cap the response at the quota's burst size.
         limit: (request.max_bytes.clamp(0, config.max_bytes) as usize)
             .min(quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst)),
         read_committed: request.isolation_level == 1,
@@ -170,7 +171,7 @@ pub(super) async fn handle(
         now: clock.monotonic(),
         skips_remote: false,
     };
-    // The versions are taken before the read, so that a concurrent change is noticed.
+    // Take the versions before the read, so that a concurrent change is detected.
     let versions = found.iter().map(|found| found.as_deref().map_or(0, Partition::commit_version)).collect();
     let read = read_params.read_all(&fetch_context.targets, &found, std::iter::empty());
     let mut fetch = ConsumerFetch {
@@ -183,7 +184,7 @@ pub(super) async fn handle(
         read,
     };
     if !fetch_context.targets.is_empty() {
-        // With a larger minimum, an early response could contain fewer records than the consumer asked to wait for.
+        // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
         tokio::select! {
             biased;
@@ -236,11 +237,11 @@ async fn find_all(
     found
 }
 
-/// The errors of a fetch while another broker becomes the leader. They do not count as failures.
+/// The errors that a fetch gets during a leader change. They are not counted as failed fetches.
 const LEADER_CHANGE_ERRORS: [ErrorCode; 3] =
     [ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH, ErrorCode::UNKNOWN_LEADER_EPOCH];
 
-/// Counts the fetch for the topic of each partition.
+/// Records the fetch in the topic metrics of each partition.
 fn record_fetch_metrics(fetch: &ConsumerFetch<'_>) {
     for (found, data) in fetch.found.iter().zip(&fetch.read.partitions) {
         let Some(traffic) = found.as_ref().ok().and_then(|partition| partition.traffic()) else { continue };
@@ -257,7 +258,7 @@ fn record_fetch_metrics(fetch: &ConsumerFetch<'_>) {
     }
 }
 
-/// Returns whether a consumer may read a topic. If its id is unknown, the response says so.
+/// Returns whether a consumer may read a topic. An unknown topic id passes, because it gets its own error.
 fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &FetchTopicKey) -> bool {
     let name = match topic {
         FetchTopicKey::Name(name) => Some(name.to_string()),
@@ -266,7 +267,7 @@ fn may_read(metadata: &ClusterMetadata, context: &RequestContext, topic: &FetchT
     name.is_none_or(|name| context.authorize(Operation::Read, AuthorizerResource::topic(&name)))
 }
 
-/// A fetch of all partitions of its session.
+/// The state of a fetch that reads all partitions in its session.
 struct ConsumerFetch<'a> {
     read_params: FetchReadParams<'a>,
     fetch_context: &'a FetchContext,
@@ -294,7 +295,8 @@ impl DelayedFetch for ConsumerFetch<'_> {
     fn reread_partitions(&mut self) {
         let previous = std::mem::take(&mut self.read.partitions);
         let partitions = self.found.iter().zip(&mut self.versions);
-        // `read_all` reads each partition after this has registered the waiter with it, so no record is missed.
+        // The iterator is lazy: it registers the waiter just before `read_all` reads each partition, so no record is
+        // missed.
         let unchanged = partitions.zip(previous).map(|((found, version), data)| {
             let partition = found.as_ref().ok()?;
             if let FetchRequester::Replica { .. } = self.read_params.reader {
@@ -327,12 +329,12 @@ struct FetchReadParams<'a> {
     partitions: &'a LocalPartitions,
     sessions: &'a FetchSessions,
     reader: FetchRequester,
-    /// The consumer's rack, if it may be directed to a replica there.
+    /// The consumer's rack, if it may be redirected to a replica in that rack.
     near: Option<&'a str>,
     limit: usize,
     read_committed: bool,
     now: Duration,
-    /// Whether the records in the object store are requested already.
+    /// Whether reads from the object store have already been started.
     skips_remote: bool,
 }
 
@@ -340,12 +342,12 @@ struct FetchReadParams<'a> {
 struct FetchReadResults {
     partitions: Vec<PartitionData>,
     bytes: usize,
-    /// Whether the response must be sent now, however few records there are.
+    /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
     due: bool,
     /// Whether a follower needs a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
-    /// The partitions whose records are in the object store, by index.
+    /// The partitions whose records are in the object store, with their indexes in `partitions`.
     remote: Vec<(usize, RemoteFetch)>,
 }
 
@@ -368,7 +370,8 @@ impl DelayedFetchProgress for FetchReadResults {
 }
 
 impl FetchReadParams<'_> {
-    /// Marks the follower's position as recorded. This happens once per request, as of the arrival of the request.
+    /// Marks the follower's position as recorded. The position is recorded once per request, with the request's arrival
+    /// time.
     fn mark_position_recorded(&mut self) {
         if let FetchRequester::Replica { noted, .. } = &mut self.reader {
             *noted = true;
@@ -427,7 +430,7 @@ impl FetchReadParams<'_> {
             }
             _ => None,
         };
-        // A consumer that is directed to another replica gets no records.
+        // A consumer that is redirected to another replica gets no records.
         let from = if preferred_replica.is_some() {
             PartitionReadParams { max_bytes: 0, min_one: false, ..from }
         } else {
@@ -448,12 +451,13 @@ impl FetchReadParams<'_> {
         let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
         if is_remote && preferred_replica.is_none() && has_room && !self.skips_remote {
             read.due = true;
-            // Later partitions get what may be left.
+            // Reserve the full limit for this read, so that later partitions get only the remainder.
             read.bytes += from.max_bytes;
             let (offset, max_bytes, read_committed) = (from.offset, from.max_bytes, from.read_committed);
             read.remote.push((read.partitions.len(), RemoteFetch { offset, max_bytes, read_committed }));
         }
-        // Consumers with read_committed get a list, even if it is empty. Others get null, and the aborted records too.
+        // A read_committed consumer gets a list of aborted transactions, even an empty one. Other readers get null,
+        // because they do not filter out aborted records.
         let aborted = fetched.as_ref().ok().filter(|_| self.read_committed).map(|fetched| aborted(&fetched.aborted));
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
@@ -569,7 +573,7 @@ fn respond(
     FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
 }
 
-/// Adds the leader of a partition that another broker leads, and that broker's address.
+/// If another broker leads the partition, adds the leader's id, epoch and address to the response.
 pub(super) fn name_leader(
     metadata: &ClusterMetadata,
     context: &RequestContext,

@@ -1,8 +1,8 @@
-//! Fetches of followers with a session that identifies topics by id: only changed partitions are examined.
+//! The fast path for follower fetch sessions that use topic ids: only changed partitions are examined.
 //!
-//! The rules are those of [`fetch`](super::fetch). The session knows which partitions are due ([`follower_sessions`]).
-//! The follower's position is recorded when a partition is examined for the first time in a request. Partitions that
-//! change while the request waits are examined and read again.
+//! The rules are the same as in [`fetch`](super::fetch). The session tracks which partitions need to be examined
+//! ([`follower_sessions`]). The follower's position is recorded the first time that a request examines a partition.
+//! Partitions that change while the request waits are examined and read again.
 //!
 //! [`follower_sessions`]: crate::fetching::follower_sessions
 
@@ -29,8 +29,8 @@ use crate::fetching::long_poll::{self, DelayedFetch};
 use crate::fetching::throttling::FetchThrottle;
 use crate::partitions::LocalPartitions;
 
-/// Handles a follower's fetch if it has a session or may open one; `None` if the request must be handled without one. It
-/// reads after `turn` has ended.
+/// Handles a follower's fetch that has a session or can open one. Returns `None` if the request must be handled without
+/// a follower session. Reading starts only after `turn` completes.
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
@@ -81,7 +81,7 @@ pub(super) async fn handle(
     Some(ApiHandlerOutcome::Reply(respond(partitions, context, &fetch_context, found)))
 }
 
-/// Returns the partitions that a request lists, each with the result of finding it.
+/// Looks up the partitions that a request lists.
 async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerFetchPartitions {
     let mut named = Vec::new();
     for topic in &request.topics {
@@ -104,19 +104,19 @@ async fn name(partitions: &LocalPartitions, request: &FetchRequest) -> FollowerF
     named
 }
 
-/// The result of examining the due partitions.
+/// The result of one pass over the partitions that need to be examined.
 #[derive(Default)]
 struct FollowerReadResults {
-    /// The partitions of the response.
+    /// The partitions to include in the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
     examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), RandomState>,
     bytes: usize,
-    /// Whether the response must be sent now, however few records there are.
+    /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
     is_due: bool,
     /// Whether there is a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
-    /// The bytes of each partition, if the broker has metrics.
+    /// The bytes read from each partition with its topic's counters, if the broker has metrics enabled.
     traffic: Vec<(Arc<TopicTrafficCounters>, usize)>,
 }
 
@@ -138,7 +138,7 @@ impl long_poll::DelayedFetchProgress for FollowerReadResults {
     }
 }
 
-/// The parameters for examining the due partitions.
+/// The state of a follower fetch while it reads partitions.
 struct FollowerReadParams<'a> {
     partitions: &'a LocalPartitions,
     fetch_context: &'a FollowerFetchContext,
@@ -146,7 +146,7 @@ struct FollowerReadParams<'a> {
     broker_epoch: i64,
     now: Duration,
     limit: usize,
-    /// The partitions for which the position was recorded.
+    /// The partitions for which this request has already recorded the follower's position.
     noted: HashSet<PartitionKey, RandomState>,
     found: FollowerReadResults,
 }
@@ -171,7 +171,7 @@ impl DelayedFetch for FollowerReadParams<'_> {
     }
 
     fn watch(&mut self) {
-        // The session watches its partitions from the beginning.
+        // Nothing to do: the session already watches its partitions.
     }
 
     fn reread_partitions(&mut self) {
@@ -237,10 +237,9 @@ fn examine_partition(
     found.bytes += bytes;
     found.traffic.extend(partition.traffic().filter(|_| bytes > 0).map(|traffic| (traffic.clone(), bytes)));
     found.is_due |= failed || (has_more && !withheld);
-    // A throttled follower has no use for a new high watermark.
+    // A new high watermark alone is no reason to respond to a throttled follower.
     found.has_updates |= !failed && !withheld && target.is_behind(sent_now);
-    // A partition whose records were sent is examined again, in case the response gets lost. So is one that did not
-    // fit.
+    // Examine a partition again if its records were sent, in case the response is lost, or if its records did not fit.
     let next = match bytes {
         0 if failed || has_more || remaining_bytes == 0 || !is_in_sync || withheld => PartitionFetchPriority::Due,
         0 => PartitionFetchPriority::Idle,

@@ -1,15 +1,15 @@
 //! FindCoordinator (key 10): returns the broker that coordinates a group.
 //!
 //! Versions 0-6 are served.
-//!   1  key types     3  flexible     4  many keys at once     5, 6  new errors, new key types
+//!   1  key types     3  flexible     4  batched keys     5, 6  new errors, new key types
 //!
 //! Rules
-//!   a key       is coordinated by the broker that leads its partition of the key type's internal topic. The first
-//!               request creates that topic. COORDINATOR_NOT_AVAILABLE while the partition has no leader
-//!   key types   0 a group, 1 a transactional id, 2 a share partition as GROUP:TOPIC_ID:PARTITION; INVALID_REQUEST for any
-//!               other and for a malformed key
-//!   permission  Describe on the group or the transactional id; ClusterAction for other key types. A client that is
-//!               denied all keys does not create the topic
+//!   coordinator the leader of the key's partition in the key type's internal topic. The first request creates that
+//!               topic. COORDINATOR_NOT_AVAILABLE while the partition has no leader
+//!   key types   0 a group, 1 a transactional id, 2 a share partition as GROUP:TOPIC_ID:PARTITION. Any other type, or
+//!               a malformed key, gets INVALID_REQUEST
+//!   permission  Describe on the group or the transactional id; ClusterAction for other key types. If all keys are
+//!               denied, the topic is not created
 
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_protocol::acl::Operation;
@@ -80,7 +80,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(response)
 }
 
-/// Checks that the client may ask for the coordinator of `key`.
+/// Checks that the client may look up the coordinator of `key`.
 fn authorize(context: &RequestContext, key_type: i8, key: &str) -> Result<(), (ErrorCode, Str)> {
     let (operation, resource, code) = match key_type {
         0 => (Operation::Describe, AuthorizerResource::group(key), ErrorCode::GROUP_AUTHORIZATION_FAILED),

@@ -1,8 +1,8 @@
-//! Forwards the requests of clients that only the active controller can answer.
+//! Forwards client requests that only the active controller can handle.
 //!
-//! A node that believes it is the active controller may find out while it handles a client's request that it is not.
-//! The handler then returns [`NotController`](crate::metadata::NotController), and the request goes on to the
-//! next node. As in Apache Kafka, only the envelope reports this error.
+//! A node that believes it is the active controller may discover otherwise while it handles a client's request. The
+//! handler then returns [`NotController`](crate::metadata::NotController), and the request is forwarded to the next
+//! controller. As in Apache Kafka, this error appears only in the envelope response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use strandline_protocol::{ErrorCode, Frame, Message, Str};
 use super::{answer_here, throttled};
 use crate::{Broker, Connection, ResponseAction};
 
-/// Handles a client's request as the active controller; `None` if this node is not the leader after all.
+/// Handles a client's request as the active controller. Returns `None` if this node is not, or stops being, the active
+/// controller.
 pub(super) async fn answer_as_controller(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
@@ -29,8 +30,8 @@ pub(super) async fn answer_as_controller(
     }
 }
 
-/// Forwards a client's request to the active controller, and returns the response unchanged. If it says that the
-/// client must pause, the connection is muted.
+/// Forwards a client's request to the active controller, and returns the response unchanged. If the response has a
+/// throttle time, the connection is muted.
 pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
     let timeout = broker.node.request_timeout();
     let address = match connection.peer.ip() {
@@ -56,7 +57,7 @@ pub(super) async fn forward(broker: &Arc<Broker>, connection: &Arc<Connection>, 
             match broker.to_controller.try_once(&envelope, timeout).await {
                 Ok(response) => match (response.error_code, response.response_data) {
                     (ErrorCode::NONE, Some(reply)) => {
-                        // The controller counts what the client uses there, but has no connection to mute.
+                        // The controller charges the client's quota, but only this broker can mute the connection.
                         let pause = match broker.access.has_quotas() {
                             true => throttled::read(&frame, &reply),
                             false => Duration::ZERO,

@@ -1,4 +1,4 @@
-//! The groups of a request that describes groups of one kind, or why they are not described.
+//! Shared group lookup for the APIs that describe groups of one type.
 
 use std::collections::HashSet;
 
@@ -7,10 +7,11 @@ use strandline_protocol::{ErrorCode, Str};
 
 use crate::coordinators::GroupCoordinator;
 
-/// An error, with a sentence for the user.
+/// An error code and an optional error message.
 pub(super) type DescribeGroupError = (ErrorCode, Option<Str>);
 
-/// Returns each requested group once, as for DescribeGroups. `kind` is for the message if a group is of another kind.
+/// Looks up each requested group, skipping duplicates as DescribeGroups does. `kind` names the expected group type in
+/// the error message for a group of another type.
 pub(super) async fn find<G>(
     groups: &GroupCoordinator,
     group_ids: Vec<Str>,

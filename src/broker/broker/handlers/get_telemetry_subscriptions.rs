@@ -3,10 +3,10 @@
 //! Version 0 is served.
 //!
 //! Rules
-//!   a new client     gets an id, which it keeps on all brokers
-//!   too early        THROTTLING_QUOTA_EXCEEDED: a client asks once in each interval
+//!   a new client     gets an instance id, which it then uses with all brokers
+//!   too early        THROTTLING_QUOTA_EXCEEDED: a client may send one request per push interval
 //!   no subscription  no metrics, and the default interval
-//!   the rest         in `broker/telemetry/`
+//!   other rules      in `broker/telemetry/`
 
 use strandline_common::ids::Uuid;
 use strandline_protocol::Str;

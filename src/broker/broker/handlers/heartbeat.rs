@@ -3,7 +3,7 @@
 //! Versions 0-4 are served.
 //!   3  static members     4  flexible
 //!
-//! The coordinator has the rules: `coordinator/groups/classic/heartbeat.rs`.
+//! The rules are in the coordinator: `coordinator/groups/classic/heartbeat.rs`.
 
 use strandline_coordinator::groups::classic::heartbeat::HeartbeatRequest as Beat;
 use strandline_protocol::ErrorCode;

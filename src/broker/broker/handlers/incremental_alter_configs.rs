@@ -4,9 +4,9 @@
 //!
 //! Rules
 //!   operations   0 set, 1 delete (back to the default), 2 append to a list, 3 subtract from a list
-//!   all or none  for each resource; a refused resource does not affect the others
-//!   twice        a resource or a key that is listed twice is INVALID_REQUEST
-//!   loggers      of this node: their levels are set or deleted at once, and stored nowhere
+//!   atomic       per resource; a rejected resource does not affect the others
+//!   duplicates   a resource or a key that is listed twice gets INVALID_REQUEST
+//!   loggers      only this node's loggers; level changes apply immediately and are not persisted
 
 use std::collections::HashMap;
 
@@ -21,7 +21,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, config_references};
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
 
-/// The type of a node's loggers.
+/// The resource type of broker loggers.
 const LOGGERS: i8 = 8;
 
 pub(super) async fn handle(
@@ -78,7 +78,7 @@ async fn alter(
     }
 }
 
-/// Returns the levels that a request sets, or deletes.
+/// Validates logger level changes. A level of `None` deletes the logger's level.
 fn levels(changes: Vec<(String, AlterConfigOp)>) -> Result<Vec<(String, Option<LoggerLevel>)>, ApiError> {
     let known = log_levels::all();
     let mut levels: Vec<(String, Option<LoggerLevel>)> = Vec::with_capacity(changes.len());

@@ -1,15 +1,15 @@
-//! InitProducerId (key 22): returns a producer id and epoch, by which brokers recognize repeated batches. For a
-//! transactional id it also fences the producers that used the id before.
+//! InitProducerId (key 22): returns a producer id and epoch, which brokers use to detect duplicate batches. For a
+//! transactional id, it also fences earlier producers with that id.
 //!
 //! Versions 0-5 are served.
 //!   2  flexible     3  a producer may send its current id and epoch (KIP-360)     4  PRODUCER_FENCED
 //!
 //! Rules
 //!   no transactional id   a new id with epoch 0
-//!   transactional id      only its coordinator answers: `coordinator/transactions/init.rs`
-//!   a producer            must send both its id and its epoch, or none of them: INVALID_REQUEST
-//!   permissions           Write on the transactional id. Without one, IdempotentWrite on the cluster or Write on any
-//!                         topic
+//!   transactional id      handled only by its coordinator: `coordinator/transactions/init.rs`
+//!   current id and epoch  a producer must send both or neither, otherwise INVALID_REQUEST
+//!   permissions           Write on the transactional id. Without a transactional id, IdempotentWrite on the cluster
+//!                         or Write on any topic
 
 use strandline_coordinator::ProducerIdAndEpoch;
 use strandline_coordinator::transactions::init::InitTxnProducerRequest;
@@ -33,7 +33,7 @@ pub(super) async fn handle(
         Some(id) if !context.authorize(Operation::Write, AuthorizerResource::transactional_id(id)) => {
             return refuse(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
         }
-        // A producer that may write to any topic may be idempotent.
+        // Write permission on at least one topic is enough for an idempotent producer.
         None if !context.may_on_any(Operation::Write, ResourceKind::Topic)
             && !context.authorize(Operation::IdempotentWrite, AuthorizerResource::CLUSTER) =>
         {

@@ -1,9 +1,9 @@
-//! InitializeShareGroupState (key 83): creates the stored state of share partitions (KIP-932). The coordinators
-//! of share groups send it.
+//! InitializeShareGroupState (key 83): creates the stored state of share partitions (KIP-932). Sent by group
+//! coordinators.
 //!
 //! Version 0 is served.
 //!
-//! The coordinator has the rules: `coordinator/share/shard.rs`.
+//! The rules are in the coordinator: `coordinator/share/shard.rs`.
 
 use strandline_protocol::messages::initialize_share_group_state::{
     InitializeShareGroupStateRequest, InitializeShareGroupStateResponse, InitializeStateResult, PartitionResult,

@@ -1,10 +1,10 @@
-//! What a test puts between a client and the handlers: the list of requests, interruptions, and older API versions.
+//! Test hooks between a client and the handlers: the request log, injected faults, and emulation of older API versions.
 //!
 //! Rules
-//!   unused      four relaxed loads for each request
-//!   order       no request overtakes a held or delayed one of its connection
-//!   a client    that closes its connection drops its held requests, so they are never executed
-//!   brokers     are not affected. They use the listeners of clients too, and are known by their `client.id`
+//!   overhead    four relaxed atomic loads per request when no hook is in use
+//!   order       a request never overtakes a held or delayed request on the same connection
+//!   disconnect  a client that closes its connection drops its held requests, so they are never executed
+//!   brokers     are not affected. They also use the client listeners, and are recognized by their `client.id`
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use crate::{
     Broker, Connection, KafkaRelease, Listener, RequestLogEntry, ResponseAction, ResponseActionFuture, TransportFault,
 };
 
-/// Returns the response to a client's request if a test records or changes requests.
+/// Handles a client's request if a test hook is active. Returns `None` if the request is not intercepted.
 #[inline]
 pub(super) fn intercepted(
     broker: &Arc<Broker>,
@@ -74,13 +74,13 @@ fn content(broker: &Broker, message: &mut dyn AnyMessage, version: i16) -> Reque
     RequestLogEntry::of(message, version, &names)
 }
 
-/// A request on its way to the handlers.
+/// An intercepted request that has not been answered yet.
 struct InterceptedRequest {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
     header: RequestHeader,
     entry: Option<RequestLogEntryId>,
-    /// Its fault, until the request is executed.
+    /// The fault to inject. Taken once the request has been executed.
     fault: Option<(u64, TransportFault)>,
 }
 
@@ -96,7 +96,7 @@ impl InterceptedRequest {
             return stopping();
         }
         let mut executing = self.begin(frame);
-        // The first poll takes the request's turn among the appends of its connection.
+        // The first poll reserves the request's position in its connection's append order.
         let first = std::future::poll_fn(|context| Poll::Ready(executing.as_mut().poll(context))).await;
         drop(turn);
         let reply = match first {
@@ -129,7 +129,7 @@ impl InterceptedRequest {
         }
     }
 
-    /// Begins to execute the request, as the advertised release would.
+    /// Starts executing the request, emulating the advertised Kafka release.
     fn begin(&self, frame: Bytes) -> ResponseActionFuture {
         let RequestHeader { api_key: api, api_version: version, correlation_id, .. } = self.header;
         let Some(release) = self.broker.advertised_release().get() else {
@@ -152,7 +152,7 @@ impl InterceptedRequest {
         Box::pin(std::future::ready(reply))
     }
 
-    /// Completes the request's entry in the list.
+    /// Completes the request's entry in the request log.
     fn record(&self, reply: &ResponseAction) {
         let Some(entry) = self.entry else { return };
         let (api, version) = (self.header.api_key, self.header.api_version);
@@ -166,7 +166,7 @@ impl InterceptedRequest {
         self.broker.request_log().finish(entry, response);
     }
 
-    /// Returns the fault. If it takes the response, it has taken effect with this call.
+    /// Takes the fault. A fault that holds or drops the response is marked as applied by this call.
     fn take_fault(&mut self) -> Option<(u64, TransportFault)> {
         let fault = self.fault.take();
         if let Some((id, TransportFault::HoldResponse | TransportFault::LoseResponse)) = fault {
@@ -182,7 +182,7 @@ impl Drop for InterceptedRequest {
     }
 }
 
-/// Returns the response to ApiVersions without what a release lacks.
+/// Removes everything that `release` does not support from an ApiVersions response.
 fn limit_to_release(reply: ResponseAction, version: i16, release: KafkaRelease) -> ResponseAction {
     let ResponseAction::Send(frame) = reply else { return reply };
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {

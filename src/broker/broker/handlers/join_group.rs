@@ -4,7 +4,7 @@
 //!   1  rebalance timeout     4  a new member must first get its id (KIP-394)    5  static members     6  flexible
 //!   7  protocol type         8  a reason                                        9  skip_assignment for the leader
 //!
-//! The coordinator has the rules: `coordinator/groups/classic/join.rs`.
+//! The rules are in the coordinator: `coordinator/groups/classic/join.rs`.
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
@@ -32,7 +32,7 @@ pub(super) async fn handle(
     ))
 }
 
-/// Returns the request for the coordinator. `client` is the client's id and address, `fresh_id` a random id.
+/// Converts the request to the coordinator's type. `fresh_id` is a random id for a new member.
 pub fn to_coordinator(
     request: JoinGroupRequest,
     version: i16,
@@ -42,7 +42,7 @@ pub fn to_coordinator(
     let protocol =
         |protocol: strandline_protocol::messages::join_group::JoinGroupRequestProtocol| ClassicMemberProtocol {
             name: protocol.name.to_string(),
-            // This is stored as long as the member, and a slice would keep the whole frame alive.
+            // Copy the metadata: it lives as long as the member, and a slice would keep the whole frame alive.
             metadata: Bytes::copy_from_slice(&protocol.metadata),
         };
     ClassicJoinRequest {
@@ -62,7 +62,7 @@ pub fn to_coordinator(
     }
 }
 
-/// Returns the response for the client.
+/// Converts the coordinator's reply to the response.
 pub fn to_client(reply: JoinGroupReply, version: i16) -> JoinGroupResponse {
     // Before version 7 the name cannot be null.
     let protocol_name = match (reply.protocol_name, version) {

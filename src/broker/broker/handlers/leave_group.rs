@@ -1,9 +1,9 @@
-//! LeaveGroup (key 13): removes members, after which the others rebalance at once.
+//! LeaveGroup (key 13): removes members from a group, and immediately rebalances the remaining members.
 //!
 //! Versions 0-5 are served.
 //!   3  several members in one request     4  flexible     5  a reason
 //!
-//! The coordinator has the rules: `coordinator/groups/classic/leave.rs`.
+//! The rules are in the coordinator: `coordinator/groups/classic/leave.rs`.
 
 use strandline_coordinator::groups::classic::leave::{ClassicLeaveRequest, LeaveGroupReply, LeavingMember};
 use strandline_protocol::Str;
@@ -26,7 +26,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }
 
-/// Returns the request for the coordinator.
+/// Converts the request to the coordinator's type.
 pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> ClassicLeaveRequest {
     let leaving = |member: MemberIdentity| LeavingMember {
         member_id: member.member_id.to_string(),
@@ -38,10 +38,10 @@ pub fn to_coordinator(request: LeaveGroupRequest, version: i16) -> ClassicLeaveR
     ClassicLeaveRequest { group_id: request.group_id.to_string(), members: members.into_iter().map(leaving).collect() }
 }
 
-/// Returns the response for the client.
+/// Converts the coordinator's reply to the response.
 pub fn to_client(reply: LeaveGroupReply, version: i16) -> LeaveGroupResponse {
     if version < 3 {
-        // With a single member, its error is the error of the whole response.
+        // Older versions have a single member, whose error becomes the top-level error.
         let error_code = reply.members.first().map_or(reply.error, |member| member.error);
         return LeaveGroupResponse { error_code, ..Default::default() };
     }

@@ -1,6 +1,6 @@
 //! ListConfigResources (key 74): returns the resources that may have configs.
 //!
-//! Versions 0-1 are served. 0 lists the subscriptions to client metrics, 1 lists resources by type.
+//! Versions 0-1 are served. 0 lists client metrics subscriptions, and 1 lists resources by type.
 //!
 //! Rules
 //!   types   2 topics, 4 brokers, 8 broker loggers, 16 client metrics, 32 groups; an empty list means all

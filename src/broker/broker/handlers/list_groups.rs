@@ -4,7 +4,7 @@
 //!   3  flexible     4  by state     5  by type
 //!
 //! Rules
-//!   permission   Describe on the cluster for all groups, otherwise on each; the others are left out
+//!   permission   Describe on the cluster lists all groups. Otherwise only groups with Describe are listed
 
 use strandline_coordinator::groups::admin::ListedGroup as Listed;
 use strandline_protocol::Str;

@@ -6,20 +6,22 @@
 //! Rules
 //!   -1  latest: the high watermark, or the last stable offset for read_committed
 //!   -2  earliest: the log start offset
-//!   -3  the offset of the greatest timestamp, and that timestamp; other than in Apache Kafka also in the object store
+//!   -3  the greatest timestamp and its offset. Unlike in Apache Kafka, this includes records in the object store
 //!   -4  earliest local: the first offset on the leader's disk
 //!   -5  latest tiered: the last offset in the object store; -1 if there is none
-//!   -6  earliest pending upload: the offset after it; -1 if the topic is not tiered
-//!   t   the first record whose timestamp is t or later, in the object store or here; -1 if there is none
+//!   -6  earliest pending upload: the offset after the latest tiered offset; -1 if the topic is not tiered
+//!   t   the first record whose timestamp is t or later, remote or local; -1 if there is none
 //!
-//! Only the leader answers (NOT_LEADER_OR_FOLLOWER). For a follower, the latest offset is the log end offset. Other
-//! clients see only records below the high watermark. A new leader that does not know the current high watermark yet
-//! returns OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE before version 5), because otherwise the offset could go
-//! backwards. Every replica answers requests with replica id -2, Kafka's own for debugging, as it answers a follower's.
-//! A client can thus read the log end offset of each replica.
+//! Only the leader responds, and other brokers return NOT_LEADER_OR_FOLLOWER. When a follower asks, the latest offset
+//! is the log end offset. Other clients see only records below the high watermark. A new leader that does not know the
+//! current high watermark yet returns OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE before version 5), because otherwise
+//! the offset could go backwards.
 //!
-//! A request waits for the object store for its own timeout (version 10), or for `remote.list.offsets.request.timeout.ms`.
-//! Partitions that still need the store then have REQUEST_TIMED_OUT.
+//! Any replica responds to replica id -2, Kafka's debugging id, and treats the request like a follower's. This lets a
+//! client read the log end offset of each replica.
+//!
+//! Object store lookups are limited by the request's timeout (since version 10), or otherwise by
+//! `remote.list.offsets.request.timeout.ms`. Partitions whose lookup is still pending then get REQUEST_TIMED_OUT.
 
 use std::time::Duration;
 
@@ -39,7 +41,7 @@ use crate::tiered::RemoteSegments;
 
 /// The replica id of debugging requests, which any replica answers.
 const DEBUGGING: i32 = -2;
-/// How many partitions are looked up at the same time if there is an object store, whose requests take long.
+/// The number of partitions that are looked up concurrently when there is an object store, whose requests are slow.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 const LATEST: i64 = -1;
@@ -79,7 +81,7 @@ pub(super) async fn handle(
                         partition_index,
                         timestamp: found.timestamp,
                         offset: found.offset,
-                        // Before version 4 the response has no field for it.
+                        // The response has no leader epoch field before version 4.
                         leader_epoch: if context.version >= 4 { found.leader_epoch } else { -1 },
                         ..Default::default()
                     },
@@ -94,7 +96,7 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(ListOffsetsResponse { topics, ..Default::default() })
 }
 
-/// The limit up to which a client sees offsets.
+/// The upper bound of the offsets that a requester may see.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ListOffsetsIsolation {
     /// The log end offset, on any replica.
@@ -116,7 +118,7 @@ async fn look_up(
     deadline: Duration,
 ) -> Result<TimestampAndOffset, ErrorCode> {
     let none = TimestampAndOffset { timestamp: -1, offset: -1, leader_epoch: -1 };
-    // A special timestamp of a later version is invalid in an earlier one.
+    // Each special timestamp requires a minimum request version.
     let min_version = match requested.timestamp {
         MAX_TIMESTAMP => 7,
         EARLIEST_LOCAL => 8,
@@ -176,7 +178,7 @@ async fn look_up(
                 Some(remote_segments) => remote_segments.largest_timestamp(&partition, deadline).await?,
                 None => None,
             };
-            // The first one wins if both are equal.
+            // On a tie, the remote record wins because it comes first.
             if_visible(
                 old.into_iter().chain(here).reduce(|old, here| if here.timestamp > old.timestamp { here } else { old }),
             )
@@ -194,7 +196,7 @@ async fn look_up(
     }
 }
 
-/// Returns the access to the object store if only that has the partition's first records.
+/// Returns the remote segments if the partition's first records exist only in the object store.
 fn remote<'a>(partitions: &'a LocalPartitions, partition: &Partition) -> Option<&'a RemoteSegments> {
     partitions.remote_segments.as_deref().filter(|_| partition.is_remote(partition.log_start_offset()))
 }

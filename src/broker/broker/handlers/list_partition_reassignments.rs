@@ -3,8 +3,9 @@
 //! Version 0 is served; flexible.
 //!
 //! Rules
-//!   null         all partitions that are being reassigned
-//!   some         only these; partitions that are missing or not being reassigned are left out, as in Apache Kafka
+//!   null topics   all partitions that are being reassigned
+//!   a topic list  only the listed partitions. Unknown partitions and partitions that are not being reassigned are
+//!                 omitted, as in Apache Kafka
 
 use strandline_metadata::image::TopicImage;
 use strandline_protocol::Str;

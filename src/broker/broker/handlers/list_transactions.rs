@@ -1,10 +1,10 @@
 //! ListTransactions (key 66): returns the transactional ids that this broker coordinates.
 //!
 //! Versions 0-2 are served.
-//!   1  only transactions that are open for longer     2  a pattern for the whole id
+//!   1  filter by minimum transaction duration     2  filter by a pattern that must match the whole id
 //!
 //! Rules
-//!   unknown states   are returned, and accept nothing
+//!   unknown states   unknown state filters are echoed in the response, and match nothing
 //!   a bad pattern    INVALID_REGULAR_EXPRESSION
 //!   permissions      only ids that the client may describe are returned
 

@@ -5,33 +5,35 @@
 //!   4  the client may forbid auto-creation              10  topic ids; 12 a request may identify a topic by id alone
 //!
 //! Rules
-//!   all topics     version 0: an empty list; from 1: null. An empty list then returns the brokers only.
-//!   unknown topic  created, if both the client and `auto.create.topics.enable` allow it. The response contains the new
-//!                  topic, or LEADER_NOT_AVAILABLE if its creation is not finished. With `auto.create.topics.wait=false`
-//!                  it has UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka, and so have such requests for [`NEW_TOPIC_HIDDEN_FOR`]
-//!   internal topic created with its own settings; LEADER_NOT_AVAILABLE while there are too few brokers for it
+//!   all topics     an empty list in version 0, and null since version 1, where an empty list returns only the brokers
+//!   unknown topic  is created if both the client and `auto.create.topics.enable` allow it. The response contains the
+//!                  new topic, or LEADER_NOT_AVAILABLE if its creation is not finished. With
+//!                  `auto.create.topics.wait=false` the error is UNKNOWN_TOPIC_OR_PARTITION, as in Apache Kafka, and
+//!                  further auto-creating requests get the same error for [`NEW_TOPIC_HIDDEN_FOR`]
+//!   internal topic is created with its own settings; LEADER_NOT_AVAILABLE while there are too few brokers for it
 //!   unknown id     UNKNOWN_TOPIC_ID
-//!   permissions    Describe on each topic, and Create to create it: TOPIC_AUTHORIZATION_FAILED, the same whether the
-//!                  topic exists or not. If the request is for all topics, the others are left out
+//!   permissions    Describe on each topic, and Create to create it. Otherwise TOPIC_AUTHORIZATION_FAILED, whether or
+//!                  not the topic exists. A request for all topics omits unauthorized topics
 //!   no leader      LEADER_NOT_AVAILABLE for that partition; replicas on fenced brokers are listed as offline
-//!   no listener    LISTENER_NOT_FOUND (before version 6 LEADER_NOT_AVAILABLE) for a partition whose leader lacks a
-//!                  listener with the name of the client's
-//!   brokers        with the address of their listener of that name: the unfenced ones, and for a moment those that
-//!                  this broker has just lost its connection to. If all are fenced, stopping or lost, all registered ones.
-//!                  The list is never empty, because librdkafka would forget all addresses: the connection is closed
+//!   no listener    LISTENER_NOT_FOUND (LEADER_NOT_AVAILABLE before version 6) for a partition whose leader has no
+//!                  listener with the same name as the client's listener
+//!   brokers        unfenced brokers are listed with their address on that listener, and so, briefly, are brokers that
+//!                  this broker has just lost its connection to. If all brokers are fenced, stopping or unreachable,
+//!                  all registered brokers are listed. Instead of sending an empty list, which would make librdkafka
+//!                  forget all addresses, the broker closes the connection
 //!   replaced       a broker that may have been replaced names another replica as the leader: `stale_leader.rs`
-//!   hanging disk   the client must ask a broker that still learns of new leaders. A response about known topics omits
-//!                  this broker once it is fenced, and any other request closes the connection
+//!   stalled disk   this broker cannot learn of new leaders, so the client must use another. A response about known
+//!                  topics omits this broker once it is fenced, and any other request closes the connection
 //!
-//! A client that loses a leader requests metadata at once, and may be faster than the controller. If the response has
-//! the old leader, or none, librdkafka retries only after a second. So in a cluster of several brokers:
-//!   - A client with an older connection gets its response after [`FAILURE_DETECTION_LAG`]. Most often it sends the request because it
-//!     lost another broker, and this broker will notice that too. Our own client is exempt: it retries soon by itself, and
-//!     requests metadata for each scan.
+//! A client that loses a leader requests metadata immediately, often before the controller has reacted. If the response
+//! contains the old leader, or no leader, librdkafka retries only after a second. So in a multi-broker cluster:
+//!   - The response on a long-lived connection is delayed by [`FAILURE_DETECTION_LAG`]. Such a client has most likely
+//!     just lost another broker, and this broker is about to notice that too. Strandline's own client is exempt,
+//!     because it retries quickly and requests metadata for each scan.
 //!   - If this broker has lost its connection to an unfenced broker, the response waits until the controller has fenced
-//!     that broker or the connection works again, for up to [`MAX_FENCING_WAIT`].
-//!   - A broker stays in the list for a moment after it was lost. librdkafka also waits for a second if one response
-//!     contains both a new leader and the removal of the old one.
+//!     that broker or the connection recovers, for up to [`MAX_FENCING_WAIT`].
+//!   - A lost broker briefly stays in the broker list, because librdkafka also waits for a second if one response
+//!     contains both a new leader and the removal of the old leader.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -57,14 +59,15 @@ use crate::metadata::ClusterMetadata;
 use crate::partitions::LocalPartitions;
 use crate::peers::controller_channel::ControllerChannel;
 
-/// How much later than a client this broker may notice that another broker has ended.
+/// How much later than a client this broker may notice that another broker has stopped.
 const FAILURE_DETECTION_LAG: Duration = Duration::from_millis(10);
-/// The age from which a connection no longer counts as new.
+/// The age at which a connection counts as long-lived.
 const LONG_LIVED_CONNECTION_AGE: Duration = Duration::from_secs(1);
-/// How long to wait for the controller, which may have to be elected first.
+/// The maximum time to wait for the controller to fence a lost broker. The controller may have to be elected first.
 const MAX_FENCING_WAIT: Duration = Duration::from_millis(600);
 
-/// About as long as Apache Kafka needs to create a topic. librdkafka sends two requests for one question.
+/// Roughly the time that Apache Kafka takes to create a topic. It covers both requests that librdkafka sends for one
+/// lookup.
 const NEW_TOPIC_HIDDEN_FOR: Duration = Duration::from_millis(200);
 
 pub(super) async fn handle(
@@ -240,7 +243,7 @@ async fn describe_or_create_topic(
         return find(metadata, &name, context).unwrap_or_else(|| refuse(requested, ErrorCode::LEADER_NOT_AVAILABLE));
     }
     match to_controller.create_topic(CreateTopic::by_use(&name, &to_controller.node.values())).await {
-        // Another client may have created the topic meanwhile, which is fine.
+        // Another client may have created the topic concurrently, which is fine.
         Ok(()) => {}
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
         Err(refusal) => return refuse(requested, refusal.code),

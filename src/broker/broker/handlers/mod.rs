@@ -1,7 +1,7 @@
-//! The request handlers, one file per API. Each file opens with the meaning of the versions and the rules.
+//! The request handlers, one file per API. Each file opens with a summary of the API's versions and rules.
 //!
-//! The API table ([`api`](strandline_protocol::api)) declares the modules and the dispatch of requests to their `handle`
-//! functions. Each handler gets the part of the broker that its signature names ([`context`]) with its own decoded
+//! The API table ([`api`](strandline_protocol::api)) declares the modules and dispatches requests to their `handle`
+//! functions. Each handler receives the broker component that its signature names ([`context`]) and the decoded
 //! request, and returns an [`ApiHandlerOutcome`]. No handler uses frames, sockets or other handlers.
 
 mod busy_time;
@@ -68,7 +68,8 @@ macro_rules! handlers {
 
 each_api!(handlers);
 
-/// Checks the feature, coordinator and permissions that a request needs. Returns the response to its denied part, if any.
+/// Checks a request's required feature, coordinator and permissions. Returns the error response for any items that were
+/// denied and removed from the request.
 fn admit(
     context: &RequestContext,
     api: ApiKey,
@@ -79,7 +80,7 @@ fn admit(
     permissions::check(context, api, request)
 }
 
-/// What a handler returns.
+/// The result of a handler.
 #[derive(Debug)]
 enum ApiHandlerOutcome<R> {
     /// Sends this response.
@@ -90,14 +91,14 @@ enum ApiHandlerOutcome<R> {
     Close(String),
     /// Sends this response, and then closes the connection, with a reason for the broker's log.
     Last(R, String),
-    /// Sends the request to the active controller, because this node is not it.
+    /// Forwards the request, because this node is not the active controller.
     NotController,
 }
 
-/// An outcome for code that treats all APIs alike.
+/// A type-erased outcome, for code that is shared by all APIs.
 type DynApiHandlerOutcome = ApiHandlerOutcome<Box<dyn AnyMessage>>;
 
-/// What a handler returns that changes the metadata for a client.
+/// The result of a handler that changes cluster metadata on behalf of a client.
 type ControllerHandlerResult<R> = Result<ApiHandlerOutcome<R>, NotController>;
 
 impl<R> From<ControllerHandlerResult<R>> for ApiHandlerOutcome<R> {
@@ -116,7 +117,7 @@ impl DynApiHandlerOutcome {
     }
 }
 
-/// Returns the outcome of a handler for code that treats all APIs alike.
+/// Erases the response type of a handler's outcome.
 fn any_outcome<M: Message>(outcome: impl Into<ApiHandlerOutcome<M>>) -> DynApiHandlerOutcome {
     match outcome.into() {
         ApiHandlerOutcome::Reply(response) => ApiHandlerOutcome::Reply(Box::new(response)),
@@ -127,7 +128,7 @@ fn any_outcome<M: Message>(outcome: impl Into<ApiHandlerOutcome<M>>) -> DynApiHa
     }
 }
 
-/// Handles the request in `frame`, with what a test has injected.
+/// Handles the request in `frame`, applying any faults that a test has injected.
 pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     match interception::intercepted(broker, connection, &frame) {
         Some(intercepted) => intercepted,
@@ -135,8 +136,8 @@ pub(super) fn handle(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: 
     }
 }
 
-/// Handles the request in `frame`, here or on the active controller. If an error was injected for it, it gets that
-/// instead.
+/// Handles the request in `frame`, locally or on the active controller. If an error was injected for the request,
+/// responds with that error instead.
 fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     match refusals::refused(broker, connection, &frame) {
         Some(refused) => refused,
@@ -144,7 +145,7 @@ fn execute(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> 
     }
 }
 
-/// Sends the request in `frame` to the node that answers it: this one or the active controller.
+/// Routes the request in `frame` to this node or to the active controller.
 fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseActionFuture {
     if is_forwarded_frame(&frame) {
         let (broker, connection) = (broker.clone(), connection.clone());
@@ -153,7 +154,7 @@ fn route(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> Re
     answer_here(broker, connection, frame)
 }
 
-/// Answers a request that only the active controller can answer, here or there.
+/// Handles a controller request locally if this node is the active controller, and forwards it otherwise.
 async fn answer_on_controller(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: Bytes) -> ResponseAction {
     match forwarding::answer_as_controller(broker, connection, frame.clone()).await {
         Some(reply) => reply,
@@ -223,19 +224,19 @@ fn close(reason: String) -> ResponseActionFuture {
     Box::pin(std::future::ready(ResponseAction::Close(reason)))
 }
 
-/// Returns the decoded request.
+/// Decodes a request body. A malformed body closes the connection.
 fn decode<R: Request>(header: &RequestHeader, mut body: Decoder) -> Result<R, ResponseAction> {
     R::decode(&mut body, header.api_version).map_err(|error| ResponseAction::Close(error.to_string()))
 }
 
-/// Does the same for code that treats all APIs alike.
+/// Like [`decode`], but returns a type-erased request.
 fn decode_any(header: &RequestHeader, mut body: Decoder) -> Result<Box<dyn AnyMessage>, ResponseAction> {
     let mut request = messages::new_request(header.api_key);
     let decoded = request.decode_any(&mut body, header.api_version);
     decoded.map(|()| request).map_err(|error| ResponseAction::Close(error.to_string()))
 }
 
-/// Returns the reply to a request, after the response to its denied part was added.
+/// Merges the errors for denied items into the outcome, records metrics and quota usage, and encodes the response.
 fn reply(
     context: &RequestContext,
     header: &RequestHeader,
@@ -265,7 +266,7 @@ fn encode(header: &RequestHeader, outcome: DynApiHandlerOutcome) -> ResponseActi
     }
 }
 
-/// Does the same for a client over its quota: the response says for how long the connection is muted.
+/// Like [`encode`], for a client that exceeds its quota: sets the response's throttle time and mutes the connection.
 fn encode_muted(header: &RequestHeader, mut outcome: DynApiHandlerOutcome, mute_ms: u32) -> ResponseAction {
     if let ApiHandlerOutcome::Reply(response) = &mut outcome {
         throttled::set(&mut **response, header.api_version, mute_ms);
@@ -278,7 +279,7 @@ fn encode_muted(header: &RequestHeader, mut outcome: DynApiHandlerOutcome, mute_
     }
 }
 
-/// Returns the reply with the response to the request of this header.
+/// Encodes the response to the request that `header` belongs to.
 fn encode_reply(header: &RequestHeader, response: &dyn AnyMessage) -> ResponseAction {
     sent(encode_any_response(header.api_key, response, header.api_version, header.correlation_id))
 }
@@ -290,13 +291,13 @@ fn sent(reply: Result<Frame, EncodeError>) -> ResponseAction {
     }
 }
 
-/// Returns the error code for a log that cannot be read.
+/// Logs a log read error, and returns its error code.
 fn read_error_code(error: ReadError) -> ErrorCode {
     tracing::error!(%error, "could not read a log");
     ErrorCode::KAFKA_STORAGE_ERROR
 }
 
-/// Refuses a request that is meant for another cluster.
+/// Rejects a request that is meant for another cluster.
 fn check_cluster(node: &LocalNode, cluster_id: Option<&Str>) -> Result<(), ApiError> {
     let ours = &node.cluster_id;
     match cluster_id.filter(|cluster_id| *cluster_id != ours) {

@@ -4,9 +4,9 @@
 //!   5  without retention time         6  leader epochs     7  static members     8  flexible     10  topic ids
 //!
 //! Rules
-//!   unknown topics   UNKNOWN_TOPIC_OR_PARTITION (UNKNOWN_TOPIC_ID) for these only; the others are committed
+//!   unknown topics   UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID for those topics only; the others are committed
 //!   unknown group    GROUP_ID_NOT_FOUND for a member's commit; before version 9 ILLEGAL_GENERATION
-//!   the rest         in the coordinator: `coordinator/groups/offsets.rs`
+//!   other rules      in the coordinator: `coordinator/groups/offsets.rs`
 
 use std::collections::HashMap;
 
@@ -28,7 +28,7 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<OffsetCommitResponse> {
     let append_guard = context.connection.append_lock.lock().await;
     let by_id = context.version >= 10;
-    // The topics of the response in the order of the request. The results of the coordinator are filled in later.
+    // The response topics, in request order. The coordinator's results are filled in later.
     let mut answers: Vec<OffsetCommitResponseTopic> = Vec::with_capacity(request.topics.len());
     let mut topics = Vec::new();
     let mut positions: HashMap<(String, i32), (usize, usize)> = HashMap::new();
@@ -73,7 +73,8 @@ pub(super) async fn handle(
         topics,
     };
     let committing = groups.ask(&group_id, |shard, token, now| {
-        // The coordinator stays locked until this commit is appended, so the next one cannot overtake it.
+        // Safe to release: the coordinator stays locked until this commit is appended, so the next commit cannot
+        // overtake it.
         drop(append_guard);
         shard.commit(token, commit, now)
     });

@@ -1,8 +1,9 @@
-//! OffsetDelete (key 47): deletes a group's committed offsets of some partitions.
+//! OffsetDelete (key 47): deletes a group's committed offsets for the given partitions.
 //!
 //! Version 0 is served.
 //!
-//! The coordinator has the rules: `coordinator/groups/offsets.rs`. A topic to which a member subscribes is refused.
+//! The rules are in the coordinator: `coordinator/groups/offsets.rs`. Offsets cannot be deleted for a topic that a
+//! member subscribes to.
 
 use strandline_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,

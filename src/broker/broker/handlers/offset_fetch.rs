@@ -5,12 +5,12 @@
 //!   8  several groups              9  member and epoch of a consumer group   10  topic ids
 //!
 //! Rules
-//!   nothing committed   offset -1, no error; also for an unknown group
+//!   nothing committed   offset -1 and no error, even for an unknown group
 //!   require stable      UNSTABLE_OFFSET_COMMIT for a partition whose offset is part of an open transaction
 //!   an unknown id       UNKNOWN_TOPIC_ID for its partitions
-//!   a member's epoch    must be the current one of a consumer group: UNKNOWN_MEMBER_ID, STALE_MEMBER_EPOCH
-//!   permissions         Describe on the group; on the topics too: TOPIC_AUTHORIZATION_FAILED, and left out if the request
-//!                       is for all topics
+//!   a member's epoch    must be current in a consumer group, otherwise UNKNOWN_MEMBER_ID or STALE_MEMBER_EPOCH
+//!   permissions         Describe on the group, and on each topic (otherwise TOPIC_AUTHORIZATION_FAILED). A request
+//!                       for all topics omits unauthorized topics
 
 use strandline_common::ids::Uuid;
 use strandline_coordinator::GroupCoordinatorShard;
@@ -114,7 +114,7 @@ async fn fetch_group(
     }
     let by_id = context.version >= 10;
     let may_describe = |name: &str| context.may(Operation::Describe, AuthorizerResource::topic(name));
-    // The topics that are not looked up, with the reason.
+    // The rejected topics, with their error codes.
     let mut refused = Vec::new();
     let topics = match group.topics {
         None => OffsetFetchSelection::All,
@@ -172,7 +172,7 @@ async fn fetch_group(
     answer
 }
 
-/// Returns a topic for the response; `None` if it must have an id but the topic was deleted.
+/// Builds a topic's response entry. Returns `None` if the response needs a topic id but the topic was deleted.
 fn response_topic(
     groups: &GroupCoordinator,
     (name, partitions): StableTopicOffsets,

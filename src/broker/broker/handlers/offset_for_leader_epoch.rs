@@ -4,8 +4,9 @@
 //! Versions 2-4 are served; 4 is flexible.
 //!
 //! Rules
-//!   only the leader answers (NOT_LEADER_OR_FOLLOWER), and only if the request has no leader epoch or the current one
-//!   the response has the largest epoch up to the requested one, and its end offset; -1 if there is none
+//!   only the leader responds (otherwise NOT_LEADER_OR_FOLLOWER), and only if the request's current leader epoch is
+//!   absent or matches
+//!   the response contains the largest epoch up to the requested epoch, and its end offset; -1 if there is none
 
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::offset_for_leader_epoch::{

@@ -1,10 +1,10 @@
-//! Changes of configs that this node looks at before the active controller does.
+//! Config changes that this node must process before, or instead of, the active controller.
 //!
 //! ```text
-//! its loggers       are changed here, and stored nowhere
-//! its own configs   may name certificates and keys, which are files on this machine
+//! this node's loggers   are changed locally, and not persisted
+//! this node's configs   may name certificates and keys, which are files on this machine
 //! ```
-//! Kafka's clients send both to the broker that they are about.
+//! Kafka clients send both kinds of change to the broker that they apply to.
 
 use std::sync::Arc;
 
@@ -17,19 +17,19 @@ use super::parts::{frame_of, merged};
 use super::{answer_here, answer_on_controller, decode_any, forwarding};
 use crate::{Broker, Connection, ResponseAction};
 
-/// The types of a broker and of its loggers.
+/// The resource types of a broker and of broker loggers.
 const BROKER: i64 = 4;
 const LOGGERS: i64 = 8;
 
-/// A request by its parts.
+/// A request that is split into local parts and the remainder.
 struct SplitAlterConfigsRequest {
     header: RequestHeader,
-    /// What this node looks at first.
+    /// The frames that this node processes first.
     own: Vec<Bytes>,
     rest: Option<Bytes>,
 }
 
-/// Answers a request for the active controller, after this node has looked at what is its own.
+/// Handles a controller request, first processing any config changes that apply to this node.
 pub(super) async fn answer_own_first(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
@@ -52,7 +52,7 @@ pub(super) async fn answer_own_first(
     replies.into_iter().reduce(|left, right| merged(&header, left, right)).unwrap_or(ResponseAction::Nothing)
 }
 
-/// Returns the parts of a request; `None` if nothing in it is this node's own.
+/// Splits a request. Returns `None` if none of its resources must be processed by this node.
 fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     let key = frame.first_chunk().map(|key| i16::from_be_bytes(*key)).and_then(ApiKey::from_i16);
     if !matches!(key, Some(ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs)) {

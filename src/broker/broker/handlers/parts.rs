@@ -1,4 +1,4 @@
-//! Requests that are answered in parts: the frames of the parts, and the response made of theirs.
+//! Helpers for requests that are handled in parts: encoding each part, and merging the responses.
 
 use bytes::Bytes;
 use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response, encode_any_request, error_response};
@@ -6,17 +6,17 @@ use strandline_protocol::{AnyMessage, Frame, RequestHeader, decode_any_response,
 use super::encode_reply;
 use crate::ResponseAction;
 
-/// Returns the frame of a part of a request; `None` if it cannot be encoded.
+/// Encodes part of a request as a frame. Returns `None` if encoding fails.
 pub(super) fn frame_of(part: &dyn AnyMessage, header: &RequestHeader) -> Option<Bytes> {
     encode_any_request(header, part).ok().map(without_size)
 }
 
-/// Returns the bytes of a frame after its length.
+/// Returns a frame's bytes without the size prefix.
 pub(super) fn without_size(frame: Frame) -> Bytes {
     frame.into_bytes().slice(4..)
 }
 
-/// Returns the reply to a request whose two parts were answered.
+/// Combines the response actions for the two parts of a request.
 pub(super) fn merged(header: &RequestHeader, part: ResponseAction, rest: ResponseAction) -> ResponseAction {
     match (part, rest) {
         (ResponseAction::Send(part), ResponseAction::Send(rest)) => merge(header, part, rest),

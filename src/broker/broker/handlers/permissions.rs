@@ -1,15 +1,15 @@
-//! The permissions that requests need, checked before their handler.
+//! Checks the permissions that a request requires, before its handler runs.
 //!
-//! Each row of the API table says what its requests need. The part of a request that the client may not make is removed
-//! and refused, and the handler gets the rest. If everything is denied, the handler is not called.
+//! Each row of the API table declares the required permissions. Unauthorized items are removed from the request and
+//! rejected, and the handler receives the rest. If everything is denied, the handler is not called.
 //!
 //! ```text
-//! on the cluster, a group, a transactional id    the whole request is refused
-//! on groups or topics in a list, on configs      these items are refused; their responses follow those of the others
+//! denied on the cluster, a group or a transactional id    the whole request is rejected
+//! denied on listed groups, topics or config resources     those items are rejected, and come last in the response
 //! ```
 //! A produce request with acks=0 has no response: the allowed part is written, and then the connection is closed.
-//! Handlers check what depends on more than the request, with [`RequestContext::authorize`]. Without an authorizer nothing is
-//! checked, and the request is not looked at.
+//! Permissions that depend on more than the request are checked by the handlers, with [`RequestContext::authorize`].
+//! Without an authorizer, nothing is checked and the request is not inspected.
 
 use strandline_protocol::acl::ResourceKind;
 use strandline_protocol::api::{RequiredAclResource, RequiredPermission};
@@ -21,13 +21,13 @@ use super::{ApiHandlerOutcome, DynApiHandlerOutcome, RequestContext};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
 
-/// Why the connection of a producer ends that gets no responses.
+/// The reason for closing the connection of an unauthorized acks=0 producer.
 const UNAUTHORIZED: &str = "a produce request with acks=0 is not authorized";
 
-/// Removes from `request` what the client may not do. Returns the response to the removed part, if there is any.
+/// Removes the unauthorized items from `request`. Returns the error response for the removed items, if any.
 ///
 /// # Errors
-/// The whole response, if nothing of the request is left.
+/// The complete error response, if the whole request is denied.
 pub(super) fn check(
     context: &RequestContext,
     api: ApiKey,
@@ -92,7 +92,7 @@ pub(super) fn check(
     Ok(denied)
 }
 
-/// Adds the response to the removed part to that of the rest.
+/// Merges the error response for the denied items into the handler's outcome.
 pub(super) fn add(
     outcome: DynApiHandlerOutcome,
     version: i16,
@@ -103,20 +103,20 @@ pub(super) fn add(
             error_response::merge(&mut *response, version, &mut *denied);
             ApiHandlerOutcome::Reply(response)
         }
-        // The rest was written. The client learns of the removed part only by the end of its connection.
+        // The allowed part was written. Closing the connection is the only way to report the denied part.
         ApiHandlerOutcome::Nothing => ApiHandlerOutcome::Close(UNAUTHORIZED.to_owned()),
         outcome => outcome,
     }
 }
 
-/// The response to the part of a request that was removed.
+/// The error response for the items that were removed from a request.
 struct AccessDeniedResponse {
     response: Box<dyn AnyMessage>,
-    /// Whether nothing is left of the request.
+    /// Whether every item was removed.
     is_all: bool,
 }
 
-/// Removes the items that `allows` refuses from the lists whose names begin with `list`.
+/// Removes the items that `allows` rejects from the list fields whose names start with `list`.
 fn deny(
     context: &RequestContext,
     api: ApiKey,
@@ -131,7 +131,7 @@ fn deny(
     Some(AccessDeniedResponse { response, is_all })
 }
 
-/// Does the same for the resources of a request about configs, whose type decides about the permission.
+/// Like [`deny`], for the resources of a config request. Each resource's type determines the required permission.
 fn deny_configs(
     context: &RequestContext,
     api: ApiKey,
@@ -163,7 +163,7 @@ fn deny_configs(
     denied
 }
 
-/// Returns the outcome that refuses a whole request.
+/// Returns the outcome that rejects a whole request.
 pub(super) fn refuse(
     context: &RequestContext,
     api: ApiKey,
@@ -173,7 +173,7 @@ pub(super) fn refuse(
     if has_no_response(api, request, context.version) {
         return ApiHandlerOutcome::Close(format!("a Produce request with acks=0 was rejected: {code}"));
     }
-    // Without a field for the error the response is merely empty (DescribeLogDirs before version 3).
+    // A response that has no error field is sent empty (DescribeLogDirs before version 3).
     let refused = error_response::refuse_any(api, request, context.version, code);
     ApiHandlerOutcome::Reply(refused.unwrap_or_else(|| new_response(api)))
 }

@@ -5,24 +5,26 @@
 //!   8  record errors (KIP-467)             10  leader hints         13  topic ids (KIP-516)
 //!
 //! Rules
-//!   acks 0    no response; an error closes the connection, because the client would notice nothing else
-//!   acks 1    the response is sent when the leader has appended the batch; with a data dir in an object store, as for all
+//!   acks 0    no response; an error closes the connection, because there is no other way to report it
+//!   acks 1    the response is sent when the leader has appended the batch. If the data directory is in an object
+//!             store, it waits like acks all
 //!   acks all  requires min.insync.replicas before the append (otherwise NOT_ENOUGH_REPLICAS). The response is sent
 //!             when the high watermark has passed the batch: NOT_ENOUGH_REPLICAS_AFTER_APPEND if fewer are in sync by
-//!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests of the connection are handled meanwhile
+//!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests on the connection are handled during the wait
 //!   records   exactly one batch per partition; only Kafka's tools may write to internal topics
-//!   a retry   of one of a producer's last five batches gets the offset of the original, and waits in the same way
-//!   ordering  an idempotent producer's batches after one with a retriable error get that error: `rejected_batches.rs`
+//!   retries   a duplicate of one of a producer's last five batches gets the original offset, and waits the same way
+//!   ordering  after a retriable error, an idempotent producer's later batches inherit it: `rejected_batches.rs`
 //!   gaps      after a leader change, a sequence gap is retriable at first: `log/producer_state/gaps.rs`
-//!   bursts    requests that have arrived together share one write for each partition: `coalescing.rs`
+//!   bursts    requests that arrive together share one write per partition: `coalescing.rs`
 //!   quotas    a client over its `producer_byte_rate` is served, and its connection is muted after the response
-//!   in a transaction   the first batch in each partition is verified with the coordinator, or from version 12 on added
-//!             to the transaction: `coordinators/txn_verification.rs`. The request must have a transactional id
-//!             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED), and all must come from one producer (INVALID_PRODUCER_ID_MAPPING)
-//!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append has tag 10000, and always waits
-//!             for the replicas: `replica/mirroring.rs`
-//!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, from version 10 on with its id and address
-//!   replaced  the same error, for any acks, if another broker may lead: `stale_leader.rs`
+//!   txns      the first batch in each partition is verified with the coordinator, or since version 12 added to the
+//!             transaction: `coordinators/txn_verification.rs`. The request must have a transactional id
+//!             (TRANSACTIONAL_ID_AUTHORIZATION_FAILED), and all batches must come from one producer
+//!             (INVALID_PRODUCER_ID_MAPPING)
+//!   mirrors   a mirror topic rejects producers with POLICY_VIOLATION. A mirror's append carries tag 10000, and always
+//!             waits for the replicas: `replica/mirroring.rs`
+//!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, with the leader's id and address since version 10
+//!   replaced  the same error, for any acks, if another broker may have become the leader: `stale_leader.rs`
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -107,8 +109,8 @@ pub(super) async fn handle(
     build_outcome(&partitions.metadata, context, acks, responses)
 }
 
-/// Refers the client elsewhere for the partitions that another broker may lead. The lease can expire during a stalled
-/// append, so this also withdraws the acknowledgements that did not wait for replication.
+/// Redirects the client for partitions that another broker may now lead. The lease can expire during a stalled append,
+/// so this also withdraws acknowledgements that did not wait for replication.
 fn reject_if_replaced(context: &RequestContext, acks: i16, responses: &mut [TopicProduceResponse]) {
     for topic in responses {
         let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
@@ -531,7 +533,7 @@ fn append_error_response(partition: &Partition, error: &PartitionAppendError) ->
     response
 }
 
-/// Appends the batches of a mirror. Returns the response, and what to wait for before it is sent.
+/// Appends a mirror's batches. Returns the response, and the replication to await before sending it.
 fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: Timestamp) -> AppendOutcome {
     let offsets = (data.mirror.expected_end, data.mirror.log_start);
     let appended = partition.append_mirrored(&data.records.unwrap_or_default().0, offsets, now);

@@ -1,4 +1,4 @@
-//! PushTelemetry (key 72): takes the metrics of a client (KIP-714).
+//! PushTelemetry (key 72): receives a client's metrics (KIP-714).
 //!
 //! Version 0 is served. The rules are in `broker/telemetry/`.
 

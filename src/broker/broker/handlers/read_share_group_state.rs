@@ -1,9 +1,9 @@
-//! ReadShareGroupState (key 84): returns the stored state of share partitions (KIP-932) to the leaders of the
-//! partitions. From then on, earlier leaders cannot change it.
+//! ReadShareGroupState (key 84): returns the stored state of share partitions to their leaders (KIP-932). The read
+//! fences earlier leaders, which can then no longer change the state.
 //!
 //! Version 0 is served.
 //!
-//! The coordinator has the rules: `coordinator/share/shard.rs`.
+//! The rules are in the coordinator: `coordinator/share/shard.rs`.
 
 use strandline_protocol::messages::read_share_group_state::{
     PartitionResult, ReadShareGroupStateRequest, ReadShareGroupStateResponse, ReadStateResult, StateBatch,

@@ -1,4 +1,4 @@
-//! ReadShareGroupStateSummary (key 87): returns how far share partitions were read (KIP-932).
+//! ReadShareGroupStateSummary (key 87): returns a summary of each share partition's progress (KIP-932).
 //!
 //! Versions 0-1 are served.
 //!   1  the number of finished records

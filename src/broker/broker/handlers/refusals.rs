@@ -1,8 +1,9 @@
 //! The error responses for injected faults ([`RequestFaults`](crate::RequestFaults)).
 //!
-//! [`error_response`] makes them from the message tables, so that every API for clients can be refused. If a request leaves no
-//! field for an error (a fetch without partitions, before version 7), it is handled normally. So are the requests of
-//! replicas, because faults are meant for clients. `one_topic` refuses requests for a single topic.
+//! [`error_response`] builds the responses from the message tables, so that an error can be injected into every client
+//! API. A request whose response would have no error field (a fetch without partitions, before version 7) is handled
+//! normally. So are requests from replicas, because faults target clients. `one_topic` injects errors for a single
+//! topic.
 
 mod one_topic;
 
@@ -51,12 +52,13 @@ pub(super) fn refused(
     }
 }
 
-/// Returns whether requests of `api` can be refused: all but those between nodes.
+/// Returns whether errors can be injected into `api`. This is true for all APIs except those between nodes.
 pub fn can_be_refused(api: ApiKey) -> bool {
     !api.is_internal()
 }
 
-/// Returns the error response to a request; `None` if there is no field for an error, or a replica sent the request.
+/// Builds the error response to a request. Returns `None` if the response has no error field, or if a replica sent the
+/// request.
 fn refuse(header: &RequestHeader, body: Decoder, code: ErrorCode) -> Option<ResponseAction> {
     match decode_any(header, body) {
         Ok(mut request) => refuse_decoded(header, &mut *request, code),
@@ -75,13 +77,13 @@ fn refuse_decoded(header: &RequestHeader, request: &mut dyn AnyMessage, code: Er
     Some(encode_reply(header, &*response))
 }
 
-/// Returns whether a replica sent this request, and not a client.
+/// Returns whether a replica, rather than a client, sent this request.
 fn is_of_a_replica(request: &mut dyn VisitMessageFields, version: i16) -> bool {
     error_response::int(request, version, "replica_id").is_some_and(|id| id >= 0)
 }
 
-/// Returns the normal response with the brokers, but with the error for each topic. A client that knows no brokers
-/// could not retry.
+/// Returns the normal Metadata response with the error set on each topic. The broker list is kept, because a client
+/// that knows no brokers could not retry.
 async fn metadata(
     broker: Arc<Broker>,
     connection: Arc<Connection>,
@@ -95,7 +97,7 @@ async fn metadata(
     else {
         return reply;
     };
-    // Before version 13 the response has no other field for it.
+    // Without topics, fall back to the top-level error field, which exists since version 13.
     if !error_response::refuse_topics(&mut response, version, None, code) && version >= 13 {
         response.error_code = code;
     }
@@ -110,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// Refuses sampled requests of a version. Returns whether one of them got an error response.
+    /// Injects an error into sample requests of one version. Returns whether any of them got an error response.
     struct RefuseSamples(i16);
 
     impl ForRequest for RefuseSamples {
@@ -137,7 +139,7 @@ mod tests {
     fn errors_can_be_injected_into_every_client_api_version() {
         for api in ApiKey::ALL.iter().filter(|api| can_be_refused(**api)) {
             for version in api.spec().served.iter() {
-                // The response of DescribeLogDirs has no field for an error before version 3.
+                // The DescribeLogDirs response has no error field before version 3.
                 let expected = *api != ApiKey::DescribeLogDirs || version >= 3;
                 assert_eq!(for_api(*api, RefuseSamples(version)), expected, "{api} {version}");
             }

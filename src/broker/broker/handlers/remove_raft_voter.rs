@@ -3,7 +3,7 @@
 //! Version 0 is served.
 //!
 //! Rules
-//!   the node stays an observer; VOTER_NOT_FOUND if it is not a voter, or has another directory id
+//!   the node remains as an observer; VOTER_NOT_FOUND if it is not a voter, or has a different directory id
 //!   the last voter cannot be removed (INVALID_REQUEST); INCONSISTENT_CLUSTER_ID for a voter of another cluster
 
 use strandline_metadata::ApiError;

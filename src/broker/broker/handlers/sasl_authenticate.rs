@@ -1,12 +1,12 @@
-//! SaslAuthenticate (key 36): one message of a login (KIP-152).
+//! SaslAuthenticate (key 36): carries one message of a SASL authentication exchange (KIP-152).
 //!
 //! Versions 0-2 are served.
 //!   1  session lifetime (KIP-368)     2  flexible
 //!
 //! Rules
-//!   no login     a listener without authentication, and a client that has chosen no mechanism, get ILLEGAL_SASL_STATE
-//!   refused      SASL_AUTHENTICATION_FAILED with a message that does not reveal whether the user exists; the connection
-//!                is closed after it
+//!   no handshake   ILLEGAL_SASL_STATE if the listener has no authentication, or the client has chosen no mechanism
+//!   failure        SASL_AUTHENTICATION_FAILED with a message that does not reveal whether the user exists. The
+//!                  connection is then closed
 
 use strandline_protocol::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use strandline_protocol::{ErrorCode, Str};

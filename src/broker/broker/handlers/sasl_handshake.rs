@@ -1,12 +1,12 @@
-//! SaslHandshake (key 17): chooses the mechanism of a login.
+//! SaslHandshake (key 17): selects the SASL mechanism.
 //!
 //! Versions 0-1 are served.
-//!   0  the login's messages follow as bare frames     1  they are sent in SaslAuthenticate requests
+//!   0  the SASL messages follow as bare frames     1  they are sent in SaslAuthenticate requests
 //!
 //! Rules
-//!   no login     a listener without authentication answers ILLEGAL_SASL_STATE
-//!   mechanism    one that the listener does not offer gets UNSUPPORTED_SASL_MECHANISM, with those that it offers
-//!   again        a client whose session has an end may log in again, by the same mechanism
+//!   no SASL            ILLEGAL_SASL_STATE on a listener without authentication
+//!   mechanism          UNSUPPORTED_SASL_MECHANISM, with the enabled mechanisms, if the listener does not offer it
+//!   reauthentication   allowed if the session has a limited lifetime, and only with the same mechanism
 
 use strandline_protocol::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use strandline_protocol::{ErrorCode, Str};

@@ -1,10 +1,10 @@
-//! SchemaRegistry (key 10004): answers a request to the schema registry that another broker has received.
+//! SchemaRegistry (key 10004): handles a schema registry request that another broker has forwarded.
 //!
 //! Version 0 is served.
 //!
 //! Rules
-//!   the client was authorized by the broker that received the request
-//!   a request that changes something is response only by the leader of `_schemas`: status 0 on other brokers
+//!   the forwarding broker has already authorized the client
+//!   only the leader of `_schemas` handles writes: other brokers return status 0
 
 use strandline_protocol::messages::schema_registry::{SchemaRegistryRequest, SchemaRegistryResponse};
 

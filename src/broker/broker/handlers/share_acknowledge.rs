@@ -1,15 +1,15 @@
-//! ShareAcknowledge (key 79): reports what became of records that a member of a share group has locked (KIP-932).
+//! ShareAcknowledge (key 79): acknowledges records that a share group member has acquired (KIP-932).
 //!
 //! Versions 1-2 are served.
-//!   2  renewal of locks
+//!   2  lock renewal
 //!
 //! Rules
-//!   the response       is sent when the results are in the log of the share coordinator
-//!   malformed batches  INVALID_REQUEST, and nothing of that partition has an effect. So it is for renewals if the request does
-//!                      not announce them
-//!   the rest           `coordinator/share/partition/acknowledge.rs`
+//!   the response       is sent when the results are in the share coordinator's log
+//!   malformed batches  INVALID_REQUEST, and none of that partition's acknowledgements take effect. The same applies
+//!                      to renewals in a request without `is_renew_ack`
 //!   permissions        Read on the group and on each topic
-//!   -1                 the last request releases the records of the member
+//!   session epoch -1   closes the session and releases the member's records
+//!   other rules        in `coordinator/share/partition/acknowledge.rs`
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(super) async fn handle(
     })
 }
 
-/// Returns the decisions of a batch; `None` for an unknown type.
+/// Decodes a batch's acknowledge types. An unknown type becomes `None`.
 fn decisions(batch: &AcknowledgementBatch) -> Vec<Option<AcknowledgeType>> {
     let decision = |code: &i8| match AcknowledgeType::from_code(*code)? {
         AcknowledgeType::Release if batch.is_handed_back => Some(AcknowledgeType::HandBack),

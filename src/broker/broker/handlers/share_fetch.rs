@@ -1,17 +1,17 @@
-//! ShareFetch (key 78): handles acknowledgements, and then locks records for the member and returns them (KIP-932).
+//! ShareFetch (key 78): applies acknowledgements, and then acquires records for the member and returns them (KIP-932).
 //!
 //! Versions 1-2 are served.
-//!   2  a strict limit of records, renewal of locks
+//!   2  a strict record limit, lock renewal
 //!
 //! Rules
-//!   sessions     `broker/shares/sessions.rs`. SHARE_SESSION_LIMIT_REACHED waits for max.wait first
-//!   renewal      such a request has no limits above zero, and gets no records. Otherwise INVALID_REQUEST
-//!   wait         until there is a record that the member may have, for max.wait at most; not at all if min.bytes is 0
-//!   0            the response that opens a session names each of its partitions
-//!   records      whole batches of the log. Only those in `AcquiredRecords` are for the member
+//!   sessions     see `broker/shares/sessions.rs`. SHARE_SESSION_LIMIT_REACHED is returned only after max.wait
+//!   renewal      a lock renewal must set all limits to zero (otherwise INVALID_REQUEST), and gets no records
+//!   wait         until a record is available to the member, for at most max.wait; not at all if min.bytes is 0
+//!   records      whole log batches are returned, but the member acquires only the offsets in `AcquiredRecords`
 //!   permissions  Read on the group and on each topic
-//!   quotas       a member over its `consumer_byte_rate` locks nothing, and must pause
-//!   -1           the last request releases the records of the member
+//!   quotas       a member over its `consumer_byte_rate` acquires nothing, and is throttled
+//!   epoch 0      opens a session; the response lists each of the session's partitions
+//!   epoch -1     closes the session and releases the member's records
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,7 +114,7 @@ pub(super) async fn handle(
         shares.node.socket_clock.sleep(max_wait.min(REJECTION_DELAY)).await;
     }
     let fetch = ShareFetch { partitions: &allowed, ..fetch };
-    // The acknowledged records are released first, so that this request may get them.
+    // Apply the acknowledgements first, so that this request can acquire the records that they release.
     let acknowledged = acknowledge.await;
     let mut deliveries = shares.fetch(&fetch).await;
     deliveries.extend(
@@ -150,7 +150,8 @@ fn refuse(error_code: ErrorCode, reason: impl Into<String>) -> ApiHandlerOutcome
     })
 }
 
-/// Returns the response: a partition is in it if it has records, an error or acknowledgements, or was just `opened`.
+/// Builds the response. A partition is included if it has records, an error or acknowledgements, or if it is in
+/// `opened`.
 fn respond(
     shares: &SharePartitionManager,
     context: &RequestContext,

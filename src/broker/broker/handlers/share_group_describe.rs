@@ -3,8 +3,8 @@
 //! Version 1 is served.
 //!
 //! Rules
-//!   GROUP_ID_NOT_FOUND for other groups
-//!   topics   a group whose members read a topic that the client may not describe: TOPIC_AUTHORIZATION_FAILED
+//!   other types   GROUP_ID_NOT_FOUND for a group that is not a share group
+//!   topics        TOPIC_AUTHORIZATION_FAILED if a member subscribes to a topic that the client may not describe
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub(super) async fn handle(
 
 fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
     let may = |operation, resource| context.may(operation, resource);
-    // The leaders of partitions ask who is in the group.
+    // ClusterAction is enough, because partition leaders use this API to look up a group's members.
     may(Operation::ClusterAction, AuthorizerResource::CLUSTER)
         || group.subscribed().into_iter().all(|name| may(Operation::Describe, AuthorizerResource::topic(name)))
 }
@@ -53,7 +53,7 @@ fn may_describe_topics(context: &RequestContext, group: &ShareGroup) -> bool {
 fn describe(group: &ShareGroup, image: &MetadataImage) -> DescribedGroup {
     let member = |(id, member): (&String, &Arc<ShareMember>)| {
         let (subscriber, current) = (&member.subscriber, &member.current);
-        // Deleted topics are left out.
+        // Deleted topics are omitted.
         let topics = current.assigned.iter().filter_map(|(topic_id, partitions)| {
             Some(TopicPartitions {
                 topic_id: *topic_id,

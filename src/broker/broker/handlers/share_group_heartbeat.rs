@@ -1,10 +1,10 @@
-//! ShareGroupHeartbeat (key 76): members of share groups (KIP-932) join, report changes and leave with it.
+//! ShareGroupHeartbeat (key 76): lets members join a share group, report changes and leave (KIP-932).
 //!
 //! Version 1 is served.
 //!
 //! Rules
-//!   topics     TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names
-//!   the rest   in the coordinator: `coordinator/groups/share/heartbeat.rs`
+//!   topics        TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it subscribes to
+//!   other rules   in the coordinator: `coordinator/groups/share/heartbeat.rs`
 
 use std::collections::BTreeSet;
 

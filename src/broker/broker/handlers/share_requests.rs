@@ -1,4 +1,4 @@
-//! What ShareFetch and ShareAcknowledge have in common: the ids of the request, acknowledgements, and the leaders of partitions.
+//! Helpers shared by ShareFetch and ShareAcknowledge: id validation, acknowledgements and leader hints.
 
 use std::sync::Arc;
 
@@ -15,10 +15,10 @@ use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::TopicRef;
 use crate::shares::SharePartitionManager;
 
-/// The longest id of a member.
+/// The maximum length of a member id.
 const MAX_MEMBER_ID_LEN: usize = 36;
 
-/// Ranges of offsets with what became of their records; `None` is an unknown type.
+/// Offset ranges as (first, last, acknowledge types). `None` is an unknown acknowledge type.
 type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<AcknowledgeType>>)>;
 
 /// The result of the acknowledgements for one partition.
@@ -28,10 +28,10 @@ pub(super) struct ShareAcknowledgeResult {
     pub(super) result: Result<(), ErrorCode>,
 }
 
-/// Returns the group and the member of a request.
+/// Validates a request's group id and member id, and returns them.
 ///
 /// # Errors
-/// One of them is missing, or the client may not read the group.
+/// An id is missing or invalid, or the client may not read the group.
 pub(super) fn check(
     context: &RequestContext,
     group_id: Option<&Str>,
@@ -47,7 +47,7 @@ pub(super) fn check(
     Ok((group_id.to_string(), member_id.to_string()))
 }
 
-/// Returns whether the client may read a topic. If its id is unknown, the response says so.
+/// Returns whether the client may read a topic. An unknown topic id passes, because it gets its own error.
 pub(super) fn may_read(shares: &SharePartitionManager, context: &RequestContext, topic_id: Uuid) -> bool {
     if context.allows_all() {
         return true;
@@ -56,7 +56,7 @@ pub(super) fn may_read(shares: &SharePartitionManager, context: &RequestContext,
     name.is_none_or(|name| context.authorize(Operation::Read, AuthorizerResource::topic(&name)))
 }
 
-/// Handles the acknowledgements of a request, all partitions at once.
+/// Applies a request's acknowledgements to all partitions concurrently.
 pub(super) async fn acknowledge(
     shares: &Arc<SharePartitionManager>,
     context: &RequestContext,
@@ -74,7 +74,7 @@ pub(super) async fn acknowledge(
             shares.partition(&key).await?;
             let batches = decisions(batches, may_renew).ok_or(ErrorCode::INVALID_REQUEST)?;
             match shares.loaded(&key) {
-                // Without a share partition nothing is locked.
+                // The share partition is not loaded, so the member cannot hold any records.
                 None => Err(ErrorCode::INVALID_RECORD_STATE),
                 Some(_) if batches.is_empty() => Ok(()),
                 Some(share_partition) => share_partition.acknowledge(member_id, &batches).await,
@@ -85,7 +85,7 @@ pub(super) async fn acknowledge(
     join_all(results).await
 }
 
-/// Returns the acknowledgements of a partition; `None` if they are malformed.
+/// Validates a partition's acknowledgements. Returns `None` if they are malformed.
 fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAcknowledgement>> {
     let allowed = |decision: Option<AcknowledgeType>| {
         decision.filter(|decision| may_renew || *decision != AcknowledgeType::Renew)
@@ -101,7 +101,7 @@ fn decisions(batches: AcknowledgedRanges, may_renew: bool) -> Option<Vec<ShareAc
 /// The address of a broker: host, port and rack.
 type ShareLeaderEndpoint = (Str, i32, Option<Str>);
 
-/// Returns the leader of a partition that another broker leads, with its address.
+/// Returns a partition's leader and its address, if `code` is a leadership error.
 pub(super) fn leader(
     shares: &SharePartitionManager,
     context: &RequestContext,

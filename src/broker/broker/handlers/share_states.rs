@@ -1,7 +1,7 @@
-//! What the five APIs of the share coordinator have in common: each partition of a request gets a result of its own.
+//! A helper for the five share coordinator APIs, which all return a separate result for each partition.
 
-/// Returns the results of a request by topic. `$answer` returns a `PartitionResult` or an error code for one partition's
-/// `$key` and `$data`; all partitions are answered at the same time.
+/// Evaluates `$answer` for all partitions of a request concurrently, and returns the results by topic. `$answer`
+/// receives one partition's `$key` and `$data`, and returns a `PartitionResult` or an error code.
 macro_rules! each_partition {
     ($request:ident, $topic_result:ident, |$key:ident, $data:ident| $answer:expr) => {{
         let group_id = &$request.group_id;

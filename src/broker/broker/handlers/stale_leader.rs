@@ -1,4 +1,4 @@
-//! How a broker answers for partitions whose [leadership](crate::leadership) is in doubt.
+//! How a broker responds for partitions whose [leadership](crate::leadership) is in doubt.
 //!
 //! | request | fenced | isolated |
 //! |---|---|---|
@@ -25,7 +25,7 @@ use crate::leadership::{LeaderLeaseLossReason, RedirectedClientKey};
 use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 
-/// How long a consumer gets empty responses before it is referred, so that it can detect the end of the partition.
+/// How long a consumer gets empty responses before it is redirected, so that it can detect the end of the partition.
 const END_OF_PARTITION_GRACE: Duration = Duration::from_millis(1500);
 
 /// Returns the topic id of a partition whose leadership is in doubt, and the reason.
@@ -61,14 +61,14 @@ pub(super) async fn find_unless_fenced(
     partitions.find(topic, index).await
 }
 
-/// Records a follower's fetch, which shows that it knows of no other leader.
+/// Records a follower's fetch, which shows that the follower knows of no other leader.
 pub(super) fn note_follower(node: &LocalNode, follower: NodeId, max_wait_ms: i32, grace: Duration) {
     let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
     node.lease.note_follower(follower, max_wait + grace, node.socket_clock.monotonic());
 }
 
-/// Returns whether a write must be rejected, and refers its client if so. `reconnects` is set if the client's next lookup
-/// will use a different connection.
+/// Returns whether a write must be rejected, and if so redirects the client. Set `reconnects` if the client's next
+/// lookup will use a different connection.
 pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index: i32, reconnects: bool) -> bool {
     let Some((topic_id, _)) = doubt(context.part(), topic, index) else { return false };
     let client = if reconnects { by_name(context) } else { by_connection(context) };
@@ -76,7 +76,7 @@ pub(super) fn rejects_write(context: &RequestContext, topic: TopicRef<'_>, index
     true
 }
 
-/// Returns whether a consumer's fetch at `offset` must be rejected, and refers the consumer if so.
+/// Returns whether a consumer's fetch at `offset` must be rejected, and if so redirects the consumer.
 pub(super) fn rejects_fetch(
     context: &RequestContext,
     partition: &Partition,
@@ -99,8 +99,8 @@ pub(super) fn rejects_fetch(
     refer(context.part(), by_connection(context), (topic_id, index), END_OF_PARTITION_GRACE) || offset > end
 }
 
-/// Rejects a request that must write to a coordinator's partition, if that partition's leadership is in doubt. Heartbeats
-/// and reads are still served, so that groups keep consuming from the last survivor.
+/// Rejects a request that must write to a coordinator's partition, if that partition's leadership is in doubt.
+/// Heartbeats and reads are still served, so that groups keep consuming from the last surviving broker.
 pub(super) fn check_coordinator(
     context: &RequestContext,
     api: ApiKey,
@@ -126,7 +126,7 @@ pub(super) fn check_coordinator(
     Ok(())
 }
 
-/// Returns the replica that this client must be sent to instead of this broker.
+/// Returns the replica that this client should be redirected to, if any.
 pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
     let node: &LocalNode = context.part();
     if partition.leader != node.id {
@@ -142,7 +142,7 @@ pub(super) fn referred_leader(context: &RequestContext, id: (Uuid, i32), partiti
     target.or_else(|| successors.first().copied().filter(|_| reason == LeaderLeaseLossReason::Fenced))
 }
 
-/// Like [`referred_leader`], for the coordinator of `key`. Also returns its host and port.
+/// Like [`referred_leader`], for the coordinator of `key`. Also returns the replica's host and port.
 pub(super) fn referred_coordinator(
     context: &RequestContext,
     topic: &InternalTopic,

@@ -1,11 +1,11 @@
-//! StreamsGroupDescribe (key 89): returns the state, the program and the members of streams groups (KIP-1071).
+//! StreamsGroupDescribe (key 89): returns the state, topology and members of streams groups (KIP-1071).
 //!
 //! Versions 0-1 are served.
-//!   1  the name of the assignor, a description of the topology: there is none, because it needs a plug-in
+//!   1  the assignor name, and a topology description (never available, because it requires a plug-in)
 //!
 //! Rules
-//!   other groups   GROUP_ID_NOT_FOUND
-//!   topics         a group whose program has a topic that the client may not describe: TOPIC_AUTHORIZATION_FAILED
+//!   other types    GROUP_ID_NOT_FOUND for a group that is not a streams group
+//!   topics         TOPIC_AUTHORIZATION_FAILED if the topology contains a topic that the client may not describe
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::coordinators::GroupCoordinator;
 
 /// The name of the assignor.
 const ASSIGNOR: &str = "sticky";
-/// There is no description of the topology.
+/// The status code for a topology description that is not stored.
 const NOT_STORED: i8 = 1;
 
 pub(super) async fn handle(
@@ -84,7 +84,7 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
             client_tags: records::pairs(&thread.tags),
             task_offsets: offsets(&restored.offsets),
             task_end_offsets: offsets(&restored.ends),
-            // Tasks that the member must give up are still there.
+            // The assignment includes tasks that are still being revoked.
             assignment: Assignment {
                 active_tasks: all(held.iter().flat_map(|held| held.active.keys()).collect()),
                 standby_tasks: all(held.iter().flat_map(|held| held.standby.iter()).collect()),
@@ -101,7 +101,7 @@ fn describe(group: &StreamsGroup) -> DescribedGroup {
         assignment_epoch: group.assignment_epoch,
         topology: group.topology.as_ref().map(|topology| DescribedTopology {
             epoch: topology.epoch,
-            // Without a valid layout the numbers of partitions are unknown.
+            // Without a valid layout, the partition counts are unknown.
             subtopologies: matches!(group.soft.layout.as_deref(), Some(Ok(_)))
                 .then(|| topology.subtopologies.iter().map(subtopology).collect()),
         }),

@@ -1,14 +1,14 @@
-//! StreamsGroupHeartbeat (key 88): the threads of Kafka Streams applications (KIP-1071) join, report and leave with it.
+//! StreamsGroupHeartbeat (key 88): lets Kafka Streams threads join a group, report their state and leave (KIP-1071).
 //!
 //! Versions 0-1 are served.
-//!   1  a lag of 64 bits, whether the coordinator wants a description of the topology: it never does
+//!   1  a 64-bit recovery lag, and a flag that requests a topology description (never set by this broker)
 //!
 //! Rules
 //!   names             STREAMS_INVALID_TOPOLOGY for Kafka's internal topics, and for invalid names
-//!   topics            TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic of its program
-//!   internal topics   are created in the background, if the client may create them. Until they exist, and if that fails, the
-//!                     status of each response says so
-//!   the rest          in the coordinator: `coordinator/groups/streams/heartbeat.rs`
+//!   topics            TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic in its topology
+//!   internal topics   are created in the background, if the client may create them. The status in each response
+//!                     reports topics that are still missing, and any creation failure
+//!   other rules       in the coordinator: `coordinator/groups/streams/heartbeat.rs`
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -96,7 +96,7 @@ fn error_response(HeartbeatError { code, reason }: HeartbeatError) -> StreamsGro
     }
 }
 
-/// Checks the topics of a program.
+/// Checks that a topology's topic names are valid, and that the client may describe the topics.
 fn check_names(program: &Topology, context: &RequestContext) -> Option<HeartbeatError> {
     let names = topology::topics(program);
     let invalid = |reason: String| Some(HeartbeatError::new(ErrorCode::STREAMS_INVALID_TOPOLOGY, reason));
@@ -160,7 +160,7 @@ fn read(request: StreamsGroupHeartbeatRequest, context: &RequestContext) -> Resu
     })
 }
 
-/// Creates the topics that a program lacks, or adds to the response why they are not created.
+/// Starts creating the topology's missing internal topics, or adds the reason why they cannot be created to the reply.
 fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &mut StreamsHeartbeatReply) {
     if reply.missing.is_empty() {
         return;
@@ -183,7 +183,7 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
             configs: records::map(topic.topic_configs).into_iter().collect(),
             ..CreateTopic::default()
         });
-        // The interval is short while the group waits.
+        // The backoff has a lower bound, because the heartbeat interval is short while the group waits for its topics.
         let backoff =
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
         let failures = groups.program_topics.create(topics.collect(), backoff);

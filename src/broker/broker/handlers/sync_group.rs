@@ -3,8 +3,8 @@
 //! Versions 0-5 are served.
 //!   3  static members     4  flexible     5  protocol type and name, which must match
 //!
-//! The coordinator has the rules: `coordinator/groups/classic/sync.rs`. The first assignment of a group is delayed for
-//! a moment: `broker/coordinators/initial_rebalance.rs`.
+//! The rules are in the coordinator: `coordinator/groups/classic/sync.rs`. A group's first assignment is delayed
+//! briefly: `broker/coordinators/initial_rebalance.rs`.
 
 use bytes::Bytes;
 use strandline_coordinator::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
@@ -32,12 +32,12 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(to_client(ask.await.unwrap_or_else(SyncGroupReply::error)))
 }
 
-/// Returns the request for the coordinator.
+/// Converts the request to the coordinator's type.
 ///
 /// # Errors
 /// INCONSISTENT_GROUP_PROTOCOL if the protocol is missing.
 pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<ClassicSyncRequest, ErrorCode> {
-    // From version 5 on the request must contain the protocol.
+    // Since version 5, the request must contain the protocol type and name.
     if version >= 5 && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
         return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
@@ -48,7 +48,7 @@ pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<Classic
         group_instance_id: request.group_instance_id.map(String::from),
         protocol_type: request.protocol_type.map(String::from),
         protocol_name: request.protocol_name.map(String::from),
-        // This is stored as long as the generation, and a slice would keep the whole frame alive.
+        // Copy the assignments: they live as long as the generation, and a slice would keep the whole frame alive.
         assignments: request
             .assignments
             .into_iter()
@@ -57,7 +57,7 @@ pub fn to_coordinator(request: SyncGroupRequest, version: i16) -> Result<Classic
     })
 }
 
-/// Returns the response for the client.
+/// Converts the coordinator's reply to the response.
 pub fn to_client(reply: SyncGroupReply) -> SyncGroupResponse {
     SyncGroupResponse {
         error_code: reply.error,

@@ -1,4 +1,4 @@
-//! The time for which a client over its quota must pause, as its response says it (`throttle_time_ms`).
+//! Reads and writes a response's `throttle_time_ms`: how long a client that exceeds its quota must pause.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use bytes::Bytes;
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 use strandline_protocol::{decode_any_response, decode_request_header};
 
-/// Sets the time in a response. Some responses have no field for it.
+/// Sets a response's throttle time. Does nothing if the response has no such field.
 pub(super) fn set(response: &mut dyn VisitMessageFields, version: i16, time_ms: u32) {
     with_time(response, version, &mut |time| *time = i32::try_from(time_ms).unwrap_or(i32::MAX));
 }
 
-/// Returns the time in the response of another node to the request in `frame`; zero if it has none. Both are without
-/// their size.
+/// Returns the throttle time in another node's response to the request in `frame`, or zero if there is none. Neither
+/// `frame` nor `response` includes the size prefix.
 pub(crate) fn read(frame: &Bytes, response: &Bytes) -> Duration {
     let Ok((header, _)) = decode_request_header(frame.clone()) else { return Duration::ZERO };
     let version = header.api_version;
     let mut millis = 0;
-    // The client finds out by itself that a response is invalid.
+    // A response that cannot be decoded is left for the client to reject.
     if let Ok((_, mut response)) = decode_any_response(header.api_key, response.clone(), version) {
         with_time(&mut *response, version, &mut |time| millis = *time);
     }

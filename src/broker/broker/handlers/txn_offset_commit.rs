@@ -5,11 +5,11 @@
 //!   2  leader epochs     3  flexible, members     4  TRANSACTION_ABORTABLE     5  joins the transaction     6  topic ids
 //!
 //! Rules
-//!   unknown topics       UNKNOWN_TOPIC_OR_PARTITION (UNKNOWN_TOPIC_ID) for these only; the others are committed
-//!   unknown group        ILLEGAL_GENERATION for a member's commit; from version 6 on GROUP_ID_NOT_FOUND
-//!   an old member epoch  ILLEGAL_GENERATION; from version 6 on STALE_MEMBER_EPOCH
-//!   the transaction      must contain the group's partition of `__consumer_offsets`: `coordinators/txn_verification.rs`
-//!   the rest             in the coordinator: `coordinator/groups/offsets.rs`
+//!   unknown topics       UNKNOWN_TOPIC_OR_PARTITION or UNKNOWN_TOPIC_ID for those topics only; the rest is committed
+//!   unknown group        ILLEGAL_GENERATION for a member's commit; GROUP_ID_NOT_FOUND since version 6
+//!   stale member epoch   ILLEGAL_GENERATION; STALE_MEMBER_EPOCH since version 6
+//!   the transaction      must include the group's `__consumer_offsets` partition: `coordinators/txn_verification.rs`
+//!   other rules          in the coordinator: `coordinator/groups/offsets.rs`
 
 use std::collections::HashMap;
 
@@ -106,7 +106,7 @@ async fn commit(
     groups.ask(&group_id, commit).await
 }
 
-/// Returns the partitions of a topic that exist, and the response with the errors of the others.
+/// Returns the commit for a topic's existing partitions, and a response with errors for the unknown partitions.
 fn known_partitions(
     metadata: &ClusterMetadata,
     topic: TxnOffsetCommitRequestTopic,
@@ -141,7 +141,7 @@ fn known_partitions(
     (committed, TxnOffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions })
 }
 
-/// Returns the error code as a client of this version knows it.
+/// Maps an error code to one that clients of this version understand.
 fn code_for_version(version: i16, code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::GROUP_ID_NOT_FOUND | ErrorCode::STALE_MEMBER_EPOCH if version < 6 => ErrorCode::ILLEGAL_GENERATION,

@@ -1,4 +1,4 @@
-//! UnregisterController (key 94): removes a node that will not return from the observers of the metadata quorum.
+//! UnregisterController (key 94): removes a decommissioned node from the observers of the metadata quorum.
 //!
 //! Version 0 is served.
 //!

@@ -1,13 +1,13 @@
 //! UpdateFeatures (key 57): changes the levels of the cluster's features.
 //!
 //! Versions 0-2 are served.
-//!   1  safe and unsafe downgrades; validate only        2  no result for each feature
+//!   1  safe and unsafe downgrades; validate only        2  no per-feature results
 //!
 //! Rules
-//!   all or none    one refused feature refuses the request, with INVALID_UPDATE_VERSION and without the others'
-//!                  results
+//!   atomic         one rejected feature fails the whole request with INVALID_UPDATE_VERSION, and no per-feature
+//!                  results are returned
 //!   version 0      can only upgrade: as in Apache Kafka, its `allow_downgrade` has no effect
-//!   the rest       in `metadata/plan/features.rs`
+//!   other rules    in `metadata/plan/features.rs`
 
 use strandline_metadata::plan::{FeatureUpdate, UpgradeType};
 use strandline_protocol::messages::update_features::{

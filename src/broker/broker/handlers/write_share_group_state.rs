@@ -1,10 +1,10 @@
-//! WriteShareGroupState (key 85): changes the stored state of share partitions (KIP-932). The leaders of
-//! partitions send it.
+//! WriteShareGroupState (key 85): updates the stored state of share partitions (KIP-932). Sent by partition leaders.
 //!
 //! Versions 0-1 are served.
 //!   1  the number of finished records
 //!
-//! The coordinator has the rules: `coordinator/share/shard.rs`. The response follows when the changes are in the log.
+//! The rules are in the coordinator: `coordinator/share/shard.rs`. The response is sent once the changes are in the
+//! log.
 
 use strandline_common::runs::OffsetRun;
 use strandline_coordinator::share::records::ShareUpdate;

@@ -1,12 +1,12 @@
-//! WriteTxnMarkers (key 27): writes the ends of transactions to partitions that this broker leads.
+//! WriteTxnMarkers (key 27): writes transaction markers to partitions that this broker leads.
 //!
 //! Versions 1-2 are served.
-//!   2  the version of the protocol that the epochs follow
+//!   2  the transaction protocol version, which determines the producer epoch rules
 //!
 //! Rules
 //!   the response       is sent when all in-sync replicas have all markers, or after request.timeout.ms
-//!   an older epoch     INVALID_PRODUCER_EPOCH; an older coordinator TRANSACTION_COORDINATOR_FENCED
-//!   `kafka-transactions --abort` sends this request too, past the coordinator
+//!   stale epochs       INVALID_PRODUCER_EPOCH for the producer, TRANSACTION_COORDINATOR_FENCED for the coordinator
+//!   other senders      `kafka-transactions --abort` also sends this request, bypassing the coordinator
 
 use futures_util::future::join_all;
 use strandline_common::ids::TopicPartition;

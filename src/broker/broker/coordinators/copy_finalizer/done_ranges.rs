@@ -1,4 +1,4 @@
-//! Limits the offset metadata in which `Consumer.process` lists the records that it has finished out of order.
+//! Clamps the offset metadata in which `Consumer.process` lists the records that it has finished out of order.
 //!
 //! `strandline/_workers/ledger.py` defines the format. Its offsets are relative to the committed offset.
 

@@ -1,5 +1,6 @@
-//! The positions of groups in a copy: they are written into one that was read through the protocol, and limited to the ends of
-//! the logs in every copy. A group that is ahead of a log would skip the next records.
+//! Group offsets in a copy of a cluster. This module writes them into a copy that was fetched over the Kafka protocol,
+//! and clamps them to the log end offsets in every copy. A group whose offset is past the end of a log would skip the
+//! next records.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,10 +27,10 @@ use super::super::loading::{CoordinatorLoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
 use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput, done_ranges};
 
-/// How many records are written in one batch.
+/// The maximum number of records per batch.
 const MAX_BATCH_RECORDS: usize = 1_000;
 
-/// The positions of the groups of a cluster.
+/// The offsets of all groups in a cluster.
 #[derive(Debug, Default)]
 pub struct ClusterGroupOffsets {
     /// The committed offsets of each consumer group and streams group, with their metadata.
@@ -44,13 +45,13 @@ impl ClusterSnapshotRecovery<'_> {
         self.image.topic(topic.name).map_or(0, |topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
     }
 
-    /// Returns the end of a partition with its new markers.
+    /// Returns a partition's log end offset, including any markers that finalization appended.
     fn end(&self, copy: &SnapshotRecoveryInput<'_>, id: &TopicPartition) -> Offset {
         let known = copy.ends.get(id).copied().unwrap_or(0);
         self.logs.get(id).map_or(known, |log| log.log_end_offset().max(known))
     }
 
-    /// Returns the coordinator of a partition after its records before `end`; `None` if it has no log.
+    /// Replays a partition's records before `end` into a new coordinator. Returns `None` if the partition has no log.
     fn replayed<C: Coordinator>(
         &mut self,
         partition: &TopicPartition,
@@ -75,8 +76,10 @@ impl ClusterSnapshotRecovery<'_> {
         records.chunks(MAX_BATCH_RECORDS).try_for_each(|records| self.append::<C>(id, records, None))
     }
 
-    /// Sets committed offsets that are after the end of their partition to this end. If the logs were cut at a moment, groups
-    /// that had committed none get their later ones, with the same limit. Jobs that had not started lose their offsets.
+    /// Clamps committed offsets to the end offset of their partition.
+    ///
+    /// In a point-in-time restore, a group that had not yet committed an offset gets its later offset, also clamped.
+    /// Jobs that had not started yet lose their offsets.
     pub(super) fn limit_offsets(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
@@ -134,8 +137,8 @@ impl ClusterSnapshotRecovery<'_> {
         Ok(())
     }
 
-    /// Removes the records after the end of each partition from the states of share groups. If the logs were cut at a moment,
-    /// the states are those of that moment, as far as their log still has them.
+    /// Removes offsets past the end of each partition from the share group states. A point-in-time restore also rolls
+    /// the states back to the restore time, if the share state log still contains that history.
     pub(super) fn limit_share_states(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
@@ -167,7 +170,7 @@ impl ClusterSnapshotRecovery<'_> {
                 if cut.is_some() || state.reaches_beyond(end) {
                     let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
                     if cut.is_some() && restored_state.is_none() {
-                        // The group is back at an earlier epoch.
+                        // The state did not exist at the restore time, and the restored group is at an earlier epoch.
                         snapshot.state_epoch = 0;
                     }
                     changed.push(share::ShareStateRecord {
@@ -181,7 +184,7 @@ impl ClusterSnapshotRecovery<'_> {
         Ok(())
     }
 
-    /// Appends records to the partition of an internal topic that `key` belongs to, and creates its log if it has none.
+    /// Appends records to the internal topic's partition for `key`, creating the partition's log if necessary.
     fn append_for<C: Coordinator>(
         &mut self,
         topic: &InternalTopic,
@@ -197,7 +200,7 @@ impl ClusterSnapshotRecovery<'_> {
         self.append_all::<C>(&partition, records)
     }
 
-    /// Writes a share group without members, and its states.
+    /// Writes an empty share group and the state of each of its partitions.
     fn add_share_group(
         &mut self,
         group: &str,
@@ -263,7 +266,8 @@ fn create(
     configs.try_for_each(|(name, value)| image.set_config((ResourceType::Topic, topic.name), name, Some(&value)))
 }
 
-/// Returns the groups of a settled copy whose offsets a broker deletes at its first check, because they have expired.
+/// Returns the groups in a finalized copy whose offsets have expired, and which a broker would delete at its first
+/// expiry check.
 ///
 /// # Errors
 /// The logs cannot be read.
@@ -287,11 +291,11 @@ pub fn expiring_groups(
     recovery.close().map(|_| groups)
 }
 
-/// Creates the internal topics for groups in a copy that has none, and writes these positions to them. Returns the ends of
-/// their partitions.
+/// Writes group offsets into a copy, creating the internal topics if they are missing. Returns the end offsets of the
+/// partitions that were written.
 ///
 /// # Errors
-/// The copy is then incomplete.
+/// A topic cannot be created or a log cannot be written. The copy is left incomplete.
 pub fn write_positions(
     fs: &SharedFs,
     root: &Path,

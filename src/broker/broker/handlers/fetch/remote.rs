@@ -1,7 +1,7 @@
-//! The partitions of a fetch whose records are only in the object store.
+//! Reads the partitions of a fetch whose records exist only in the object store.
 //!
-//! All are read at the same time. After [`WAIT_WITH_OTHERS`], the response is sent as soon as any partition has records, in
-//! the store or on this broker. So a slow store does not hold up the other partitions of the same consumer.
+//! All such partitions are read concurrently. After [`WAIT_WITH_OTHERS`], the response is sent as soon as any partition
+//! has records, remote or local. A slow store therefore does not block the consumer's other partitions.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -11,13 +11,13 @@ use super::{ConsumerFetch, aborted, refuse};
 use crate::fetching::long_poll;
 use crate::tiered::{RemoteFetch, RemoteRecords, WAIT_WITH_OTHERS};
 
-/// The result for the partition with this index in the fetch.
+/// A partition's index in the fetch, and the result of its remote read.
 type RemoteReadResult = (usize, Result<RemoteRecords, ErrorCode>);
 
-/// Adds the records from the store to a fetch.
+/// Adds records from the object store to a fetch.
 pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     let (partitions, remote) = (fetch.read_params.partitions, std::mem::take(&mut fetch.read.remote));
-    // The pass counted each as if it filled its limit.
+    // Release the bytes that the local pass reserved for each remote read.
     fetch.read.bytes -= remote.iter().map(|(_, wanted)| wanted.max_bytes).sum::<usize>();
     let read_one = |(index, wanted): (usize, RemoteFetch)| {
         let partition = fetch.found[index].clone();
@@ -43,8 +43,8 @@ pub(super) async fn read(fetch: &mut ConsumerFetch<'_>) {
     if fetch.read.bytes > 0 || fetch.read.partitions.iter().any(|data| !data.error_code.is_none()) {
         return;
     }
-    // The response is empty so far, so the partitions on this broker may use all of its limit. Each read ends by itself
-    // after `remote.fetch.max.wait.ms`.
+    // The response is still empty, so local partitions may use its whole size limit. Each remote read times out after
+    // `remote.fetch.max.wait.ms`.
     (fetch.read_params.skips_remote, fetch.read.due) = (true, false);
     let found = tokio::select! {
         biased;

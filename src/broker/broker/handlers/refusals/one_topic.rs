@@ -1,14 +1,14 @@
-//! Refuses the part of a request about one topic, while the rest is handled normally.
+//! Injects an error for one topic of a request, while the rest of the request is handled normally.
 //!
 //! ```text
-//! divided   the topic's part is removed from the request and refused. The rest is handled normally, and the two
+//! split     the topic's part is removed from the request and rejected. The rest is handled normally, and the two
 //!           responses are merged
 //! altered   the whole request is handled, and the error replaces the topic's part of the response. This is for
-//!           requests that may mean all topics without listing them, or the content of a fetch session. None of them
-//!           changes anything
+//!           requests that can refer to topics without listing them (all topics, or a fetch session's topics). These
+//!           requests are read-only
 //! ```
-//! An API is divided if its responses have an error for each topic ([`error_response::has_topic_errors`]). An API that is
-//! neither divided nor altered has no results per topic.
+//! A request is split if its API has per-topic errors ([`error_response::has_topic_errors`]). An API that is neither
+//! split nor altered has no per-topic results.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 /// The APIs whose responses are altered.
 const ALTERED: &[ApiKey] = &[ApiKey::Fetch, ApiKey::Metadata, ApiKey::OffsetFetch];
 
-/// Returns whether requests of `api` can be refused for a single topic.
+/// Returns whether errors can be injected into `api` for a single topic.
 pub fn can_be_refused_for_a_topic(api: ApiKey) -> bool {
     ALTERED.contains(&api) || (!api.is_internal() && error_response::has_topic_errors(api))
 }
@@ -63,7 +63,8 @@ struct InjectedTopicFault {
     topic: TopicNameAndId,
 }
 
-/// Answers a request in two parts; `None` if it does not contain the topic.
+/// Splits the topic off the request, rejects that part and handles the rest. Returns `None` if the request does not
+/// contain the topic.
 fn handle_split(
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
@@ -91,7 +92,7 @@ fn handle_split(
     }))
 }
 
-/// Answers a request, and replaces the results of the topics in its response.
+/// Handles a request normally, and then replaces the faulty topics' results with errors.
 async fn altered(
     broker: Arc<Broker>,
     connection: Arc<Connection>,
@@ -111,7 +112,7 @@ async fn altered(
     reply
 }
 
-/// Returns the response with the topic's error; `None` if it does not contain the topic.
+/// Sets the topic's error in a response. Returns `None` if the response does not contain the topic.
 fn alter(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
     let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
