@@ -122,7 +122,7 @@ fn response_configs(
     explicit: &ResourceConfigMap,
 ) -> Vec<CreatableTopicConfigs> {
     let (values, _) = ConfigValues::stored(ConfigOwner::topic(topic), metadata.node.values(), explicit);
-    let described = describe_configs::of_topic(&values).into_iter().map(|config| CreatableTopicConfigs {
+    let described = describe_configs::topic_configs(&values).into_iter().map(|config| CreatableTopicConfigs {
         name: config.name,
         value: config.value,
         read_only: config.read_only,

@@ -6,7 +6,7 @@
 //! Rules
 //!   delete.topic.enable=false   TOPIC_DELETION_DISABLED (INVALID_REQUEST before version 3)
 //!   quota                       while the client exceeds `controller_mutation_rate`, each topic gets
-//!                               THROTTLING_QUOTA_EXCEEDED. Before version 5, the connection is muted afterwards instead
+//!                               THROTTLING_QUOTA_EXCEEDED. Before version 5, the connection is muted instead
 //!   files                       stay in a directory with the suffix `-delete` until file.delete.delay.ms has passed
 //!   object store                the response waits until the store has that directory name, because readers without a
 //!                               broker rely on it

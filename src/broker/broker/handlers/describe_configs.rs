@@ -156,7 +156,7 @@ fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
 }
 
 /// Returns a topic's configs for the CreateTopics response.
-pub(super) fn of_topic(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
+pub(super) fn topic_configs(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
     values.describe_all().into_iter().map(|config| response(config, (false, false))).collect()
 }
 
