@@ -110,9 +110,9 @@ pub(super) async fn handle(
     let omits_itself = disk_hangs && partitions.node.lease.is_fencing_confirmed();
     let (brokers, controller_id) = partitions.metadata.read(|image| {
         let with_fenced = partitions.lists_fenced_brokers(image, context.listener());
-        let broker = image.brokers().filter(|broker| with_fenced || !broker.fenced || partitions.has_lost(broker.id));
-        let broker = broker.filter(|broker| !omits_itself || broker.id != partitions.node.id);
-        let brokers: Vec<_> = broker.filter_map(|broker| address_of(broker, context.listener())).collect();
+        let listed = image.brokers().filter(|broker| with_fenced || !broker.fenced || partitions.has_lost(broker.id));
+        let listed = listed.filter(|broker| !omits_itself || broker.id != partitions.node.id);
+        let brokers: Vec<_> = listed.filter_map(|broker| address_of(broker, context.listener())).collect();
         (brokers, partitions.controller_for_clients(image))
     });
     if brokers.is_empty() {
