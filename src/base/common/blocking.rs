@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// A lock that is held for longer than this is probably held during a sync.
-const BRIEF: Duration = Duration::from_millis(2);
+const BRIEF_LOCK_WAIT: Duration = Duration::from_millis(2);
 
 /// Runs work that may wait for the disk. Another thread takes over this one's tasks, if the runtime can have several.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
@@ -32,7 +32,7 @@ impl<T> DiskMutex<T> {
     /// Waits for the lock; [`in_place`] if that takes long.
     #[inline]
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.try_lock_for(BRIEF).unwrap_or_else(|| in_place(|| self.0.lock()))
+        self.0.try_lock_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.lock()))
     }
 
     /// Returns the lock if it is free.
@@ -64,13 +64,13 @@ impl<T> DiskRwLock<T> {
     /// Waits for a shared lock; [`in_place`] if that takes long.
     #[inline]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.0.try_read_for(BRIEF).unwrap_or_else(|| in_place(|| self.0.read()))
+        self.0.try_read_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.read()))
     }
 
     /// Waits for the exclusive lock; [`in_place`] if that takes long.
     #[inline]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.0.try_write_for(BRIEF).unwrap_or_else(|| in_place(|| self.0.write()))
+        self.0.try_write_for(BRIEF_LOCK_WAIT).unwrap_or_else(|| in_place(|| self.0.write()))
     }
 }
 

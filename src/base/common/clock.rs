@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_manual_clock_is_settled_when_all_turns_have_ended() {
+    async fn manual_clock_settles_when_all_guards_are_dropped() {
         let clock = ManualClock::new(0);
         // There are no turns.
         clock.settled().await;
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn advancing_a_manual_clock_waits_for_work_in_turns() {
+    async fn advancing_manual_clock_waits_for_guarded_work() {
         let clock = ManualClock::new(0);
         let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let (worker, counter) = (clock.clone(), done.clone());
@@ -305,9 +305,9 @@ mod tests {
 
     /// A clock that advances between the read of the time and the wait.
     #[derive(Debug)]
-    struct Moved(Arc<ManualClock>);
+    struct RacingClock(Arc<ManualClock>);
 
-    impl Clock for Moved {
+    impl Clock for RacingClock {
         fn now(&self) -> Timestamp {
             self.0.now()
         }
@@ -323,9 +323,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_for_a_time_that_has_passed_ends_at_once() {
+    async fn sleep_until_past_deadline_returns_immediately() {
         let clock = ManualClock::new(0);
-        Moved(clock.clone()).sleep_until(Duration::from_secs(1)).await;
+        RacingClock(clock.clone()).sleep_until(Duration::from_secs(1)).await;
         clock.sleep_until(Duration::from_secs(1)).await;
         let later = clock.sleep_until(Duration::from_secs(3));
         clock.advance(Duration::from_secs(2));
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_clock_can_combine_the_time_of_day_and_the_waits_of_two_clocks() {
+    async fn wall_clock_override_takes_time_and_timers_from_different_clocks() {
         let (day, waits) = (ManualClock::new(5), ManualClock::new(0));
         let clock = WallClockOverride { day: day.clone(), waits: waits.clone() };
         let sleep = clock.sleep(Duration::from_secs(1));

@@ -4,7 +4,7 @@ use chrono::{DateTime, Datelike, NaiveDate, NaiveTime, Timelike};
 
 use crate::ids::Timestamp;
 
-const NANOS_OF_A_SECOND: i128 = 1_000_000_000;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// Parses a timestamp: milliseconds since 1970, or a text as in [`parse_nanos`]. Fractions of a millisecond are cut off.
 /// `None` for anything else.
@@ -51,7 +51,7 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
     let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
-    Some((i128::from(seconds) * NANOS_OF_A_SECOND + nanos, fraction.trim_end_matches('0').len() <= 9))
+    Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, fraction.trim_end_matches('0').len() <= 9))
 }
 
 /// Returns the seconds since midnight in UTC, and the digits of their fraction.
@@ -133,7 +133,7 @@ fn billionths(text: &str) -> Option<i128> {
         return None;
     }
     let nanos: i128 = format!("{:0<9}", fraction.trim_end_matches('0')).parse().ok()?;
-    whole.parse::<i64>().ok().map(|whole| i128::from(whole) * NANOS_OF_A_SECOND + nanos)
+    whole.parse::<i64>().ok().map(|whole| i128::from(whole) * NANOS_PER_SECOND + nanos)
 }
 
 fn digits(text: &str, len: usize) -> Option<i64> {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_times_are_refused() {
+    fn invalid_timestamps_are_rejected() {
         for text in [
             "",
             "yesterday",
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_of_configs_are_parsed() {
+    fn config_durations_are_parsed() {
         for (text, millis) in [
             ("PT24H", 86_400_000),
             ("P7D", 604_800_000),
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[test]
-    fn every_timestamp_is_shown() {
+    fn show_formats_negative_and_extreme_timestamps() {
         assert_eq!(show(-1), "1969-12-31T23:59:59.999Z");
         assert_eq!(parse(&show(Timestamp::MAX)), Some(Timestamp::MAX));
     }
 
     proptest! {
         #[test]
-        fn formatted_times_are_parsed_back(millis in -62_135_596_800_000i64..253_402_300_800_000) {
+        fn formatted_timestamps_round_trip(millis in -62_135_596_800_000i64..253_402_300_800_000) {
             prop_assert_eq!(parse(&show(millis)), Some(millis));
         }
     }

@@ -198,8 +198,9 @@ impl LogLevels {
     {
         let levels = self.clone();
         // It runs once for each place that logs: `tracing` caches the answer.
-        let filter =
-            filter_fn(move |place| levels.filter.read().would_enable(&logger_of(place.target()), place.level()));
+        let filter = filter_fn(move |metadata| {
+            levels.filter.read().would_enable(&logger_of(metadata.target()), metadata.level())
+        });
         let lines =
             tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colours).event_format(LogLineFormatter);
         tracing_subscriber::registry().with(lines).with(filter)
@@ -274,7 +275,7 @@ mod tests {
 
     // One test, because `tracing` has one cache for all threads.
     #[test]
-    fn loggers_filter_and_name_the_lines() {
+    fn log_lines_are_filtered_and_labelled_by_logger() {
         let levels = LogLevels::new("WARN,strandline::replica=debug,strandline::broker=info,x[span]=debug,").unwrap();
         let written = Arc::new(Written::default());
         let level = |logger: &str| levels.all()[logger].name();
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_has_its_name_in_kafka() {
+    fn levels_are_looked_up_by_kafka_name() {
         assert_eq!(LoggerLevel::named("WARN").unwrap().1, LevelFilter::WARN);
         assert_eq!(LoggerLevel::named("warn").unwrap_err(), "FATAL, ERROR, WARN, INFO, DEBUG, TRACE");
     }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_principal_survives_its_text() {
+    fn principal_round_trips_through_string() {
         let subject: Principal = "User:CN=app,OU=a:b".parse().unwrap();
         assert_eq!((subject.kind.as_str(), subject.name.as_str()), ("User", "CN=app,OU=a:b"));
         assert_eq!(subject.to_string(), "User:CN=app,OU=a:b");

@@ -33,7 +33,7 @@ impl Default for QuotaWindows {
 
 impl QuotaWindows {
     /// Returns how long counted bytes are kept.
-    fn memory(self) -> Duration {
+    fn retention(self) -> Duration {
         self.length.saturating_mul(self.number)
     }
 }
@@ -80,7 +80,7 @@ impl ByteRateQuota {
         if bytes == 0 {
             return;
         }
-        let memory = self.windows.memory();
+        let memory = self.windows.retention();
         self.counted.retain(|window| now < window.last + memory);
         match self.counted.back_mut().filter(|window| now < window.start + self.windows.length) {
             Some(window) => (window.bytes, window.last) = (window.bytes.saturating_add(bytes), now),
@@ -96,7 +96,7 @@ impl ByteRateQuota {
 
     /// Returns when the rate will be within the limit if no more bytes are counted, or `None` if it is now.
     pub fn free_at(&self, now: Duration) -> Option<Duration> {
-        let memory = self.windows.memory();
+        let memory = self.windows.retention();
         let live = self.counted.iter().filter(|window| now < window.last + memory);
         let mut bytes = live.clone().fold(0u64, |sum, window| sum.saturating_add(window.bytes));
         let mut at = now;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nothing_is_too_much() {
+    fn unlimited_quota_never_throttles() {
         let mut quota = ByteRateQuota::default();
         quota.record(u64::MAX, START);
         quota.record(u64::MAX, START);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_waited_for_as_long_as_it_takes_at_the_limit() {
+    fn burst_throttles_until_average_rate_is_within_limit() {
         let mut quota = limited_to(1_000);
         assert_eq!(quota.free_at(START), None);
         quota.record(1_000, START);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn no_burst_is_remembered_for_longer_than_all_windows_last() {
+    fn burst_expires_after_combined_window_length() {
         let mut quota = limited_to(1_000);
         quota.record(1_000_000, START);
         assert_eq!(quota.free_at(START), Some(after(11_000)));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_takes_its_time_along() {
+    fn expired_window_no_longer_counts_toward_elapsed_time() {
         let mut quota = limited_to(1_000);
         quota.record(1, START);
         quota.record(3_000, after(10_500));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_nothing_lets_one_through_when_all_is_forgotten() {
+    fn zero_limit_allows_one_request_after_windows_expire() {
         let mut quota = limited_to(0);
         assert_eq!(quota.free_at(START), None);
         quota.record(1, START);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn another_limit_and_other_windows_hold_for_what_was_counted_before() {
+    fn changed_rate_and_windows_apply_to_recorded_bytes() {
         let mut quota = limited_to(1_000);
         quota.record(6_000, START);
         quota.set_rate(2_000);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn over_a_long_time_the_limit_holds_and_is_used() {
+    fn long_run_throughput_matches_limit() {
         let mut quota = limited_to(10_000);
         let (mut now, mut sent) = (START, 0u64);
         while now < START + Duration::from_secs(600) {

@@ -62,8 +62,8 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
 
     /// Sets the value of a range.
     pub fn set(&mut self, first: Offset, last: Offset, value: T) {
-        self.cut(first);
-        self.cut(last + 1);
+        self.split_at(first);
+        self.split_at(last + 1);
         let covered: Vec<Offset> = self.runs.range(first..=last).map(|(first, _)| *first).collect();
         covered.iter().for_each(|run| drop(self.runs.remove(run)));
         self.runs.insert(first, (last, value));
@@ -75,8 +75,8 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         if first > last {
             return;
         }
-        self.cut(first);
-        self.cut(last + 1);
+        self.split_at(first);
+        self.split_at(last + 1);
         for (first, (last, value)) in self.runs.range_mut(first..=last) {
             change(OffsetRun { first: *first, last: *last, value });
         }
@@ -88,8 +88,8 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         if first > last {
             return;
         }
-        self.cut(first);
-        self.cut(last + 1);
+        self.split_at(first);
+        self.split_at(last + 1);
         while let Some((run, _)) = self.runs.range(first..=last).next() {
             let run = *run;
             self.runs.remove(&run);
@@ -98,14 +98,14 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
 
     /// Removes the values before `offset`.
     pub fn remove_before(&mut self, offset: Offset) {
-        self.cut(offset);
+        self.split_at(offset);
         while self.runs.first_key_value().is_some_and(|(first, _)| *first < offset) {
             self.runs.pop_first();
         }
     }
 
     /// Divides the run that contains `offset`, so that a run begins there.
-    fn cut(&mut self, offset: Offset) {
+    fn split_at(&mut self, offset: Offset) {
         let Some((_, (last, value))) = self.runs.range_mut(..offset).next_back() else { return };
         if *last >= offset {
             let rest = (*last, value.clone());
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_with_the_same_value_are_joined() {
+    fn adjacent_runs_with_equal_values_are_merged() {
         let mut runs = OffsetRangeMap::default();
         runs.set(0, 4, 1);
         runs.set(10, 14, 1);
@@ -168,7 +168,7 @@ mod tests {
     proptest! {
         /// Runs behave as a map with one entry for each offset.
         #[test]
-        fn runs_are_a_map_of_offsets(
+        fn range_map_matches_per_offset_model(
             steps in proptest::collection::vec((0..40_i64, 0..12_i64, 0..3_u8, 0..4_u8), 1..40),
         ) {
             let (mut runs, mut model) = (OffsetRangeMap::default(), BTreeMap::new());

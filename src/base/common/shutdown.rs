@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abort_ends_tasks_that_never_end() {
+    async fn abort_cancels_tasks_that_never_finish() {
         let shutdown = Shutdown::new();
         let held = Arc::new(());
         let holding = held.clone();

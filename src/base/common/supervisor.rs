@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_in_any_kind_of_work_fails_the_owner_and_names_its_origin() {
+    async fn panic_in_task_or_thread_fails_owner_and_names_spawn_site() {
         let starters: [fn(&Supervisor); 4] = [
             |supervisor| drop(supervisor.spawn(&Handle::current(), async { panic() }.boxed())),
             |supervisor| supervisor.spawn_blocking(&Handle::current(), panic),

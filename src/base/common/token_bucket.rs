@@ -89,7 +89,7 @@ mod tests {
     const START: Duration = Duration::from_secs(500);
 
     #[test]
-    fn a_burst_is_free_and_the_rest_takes_its_time() {
+    fn burst_is_free_and_excess_tokens_cause_a_wait() {
         let mut bucket = TokenBucket::new(1000.0, 10.0, START);
         assert_eq!(bucket.spend(10_000.0, START), Duration::ZERO);
         assert_eq!(bucket.spend(500.0, START), Duration::from_millis(500));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn over_a_long_time_the_limit_holds() {
+    fn long_run_spending_matches_rate() {
         let mut bucket = TokenBucket::new(1000.0, 10.0, START);
         let (mut now, mut spent) = (START, 0.0);
         while now < START + Duration::from_secs(600) {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_refused_until_there_are_enough_or_the_bucket_is_full() {
+    fn try_spend_fails_until_tokens_suffice_or_bucket_is_full() {
         let mut bucket = TokenBucket::new(2.0, 10.0, START);
         assert_eq!(bucket.try_spend(19.0, START), Ok(()));
         assert_eq!(bucket.try_spend(2.0, START), Err(Duration::from_millis(500)));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_can_be_limited_to_one_burst() {
+    fn spend_and_forget_caps_wait_at_burst_length() {
         let mut bucket = TokenBucket::new(2.0, 10.0, START);
         assert_eq!(bucket.spend_and_forget(22.0, START), Duration::from_secs(1));
         assert_eq!(bucket.spend_and_forget(1000.0, START), Duration::from_secs(10));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_rate_applies_at_once() {
+    fn lowered_rate_applies_immediately() {
         let mut bucket = TokenBucket::new(1000.0, 10.0, START);
         bucket.set_rate(100.0, START);
         assert_eq!(bucket.spend(1100.0, START), Duration::from_secs(1));

@@ -150,7 +150,7 @@ const FOREIGN: &[(&str, &[&str])] = &[
 ];
 
 /// Settings of other clients that would change what the user gets: the values that would not, and what to do instead.
-const REFUSED: &[(&str, &[&str], &str)] = &[
+const REJECTED: &[(&str, &[&str], &str)] = &[
     (
         "enable.auto.offset.store",
         &["true"],
@@ -189,10 +189,10 @@ where
         let (name, text) = (&*name.as_ref().replace('_', "."), text.as_ref());
         let kinds = || KINDS.iter().filter_map(|kind| find(*kind, name));
         if let Some(def) = find(scope, name).or_else(|| kinds().next().filter(|_| scope == ConfigScope::Client)) {
-            adopted.pairs.push((def.name, translated(name, def, text).into_owned()));
+            adopted.pairs.push((def.name, translate_value(name, def, text).into_owned()));
         } else if kinds().next().is_some() {
             ignore(name, "they are for another kind of client");
-        } else if let Some((_, harmless, instead)) = REFUSED.iter().find(|(known, ..)| *known == name) {
+        } else if let Some((_, harmless, instead)) = REJECTED.iter().find(|(known, ..)| *known == name) {
             if !harmless.iter().any(|value| value.eq_ignore_ascii_case(text.trim())) {
                 return Err(ConfigError::Foreign { owner, name: name.to_owned(), instead });
             }
@@ -236,16 +236,16 @@ pub fn is_for_registry(name: &str) -> bool {
 
 /// Returns why a setting of another program has no effect; `None` if it is not known as one.
 pub fn is_foreign(name: &str) -> Option<&'static str> {
-    let fits = |known: &str| match (known.strip_prefix('.'), known.ends_with('.')) {
+    let matches_pattern = |known: &str| match (known.strip_prefix('.'), known.ends_with('.')) {
         (Some(_), _) => name.ends_with(known),
         (None, true) => name.starts_with(known),
         (None, false) => name == known,
     };
-    FOREIGN.iter().find(|(_, names)| names.iter().any(|known| fits(known))).map(|(why, _)| *why)
+    FOREIGN.iter().find(|(_, names)| names.iter().any(|known| matches_pattern(known))).map(|(why, _)| *why)
 }
 
 /// Returns a value as Kafka writes it: other clients have other words for some, and other units.
-fn translated<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
+fn translate_value<'a>(name: &str, def: &KeyDef, text: &'a str) -> Cow<'a, str> {
     let word = text.trim().to_ascii_lowercase();
     let other = match (name, word.as_str()) {
         ("auto.offset.reset", "smallest" | "beginning") => "earliest",
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_each_client_lead_to_kafkas_keys() {
+    fn other_clients_setting_names_map_to_kafka_keys() {
         for (scope, name, value, expected) in [
             (ConfigScope::Producer, "queue.buffering.max.ms", "5", ("linger.ms", "5")),
             (ConfigScope::Producer, "queue.buffering.max.kbytes", "1024", ("buffer.memory", "1048576")),
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_for_others_are_named_once_for_each_reason() {
+    fn ignored_settings_produce_one_notice_per_reason() {
         let pairs = [
             ("schema.registry.url", "http://a"),
             ("key.deserializer", "StringDeserializer"),
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_change_the_result_is_refused() {
+    fn misspelled_and_behavior_changing_settings_are_rejected() {
         for (name, value, expected) in [
             ("max.poll.record", "5", "did you mean max.poll.records?"),
             ("ssl.truststore.path", "x", "is not a valid setting"),

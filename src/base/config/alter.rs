@@ -34,15 +34,15 @@ pub fn apply(
     change: AlterConfigOp,
 ) -> Result<(), ConfigError> {
     // The name of a listener counts in any case.
-    let of_listener = is_of_listener(owner.scope, name).then(|| name.to_ascii_lowercase());
-    let name = of_listener.as_deref().unwrap_or(name);
+    let listener_key = is_of_listener(owner.scope, name).then(|| name.to_ascii_lowercase());
+    let name = listener_key.as_deref().unwrap_or(name);
     // This includes unknown keys, as in Apache Kafka, because its tools delete all keys that they may have set.
     if change == AlterConfigOp::Delete {
         given.remove(name);
         return Ok(());
     }
     if let AlterConfigOp::Set(value) = &change
-        && (is_foreign(owner.scope, name) || is_internal(owner.scope, name) || of_listener.is_some())
+        && (is_foreign(owner.scope, name) || is_internal(owner.scope, name) || listener_key.is_some())
     {
         given.insert(name.to_owned(), value.clone());
         return Ok(());

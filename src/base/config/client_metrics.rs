@@ -9,7 +9,7 @@ use super::value::{IntMs, List, MINUTE};
 use super::values::ConfigValues;
 
 /// The largest compiled pattern, in bytes.
-const LARGEST_PATTERN: usize = 1 << 20;
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 keys! {
     /// The keys of a subscription to the metrics of clients.
@@ -42,7 +42,7 @@ pub enum ClientMatchAttribute {
     Port,
 }
 
-const TRAITS: [(&str, ClientMatchAttribute); 6] = [
+const ATTRIBUTES: [(&str, ClientMatchAttribute); 6] = [
     ("client_instance_id", ClientMatchAttribute::InstanceId),
     ("client_id", ClientMatchAttribute::ClientId),
     ("client_software_name", ClientMatchAttribute::SoftwareName),
@@ -58,16 +58,16 @@ const TRAITS: [(&str, ClientMatchAttribute); 6] = [
 pub fn patterns(values: &ConfigValues) -> Result<Vec<(ClientMatchAttribute, Regex)>, String> {
     let pattern = |text: &String| {
         let wrong = |must: String| format!("match has {text:?}: {must}");
-        let names = TRAITS.map(|(name, _)| name).join(", ");
+        let names = ATTRIBUTES.map(|(name, _)| name).join(", ");
         let must = || wrong(format!("it must be NAME=PATTERN, and NAME one of {names}"));
         let (name, pattern) = text.split_once('=').filter(|(_, pattern)| !pattern.contains('=')).ok_or_else(must)?;
-        let (_, of) = TRAITS.iter().find(|(known, _)| *known == name.trim()).ok_or_else(must)?;
-        let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(LARGEST_PATTERN).build();
+        let (_, attribute) = ATTRIBUTES.iter().find(|(known, _)| *known == name.trim()).ok_or_else(must)?;
+        let regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).size_limit(MAX_PATTERN_BYTES).build();
         // The text of the error draws the pattern in several lines, and ends with the reason.
         let reason = |error: regex::Error| error.to_string().lines().last().map(str::to_owned).unwrap_or_default();
         let regex = regex
             .map_err(|error| wrong(format!("its pattern is not a valid regular expression: {}", reason(error))))?;
-        Ok((*of, regex))
+        Ok((*attribute, regex))
     };
     values.get(MATCH).iter().map(pattern).collect()
 }

@@ -31,7 +31,7 @@ pub fn markdown(scope: ConfigScope) -> String {
         false => "| Key | Type | Default | Valid values | Description |\n|---|---|---|---|---|\n".to_owned(),
     };
     for def in keys {
-        let changes = if has_changes { format!("{} | ", changes(def)) } else { String::new() };
+        let changes = if has_changes { format!("{} | ", update_mode_label(def)) } else { String::new() };
         let range =
             if def.range == ValidRange::Any { String::new() } else { def.range.text(def.unit, def.config_type) };
         let (name, kind, text) = (def.name, kind(def), def.text.trim());
@@ -85,7 +85,7 @@ fn default(def: &KeyDef) -> String {
 }
 
 /// Returns the update mode of a broker key.
-fn changes(def: &KeyDef) -> &'static str {
+fn update_mode_label(def: &KeyDef) -> &'static str {
     match def.update {
         UpdateMode::ReadOnly => "restart",
         UpdateMode::PerBroker => "per-broker",

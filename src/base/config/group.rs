@@ -49,14 +49,14 @@ pub const LIMITS: [(Key<IntMs>, Key<IntMs>, Key<IntMs>); 3] = [
 /// Returns the sentence for the first broken rule: values are within the broker's limits, and a session is longer than
 /// the time between heartbeats.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
-    for (key, least, most) in LIMITS {
-        let (value, low, high) = (values.get(key), broker.get(least), broker.get(most));
+    for (key, min_key, max_key) in LIMITS {
+        let (value, low, high) = (values.get(key), broker.get(min_key), broker.get(max_key));
         if values.is_set(key) && !(low..=high).contains(&value) {
             return Some(format!(
                 "{} is {value}: it must be from {low} ({}) to {high} ({})",
                 key.name(),
-                least.name(),
-                most.name()
+                min_key.name(),
+                max_key.name()
             ));
         }
     }

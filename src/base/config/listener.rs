@@ -147,7 +147,8 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
     let protocols = protocols(values)?;
     let mut specs = Vec::new();
     for endpoint in parse_all(&values.get(broker::LISTENERS))? {
-        let own = if is_controllers(values, &endpoint) { ListenerRole::Controller } else { ListenerRole::Client };
+        let own =
+            if is_controller_listener(values, &endpoint) { ListenerRole::Controller } else { ListenerRole::Client };
         if own != role {
             continue;
         }
@@ -168,16 +169,16 @@ pub fn bound(values: &ConfigValues, role: ListenerRole) -> Result<Vec<ListenerSp
 
 /// Returns the listener of the schema registry in `schema.registry.listener`, if there is one.
 pub fn schema_registry(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
-    of_service(values, broker::SCHEMA_REGISTRY_LISTENER)
+    http_service_listener(values, broker::SCHEMA_REGISTRY_LISTENER)
 }
 
 /// Returns the listener of the catalog of tables in `iceberg.catalog.listener`, if there is one.
 pub fn iceberg_catalog(values: &ConfigValues) -> Result<Option<ListenerSpec>, String> {
-    of_service(values, broker::ICEBERG_CATALOG_LISTENER)
+    http_service_listener(values, broker::ICEBERG_CATALOG_LISTENER)
 }
 
 /// Returns the listener of a service over HTTP.
-fn of_service(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
+fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Result<Option<ListenerSpec>, String> {
     let Some(text) = values.get(key) else { return Ok(None) };
     let name = key.name();
     let mut endpoint = parse(&text).map_err(|problem| format!("{name}: {problem}"))?;
@@ -212,7 +213,7 @@ fn voter(text: &str) -> Result<(i32, String, u16), String> {
 /// host name.
 pub fn advertised_controller(values: &ConfigValues, host: &str, port: u16) -> Result<(String, u16), String> {
     let advertised = parse_all(&values.get(broker::ADVERTISED_LISTENERS).unwrap_or_default())?;
-    let advertised = advertised.into_iter().find(|endpoint| is_controllers(values, endpoint));
+    let advertised = advertised.into_iter().find(|endpoint| is_controller_listener(values, endpoint));
     let everywhere = |host: &str| host == "0.0.0.0" || host == "::";
     Ok(match advertised {
         Some(advertised) => (advertised.host, if advertised.port == 0 { port } else { advertised.port }),
@@ -240,11 +241,11 @@ pub fn names_itself_alone(values: &ConfigValues) -> Result<Option<(String, u16)>
     let ([(host, port)], [ListenerSpec { endpoint: own, .. }]) = (servers.as_slice(), own.as_slice()) else {
         return Ok(None);
     };
-    let (advertised, at) = advertised_controller(values, &own.host, own.port)?;
+    let (advertised, advertised_port) = advertised_controller(values, &own.host, own.port)?;
     let is_local = |host: &str| matches!(host, "localhost" | "127.0.0.1" | "::1");
-    let is_it =
+    let is_own_host =
         *host == advertised || *host == own.host || is_local(host) && (is_local(&advertised) || advertised.is_empty());
-    Ok((has_role(values, "controller") && *port == at && is_it).then(|| (host.clone(), *port)))
+    Ok((has_role(values, "controller") && *port == advertised_port && is_own_host).then(|| (host.clone(), *port)))
 }
 
 /// Returns whether `process.roles` contains this role.
@@ -264,7 +265,7 @@ pub fn place(text: &str) -> Option<(String, u16)> {
 pub fn advertised(values: &ConfigValues) -> Result<Vec<ListenerEndpoint>, String> {
     let texts = values.get(broker::ADVERTISED_LISTENERS).unwrap_or_else(|| values.get(broker::LISTENERS));
     let mut listeners = parse_all(&texts)?;
-    listeners.retain(|endpoint| !is_controllers(values, endpoint));
+    listeners.retain(|endpoint| !is_controller_listener(values, endpoint));
     Ok(listeners)
 }
 
@@ -272,7 +273,7 @@ fn parse_all(texts: &[String]) -> Result<Vec<ListenerEndpoint>, String> {
     texts.iter().map(|text| parse(text)).collect()
 }
 
-fn is_controllers(values: &ConfigValues, endpoint: &ListenerEndpoint) -> bool {
+fn is_controller_listener(values: &ConfigValues, endpoint: &ListenerEndpoint) -> bool {
     let controllers = values.get(broker::CONTROLLER_LISTENER_NAMES);
     controllers.iter().any(|name| name.eq_ignore_ascii_case(&endpoint.name))
 }
@@ -384,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_a_name_a_host_and_a_port() {
+    fn listener_parses_name_host_and_port() {
         let text = |text: &str| parse(text).unwrap().to_string();
         assert_eq!(text("PLAINTEXT://:9092"), "PLAINTEXT://:9092");
         assert_eq!(text("plaintext://a.b:0"), "PLAINTEXT://a.b:0");

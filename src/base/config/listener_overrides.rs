@@ -23,13 +23,13 @@ pub fn is_of_listener(scope: ConfigScope, name: &str) -> bool {
 
 /// Returns the key in the name of a listener's own key, and the position of the dot before it.
 pub(super) fn find_prefixed(scope: ConfigScope, name: &str) -> Option<(usize, &'static KeyDef)> {
-    let inner = |at: usize| find(scope, &name[at + 1..]).filter(|def| has_own(def.name)).map(|def| (at, def));
+    let inner = |at: usize| find(scope, &name[at + 1..]).filter(|def| is_per_listener(def.name)).map(|def| (at, def));
     // The name of the listener may have dots itself.
     name.match_indices('.').skip(2).find_map(|(at, _)| inner(at))
 }
 
 /// Returns whether a key may be set for a single listener.
-fn has_own(name: &str) -> bool {
+fn is_per_listener(name: &str) -> bool {
     name.starts_with("ssl.") || name.starts_with("sasl.") || name == "connections.max.reauth.ms"
 }
 
@@ -48,16 +48,16 @@ pub(super) fn add(
     };
     let (_, value) = check(owner, def.name, text)?;
     let name = format!("{}.{}", name[..at].to_ascii_lowercase(), def.name);
-    let refuse = |sentence| Err(ConfigError::Conflict { owner: owner.clone(), sentence });
+    let reject = |sentence| Err(ConfigError::Conflict { owner: owner.clone(), sentence });
     match source {
         ConfigSource::StaticBroker => {}
         _ if def.update != UpdateMode::PerListener => {
-            return refuse(format!(
+            return reject(format!(
                 "{name} cannot change while the broker is running: set it in the properties file and restart"
             ));
         }
         ConfigSource::DynamicBroker => {}
-        _ => return refuse(format!("{name} cannot be set cluster-wide: set it for each broker")),
+        _ => return reject(format!("{name} cannot be set cluster-wide: set it for each broker")),
     }
     values.insert((name, source), value);
     Ok(())

@@ -75,7 +75,7 @@ const DOTTED: &[(&str, &str)] = &[
 ];
 
 /// The names of librdkafka and the Python clients for settings other than those of TLS and SASL.
-const FURTHER: &[(&str, &str)] = &[
+const UNDOCUMENTED_ALIASES: &[(&str, &str)] = &[
     ("metadata.broker.list", "bootstrap.servers"),
     ("socket.timeout.ms", "request.timeout.ms"),
     ("ssl.check.hostname", "ssl.endpoint.identification.algorithm"),
@@ -97,7 +97,7 @@ const FURTHER: &[(&str, &str)] = &[
 pub fn others() -> impl Iterator<Item = (&'static str, &'static str)> {
     let librdkafka = NAMES.iter().map(|names| (names.librdkafka, names.key));
     let librdkafka = librdkafka.filter(|(other, key)| !other.is_empty() && other != key);
-    librdkafka.chain(DOTTED.iter().copied()).chain(FURTHER.iter().copied())
+    librdkafka.chain(DOTTED.iter().copied()).chain(UNDOCUMENTED_ALIASES.iter().copied())
 }
 
 /// Returns the table as Markdown.
@@ -125,7 +125,7 @@ mod tests {
     use crate::{ConfigScope, find};
 
     #[test]
-    fn every_name_leads_to_the_same_key() {
+    fn all_aliases_resolve_to_their_key() {
         for names in NAMES {
             let key = find(ConfigScope::Client, names.key).unwrap_or_else(|| panic!("{} is no key", names.key));
             assert_eq!(key.name, names.key);

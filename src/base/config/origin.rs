@@ -50,7 +50,7 @@ pub struct TopicOrigin {
 }
 
 /// The largest number of lives that an [`TopicOrigin`] names.
-const MAX_LIVES: usize = 8;
+const MAX_INCARNATIONS: usize = 8;
 
 /// The records before the ends of an [`TopicOrigin`] that its table may have, although they do not count in the new life.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,14 +88,14 @@ impl TopicOrigin {
     pub fn of_lives(lives: Vec<TopicOrigin>) -> Option<TopicOrigin> {
         lives
             .into_iter()
-            .take(MAX_LIVES)
+            .take(MAX_INCARNATIONS)
             .rev()
-            .reduce(|earlier, life| TopicOrigin { earlier: Some(Box::new(earlier)), ..life })
+            .reduce(|earlier, origin| TopicOrigin { earlier: Some(Box::new(earlier)), ..origin })
     }
 
     /// Returns this life and the earlier ones, the newest first.
     pub fn lives(&self) -> impl Iterator<Item = &TopicOrigin> {
-        std::iter::successors(Some(self), |life| life.earlier.as_deref())
+        std::iter::successors(Some(self), |origin| origin.earlier.as_deref())
     }
 
     /// Returns the earlier life as the origin of the new one: with only the records that all three have.
@@ -126,7 +126,7 @@ impl fmt::Display for TopicOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lives: Vec<TopicOrigin> = self.lives().cloned().collect();
         // The value of a config is limited, and a topic may have thousands of unused partitions.
-        for ends in lives.iter_mut().filter_map(|life| life.ends.as_mut()) {
+        for ends in lives.iter_mut().filter_map(|origin| origin.ends.as_mut()) {
             ends.truncate(ends.iter().rposition(|end| *end > 0).unwrap_or(0) + 1);
         }
         f.write_str(&serde_json::to_string(&TopicLineage { version: VERSION, lives }).map_err(|_| fmt::Error)?)
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_without_a_version_means_the_same_as_its_record() {
+    fn legacy_lineage_format_parses_like_versioned_json() {
         let lives = concat!(
             r#"{"folder":"b/t-2","epoch":3,"ends":[5,0,7],"is_fork":true,"is_complete":true,"#,
             r#""undone":{"aborted":{"0":4,"2":1},"as_of":99,"unknown":{"2":6}}},{"folder":"a/t-1","epoch":1}"#

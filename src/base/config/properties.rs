@@ -212,12 +212,12 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(0..=255u8, 0..200)) {
+        fn read_never_panics_on_arbitrary_bytes(bytes in proptest::collection::vec(0..=255u8, 0..200)) {
             let _ = read(&bytes);
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in ".{0,200}") {
+        fn parse_never_panics_on_arbitrary_text(text in ".{0,200}") {
             let _ = parse(&text);
         }
     }

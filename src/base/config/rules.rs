@@ -43,10 +43,10 @@ fn topic_rules(values: &ConfigValues) -> Option<String> {
              each node"
         ));
     }
-    let (least, most) = (values.get(topic::MIN_COMPACTION_LAG_MS), values.get(topic::MAX_COMPACTION_LAG_MS));
-    if least > most {
+    let (min_lag, max_lag) = (values.get(topic::MIN_COMPACTION_LAG_MS), values.get(topic::MAX_COMPACTION_LAG_MS));
+    if min_lag > max_lag {
         return Some(format!(
-            "min.compaction.lag.ms is {least} and max.compaction.lag.ms is {most}: the first must not be larger"
+            "min.compaction.lag.ms is {min_lag} and max.compaction.lag.ms is {max_lag}: the first must not be larger"
         ));
     }
     mirror::rules(values).or_else(|| values.get(topic::REMOTE_STORAGE_ENABLE).then(|| tiered::rules(values))?)
@@ -60,25 +60,26 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
     if let Some(sentence) = quorum_rules(values) {
         return Some(sentence);
     }
-    let (least, most) =
+    let (min, max) =
         (values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS), values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS));
-    if least > most {
+    if min > max {
         return Some(format!(
-            "group.min.session.timeout.ms is {least} and group.max.session.timeout.ms is {most}: the first must not be larger"
+            "group.min.session.timeout.ms is {min} and group.max.session.timeout.ms is {max}: the first must not be larger"
         ));
     }
-    let (least, most) =
+    let (min, max) =
         (values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS), values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS));
-    if least > most {
+    if min > max {
         return Some(format!(
-            "log.cleaner.min.compaction.lag.ms is {least} and log.cleaner.max.compaction.lag.ms is {most}: the first must \
+            "log.cleaner.min.compaction.lag.ms is {min} and log.cleaner.max.compaction.lag.ms is {max}: the first must \
              not be larger"
         ));
     }
-    let (all, one) = (values.get(broker::QUEUED_MAX_REQUEST_BYTES), values.get(broker::SOCKET_REQUEST_MAX_BYTES));
-    if all > 0 && all < one {
+    let (queued_limit, request_limit) =
+        (values.get(broker::QUEUED_MAX_REQUEST_BYTES), values.get(broker::SOCKET_REQUEST_MAX_BYTES));
+    if queued_limit > 0 && queued_limit < request_limit {
         return Some(format!(
-            "queued.max.request.bytes is {all} and socket.request.max.bytes is {one}: the first must not be smaller"
+            "queued.max.request.bytes is {queued_limit} and socket.request.max.bytes is {request_limit}: the first must not be smaller"
         ));
     }
     let dirs = data_dirs(values);
@@ -106,9 +107,9 @@ fn broker_rules(values: &ConfigValues) -> Option<String> {
 pub fn connections_by_address(values: &ConfigValues) -> Result<HashMap<IpAddr, usize>, String> {
     let text = values.get(broker::MAX_CONNECTIONS_PER_IP_OVERRIDES);
     let pair = |pair: &String| {
-        let (address, most) = pair.rsplit_once(':')?;
+        let (address, limit) = pair.rsplit_once(':')?;
         let address = address.trim().trim_start_matches('[').trim_end_matches(']');
-        Some((address.parse::<IpAddr>().ok()?.to_canonical(), most.trim().parse().ok()?))
+        Some((address.parse::<IpAddr>().ok()?.to_canonical(), limit.trim().parse().ok()?))
     };
     let must = |wrong: &String| {
         let must = "it must be an address and its connection limit, as in 192.0.2.1:100";
@@ -247,7 +248,7 @@ pub fn node_id(values: &ConfigValues) -> i32 {
 /// it out (as in Kafka).
 pub fn idempotence(values: &ConfigValues) -> bool {
     values.get(client::producer::ENABLE_IDEMPOTENCE)
-        && (values.is_set(client::producer::ENABLE_IDEMPOTENCE) || against_idempotence(values).is_none())
+        && (values.is_set(client::producer::ENABLE_IDEMPOTENCE) || idempotence_conflict(values).is_none())
 }
 
 /// Returns how long after `send` a record expires, in milliseconds: the configured value, or if it is not set, at least
@@ -258,7 +259,7 @@ pub fn delivery_timeout_ms(values: &ConfigValues) -> i64 {
     if values.is_set(client::producer::DELIVERY_TIMEOUT_MS) { timeout } else { timeout.max(one_try) }
 }
 
-fn against_idempotence(values: &ConfigValues) -> Option<String> {
+fn idempotence_conflict(values: &ConfigValues) -> Option<String> {
     let acks = values.get(client::producer::ACKS);
     if acks != "all" && acks != "-1" {
         return Some(format!("acks is {acks} (it must be all)"));
@@ -273,12 +274,12 @@ fn against_idempotence(values: &ConfigValues) -> Option<String> {
 fn producer_rules(values: &ConfigValues) -> Option<String> {
     if values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && values.get(client::producer::ENABLE_IDEMPOTENCE)
-        && let Some(against) = against_idempotence(values)
+        && let Some(against) = idempotence_conflict(values)
     {
         return Some(format!("enable.idempotence is true and {against}"));
     }
     if values.get(client::producer::TRANSACTIONAL_ID).is_some() && !idempotence(values) {
-        let against = against_idempotence(values).unwrap_or_else(|| "enable.idempotence is false".to_owned());
+        let against = idempotence_conflict(values).unwrap_or_else(|| "enable.idempotence is false".to_owned());
         return Some(format!("transactional.id is set and {against}: transactions need an idempotent producer"));
     }
     // Kafka disables idempotence implicitly because of acks and retries, but not because of too many requests in
@@ -286,7 +287,7 @@ fn producer_rules(values: &ConfigValues) -> Option<String> {
     if !values.is_set(client::producer::ENABLE_IDEMPOTENCE)
         && matches!(values.get(client::producer::ACKS).as_str(), "all" | "-1")
         && values.get(client::producer::RETRIES) != 0
-        && let Some(against) = against_idempotence(values)
+        && let Some(against) = idempotence_conflict(values)
     {
         return Some(format!("enable.idempotence is true by default and {against}"));
     }

@@ -18,7 +18,7 @@ const JAVA_TLS: SupportLevel = NoEffect("this key is Java-specific");
 const BROKERS_CHECK: SupportLevel = NoEffect("only brokers validate tokens");
 
 /// For keys with the format of a file: its content says the same.
-const FOUND: SupportLevel = Honoured;
+const AUTO_DETECTED: SupportLevel = Honoured;
 /// The reason for keys about when a token is replaced.
 const RENEWED: SupportLevel = NoEffect("once 80% of a token's lifetime has passed, the next login refreshes it");
 /// The reason for keys about retries at the token endpoint.
@@ -200,9 +200,9 @@ keys! {
     /// Enabled cipher suites, using Java or OpenSSL names. An empty list enables all secure suites.
     SSL_CIPHER_SUITES: List = "ssl.cipher.suites", (""), Any, Low, Honoured;
     /// Truststore format.
-    SSL_TRUSTSTORE_TYPE: Text = "ssl.truststore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, FOUND;
+    SSL_TRUSTSTORE_TYPE: Text = "ssl.truststore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, AUTO_DETECTED;
     /// Keystore format.
-    SSL_KEYSTORE_TYPE: Text = "ssl.keystore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, FOUND;
+    SSL_KEYSTORE_TYPE: Text = "ssl.keystore.type", ("JKS"), OneOfIgnoringCase(&["JKS", "PKCS12", "PEM"]), Medium, AUTO_DETECTED;
     /// Highest TLS version.
     SSL_PROTOCOL: Text = "ssl.protocol", ("TLSv1.3"), Any, Medium, NoEffect("use ssl.enabled.protocols");
     /// Java key manager algorithm.

@@ -145,32 +145,32 @@ const COUNTS: [(Key<Int>, Key<Int>, Key<Int>); 2] = [
 /// Returns the value of a group's key. A stored one outside the broker's limits is moved to the limit.
 pub fn time(values: &ConfigValues, key: Key<IntMs>) -> i64 {
     let limits = TIMES.iter().find(|(known, ..)| known.name() == key.name());
-    limits.zip(values.base()).map_or(values.get(key), |((_, least, most), broker)| {
-        values.get(key).min(broker.get(*most)).max(broker.get(*least))
+    limits.zip(values.base()).map_or(values.get(key), |((_, min_key, max_key), broker)| {
+        values.get(key).min(broker.get(*max_key)).max(broker.get(*min_key))
     })
 }
 
 /// As [`time`], for numbers.
 pub fn count(values: &ConfigValues, key: Key<Int>) -> i32 {
     let limits = COUNTS.iter().find(|(known, ..)| known.name() == key.name());
-    limits.zip(values.base()).map_or(values.get(key), |((_, least, most), broker)| {
-        values.get(key).min(broker.get(*most)).max(broker.get(*least))
+    limits.zip(values.base()).map_or(values.get(key), |((_, min_key, max_key), broker)| {
+        values.get(key).min(broker.get(*max_key)).max(broker.get(*min_key))
     })
 }
 
 /// Returns the sentence for the first broken rule of a group's configs.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
-    let times = TIMES.iter().map(|(key, least, most)| {
-        let limits = [(least.name(), broker.get(*least)), (most.name(), broker.get(*most))];
+    let times = TIMES.iter().map(|(key, min_key, max_key)| {
+        let limits = [(min_key.name(), broker.get(*min_key)), (max_key.name(), broker.get(*max_key))];
         (key.name(), values.is_set(*key), values.get(*key), limits)
     });
-    let counts = COUNTS.iter().map(|(key, least, most)| {
-        let limits = [(least.name(), broker.get(*least)), (most.name(), broker.get(*most))];
+    let counts = COUNTS.iter().map(|(key, min_key, max_key)| {
+        let limits = [(min_key.name(), broker.get(*min_key)), (max_key.name(), broker.get(*max_key))];
         (key.name(), values.is_set(*key), values.get(*key).into(), limits.map(|(name, limit)| (name, limit.into())))
     });
-    for (name, is_set, value, [(least, low), (most, high)]) in times.chain(counts) {
+    for (name, is_set, value, [(min_key, low), (max_key, high)]) in times.chain(counts) {
         if is_set && !(low..=high).contains(&value) {
-            return Some(format!("{name} is {value}: it must be from {low} ({least}) to {high} ({most})"));
+            return Some(format!("{name} is {value}: it must be from {low} ({min_key}) to {high} ({max_key})"));
         }
     }
     let (session, interval) = (values.get(GROUP_SESSION_TIMEOUT_MS), values.get(GROUP_HEARTBEAT_INTERVAL_MS));
@@ -203,7 +203,7 @@ mod tests {
     use crate::key::ConfigScope;
 
     #[test]
-    fn a_group_stays_within_the_limits_of_the_broker() {
+    fn group_overrides_are_bounded_by_broker_limits() {
         let broker = Arc::new(ConfigValues::broker([("group.share.max.delivery.count.limit", "6")]).unwrap().0);
         let error = |pairs: &[(&str, &str)]| {
             let (values, _) =

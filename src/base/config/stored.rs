@@ -31,17 +31,17 @@ impl ConfigValues {
         broker: Arc<ConfigValues>,
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> (ConfigValues, Vec<ConfigError>) {
-        let (mut layer, mut refused) = (ConfigLayer::new(), Vec::new());
+        let (mut layer, mut rejected) = (ConfigLayer::new(), Vec::new());
         for (key, text) in pairs {
             match check(&owner, key.as_ref(), text.as_ref()) {
                 Ok((def, value)) => drop(layer.insert(def.name, value)),
                 Err(error) => {
                     layer.extend(keeping_records(&owner, key.as_ref()));
-                    refused.push(error);
+                    rejected.push(error);
                 }
             }
         }
-        (ConfigValues::over(owner, broker, layer), refused)
+        (ConfigValues::over(owner, broker, layer), rejected)
     }
 
     /// Returns all problems of the configs of a topic or group: invalid entries, and violated rules between keys.
@@ -66,27 +66,27 @@ impl ConfigValues {
         if let Ok(values) = self.with_dynamic(source, pairs.iter().map(|(key, text)| (key, text))) {
             return (values, Vec::new());
         }
-        let (mut values, mut refused) = (self.clone(), Vec::new());
-        let mut held: Vec<(&str, &str)> = Vec::new();
+        let (mut values, mut rejected) = (self.clone(), Vec::new());
+        let mut accepted: Vec<(&str, &str)> = Vec::new();
         for (key, text) in &pairs {
-            held.push((key.as_ref(), text.as_ref()));
-            match self.with_dynamic(source, held.iter().copied()) {
+            accepted.push((key.as_ref(), text.as_ref()));
+            match self.with_dynamic(source, accepted.iter().copied()) {
                 Ok(with) => values = with,
                 Err(error) => {
-                    held.pop();
-                    refused.push(error);
+                    accepted.pop();
+                    rejected.push(error);
                     let Some((key, keeps)) = KEEPS_RECORDS.iter().find(|(known, _)| *known == key.as_ref()) else {
                         continue;
                     };
-                    held.push((key, keeps));
-                    match self.with_dynamic(source, held.iter().copied()) {
+                    accepted.push((key, keeps));
+                    match self.with_dynamic(source, accepted.iter().copied()) {
                         Ok(with) => values = with,
-                        Err(_) => drop(held.pop()),
+                        Err(_) => drop(accepted.pop()),
                     }
                 }
             }
         }
-        (values, refused)
+        (values, rejected)
     }
 }
 
@@ -105,23 +105,23 @@ mod tests {
         ConfigValues::broker(pairs.iter().copied()).unwrap().0
     }
 
-    fn sentences(refused: Vec<ConfigError>) -> Vec<String> {
+    fn messages(refused: Vec<ConfigError>) -> Vec<String> {
         refused.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn one_refused_entry_does_not_affect_a_topics_other_configs() {
+    fn invalid_entry_does_not_affect_other_topic_configs() {
         let pairs = [("cleanup.policy", "compact"), ("max.message.bytes", "many"), ("no.such.key", "1")];
         let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), Arc::new(broker_with(&[])), pairs);
         assert_eq!(values.get(topic::CLEANUP_POLICY), ["compact"]);
         assert_eq!(values.get(topic::MAX_MESSAGE_BYTES), 1_048_588);
-        let refused = sentences(refused);
+        let refused = messages(refused);
         assert!(refused[0].starts_with("max.message.bytes for topic \"t\" is many: it must be"), "{refused:?}");
         assert_eq!(refused[1..], ["no.such.key is not a valid setting for topic \"t\""]);
     }
 
     #[test]
-    fn a_changed_limit_of_the_broker_does_not_discard_a_topics_configs() {
+    fn changed_broker_limit_does_not_discard_topic_configs() {
         let broker = Arc::new(broker_with(&[("log.cleaner.max.compaction.lag.ms", "86400000")]));
         let pairs = [("cleanup.policy", "compact"), ("min.compaction.lag.ms", "172800000")];
         let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), broker, pairs);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_policy_or_retention_deletes_nothing() {
+    fn invalid_cleanup_policy_or_retention_retains_all_records() {
         let pairs = [("cleanup.policy", "shred"), ("retention.ms", "-7"), ("retention.bytes", "1k")];
         let (values, refused) = ConfigValues::stored(ConfigOwner::topic("t"), Arc::new(broker_with(&[])), pairs);
         assert!(values.get(topic::CLEANUP_POLICY).is_empty());
@@ -146,13 +146,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_keeps_the_stored_configs_that_fit_together() {
+    fn with_stored_skips_only_invalid_or_conflicting_entries() {
         let limit = ("log.cleaner.max.compaction.lag.ms", "1000");
         let pairs = [("num.partitions", "3"), limit, ("log.cleaner.min.compaction.lag.ms", "2000")];
         let (values, refused) = broker_with(&[]).with_stored(ConfigSource::DynamicDefaultBroker, pairs);
         assert_eq!(values.get(broker::LOG_CLEANER_MAX_COMPACTION_LAG_MS), 1000);
         assert_eq!(values.get(broker::LOG_CLEANER_MIN_COMPACTION_LAG_MS), 0);
-        let refused = sentences(refused);
+        let refused = messages(refused);
         assert!(refused[0].starts_with("num.partitions for the broker cannot change"), "{refused:?}");
         assert!(refused[1].contains("the first must not be larger"), "{refused:?}");
     }

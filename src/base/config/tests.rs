@@ -36,7 +36,7 @@ fn broker_error(pairs: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn every_default_is_a_value_that_its_key_may_have() {
+fn every_default_is_valid_for_its_key() {
     for scope in SCOPES {
         for def in all(scope) {
             if let Some(text) = def.default_text() {
@@ -49,7 +49,7 @@ fn every_default_is_a_value_that_its_key_may_have() {
 }
 
 #[test]
-fn every_name_comes_once_in_its_scope() {
+fn key_names_are_unique_within_scope() {
     for scope in SCOPES {
         let mut seen = HashSet::new();
         for def in all(scope) {
@@ -59,7 +59,7 @@ fn every_name_comes_once_in_its_scope() {
 }
 
 #[test]
-fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
+fn topic_has_36_kafka_keys_and_synonyms_are_broker_keys() {
     // DescribeConfigs leaves out the keys of restored topics and of mirror topics, unless they are set.
     let restored = crate::topic::REMOTE_LOG_RESTORE_FROM.name();
     let is_hidden = |def: &&KeyDef| def.name == restored || crate::mirror::is_own_key(def.name);
@@ -76,14 +76,14 @@ fn a_topic_has_kafkas_36_keys_and_each_synonym_is_a_broker_key() {
 }
 
 #[test]
-fn every_supported_key_has_a_text() {
+fn every_supported_key_has_a_description() {
     for def in SCOPES.into_iter().flat_map(all) {
         assert!(def.support != SupportLevel::Honoured || def.text.trim().ends_with(['.', ',', ')']), "{}", def.name);
     }
 }
 
 #[test]
-fn a_value_out_of_range_is_refused_with_what_it_must_be() {
+fn out_of_range_error_describes_valid_values() {
     assert_eq!(
         topic_error("retention.bytes", "-5"),
         "retention.bytes for topic \"flights\" is -5: it must be -1 (no limit) or at least 0 bytes"
@@ -110,7 +110,7 @@ fn a_value_out_of_range_is_refused_with_what_it_must_be() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_and_the_nearest_named() {
+fn unknown_key_error_suggests_nearest_key() {
     assert_eq!(
         topic_error("retention_ms", "1"),
         "retention_ms is not a valid setting for topic \"flights\": did you mean retention.ms?"
@@ -123,7 +123,7 @@ fn an_unknown_key_is_refused_and_the_nearest_named() {
 }
 
 #[test]
-fn a_key_that_is_not_honoured_is_refused_unless_it_has_its_default() {
+fn unsupported_key_is_rejected_unless_set_to_default() {
     assert_eq!(
         topic_error("preallocate", "true"),
         "preallocate for topic \"flights\" is true: this broker does not support it yet; remove it or use the default \
@@ -138,7 +138,7 @@ fn a_key_that_is_not_honoured_is_refused_unless_it_has_its_default() {
 }
 
 #[test]
-fn a_key_of_one_listener_counts_before_the_same_key_of_all() {
+fn per_listener_key_overrides_global_key() {
     let plain = ("listener.name.OUTSIDE.plain.sasl.jaas.config", "P required;");
     let own = ("listener.name.outside.ssl.keystore.location", "own");
     let values = broker_with(&[("ssl.keystore.location", "all"), ("sasl.jaas.config", "ignored"), plain, own]);
@@ -159,7 +159,7 @@ fn a_key_without_effect_is_accepted_with_a_notice() {
 }
 
 #[test]
-fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
+fn dynamically_set_key_without_effect_produces_notice() {
     let key = broker::REPLICA_ALTER_LOG_DIRS_IO_MAX_BYTES_PER_SECOND.name();
     let set = broker_with(&[]).with_dynamic(ConfigSource::DynamicBroker, [(key, "5")]).unwrap();
     let notices: Vec<String> = set.without_effect().collect();
@@ -168,7 +168,7 @@ fn a_key_without_effect_is_named_when_it_is_set_on_a_running_broker() {
 }
 
 #[test]
-fn an_older_kafkas_keys_are_foreign_and_misspelt_ones_are_not() {
+fn is_foreign_accepts_legacy_and_vendor_keys_but_not_misspellings() {
     for name in ["zookeeper.connect", "inter.broker.protocol.version", "confluent.license", "port", "com.example.x"] {
         assert!(is_foreign(ConfigScope::Broker, name), "{name}");
     }
@@ -206,7 +206,7 @@ fn a_broker_needs_no_configuration() {
 }
 
 #[test]
-fn keys_that_do_not_go_together_are_refused() {
+fn conflicting_keys_are_rejected() {
     let conflict = topic_with(&[("min.compaction.lag.ms", "20"), ("max.compaction.lag.ms", "10")]).unwrap_err();
     assert_eq!(
         conflict.to_string(),
@@ -249,7 +249,7 @@ fn keys_that_do_not_go_together_are_refused() {
 }
 
 #[test]
-fn a_topic_takes_what_it_does_not_set_from_its_broker() {
+fn topic_inherits_unset_keys_from_broker() {
     let topic = |pairs: &[(&str, &str)]| {
         ConfigValues::topic("t", Arc::new(broker_with(pairs)), [("flush.messages", "5")]).unwrap()
     };
@@ -263,7 +263,7 @@ fn a_topic_takes_what_it_does_not_set_from_its_broker() {
 }
 
 #[test]
-fn a_description_has_the_source_and_the_synonyms() {
+fn describe_reports_source_and_synonyms() {
     let broker = broker_with(&[("message.max.bytes", "100")])
         .with_dynamic(ConfigSource::DynamicDefaultBroker, [("message.max.bytes", "200")])
         .unwrap()
@@ -293,7 +293,7 @@ fn a_description_has_the_source_and_the_synonyms() {
 
 /// The expected values come from Kafka 4.3.1 with log.retention.hours=100 and log.roll.ms=3600000 in its properties.
 #[test]
-fn the_chain_behind_a_value_is_kafkas() {
+fn synonym_chain_matches_kafka() {
     let broker = Arc::new(broker_with(&[("log.retention.hours", "100"), ("log.roll.ms", "3600000")]));
     let topic = ConfigValues::topic("t", broker.clone(), [("segment.ms", "5000")]).unwrap();
     let shown = |values: &ConfigValues, name: &str| {
@@ -321,7 +321,7 @@ fn the_chain_behind_a_value_is_kafkas() {
 }
 
 #[test]
-fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
+fn read_only_key_cannot_be_updated_dynamically() {
     let error = broker_with(&[]).with_dynamic(ConfigSource::DynamicBroker, [("num.partitions", "3")]).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -333,7 +333,7 @@ fn a_key_that_needs_a_restart_does_not_change_while_the_broker_runs() {
 }
 
 #[test]
-fn a_key_that_only_counts_while_running_is_described_only_if_set() {
+fn dynamic_only_key_is_described_only_if_set() {
     let key = broker::LEADER_REPLICATION_THROTTLED_RATE;
     let (alone, notices) = ConfigValues::broker([(key.name(), "5")]).unwrap();
     assert!(notices[0].starts_with("leader.replication.throttled.rate for the broker has no effect in its properties"));
@@ -366,7 +366,7 @@ fn a_list_is_appended_to_and_subtracted_from() {
 }
 
 #[test]
-fn a_producers_keys_agree_as_in_kafka() {
+fn producer_cross_key_rules_match_kafka() {
     let producer = |pairs: &[(&str, &str)]| {
         let pairs = pairs.iter().copied().chain([("bootstrap.servers", "a:1")]);
         ConfigValues::client(ConfigScope::Producer, pairs).map(|(values, _)| values).map_err(|error| error.to_string())
@@ -396,7 +396,7 @@ fn the_docs_have_a_row_for_each_key() {
 }
 
 #[test]
-fn passwords_are_not_formatted() {
+fn debug_output_redacts_passwords() {
     let jaas = "org.apache.kafka.common.security.plain.PlainLoginModule required password=\"hush\";";
     let pairs = [
         ("num.partitions", "4711"),
@@ -414,7 +414,7 @@ fn passwords_are_not_formatted() {
 }
 
 #[test]
-fn limits_of_single_addresses_are_checked() {
+fn per_address_connection_limits_are_validated() {
     let key = "max.connections.per.ip.overrides";
     let limits = rules::connections_by_address(&broker_with(&[(key, "192.0.2.1:5, [::1]:7,::ffff:192.0.2.2:0")]));
     let address = |text: &str| text.parse::<std::net::IpAddr>().unwrap();

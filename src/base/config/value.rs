@@ -247,15 +247,13 @@ impl ValidRange {
     pub fn holds(&self, value: &Value, config_type: ConfigType) -> bool {
         match (self, value) {
             (ValidRange::Any, _) | (_, Value::Null) => true,
-            (ValidRange::AtLeast(least), Value::Long(number)) => number >= least,
-            (ValidRange::Between(least, most), Value::Long(number)) => (least..=most).contains(&number),
-            (ValidRange::SpecialOrAtLeast(special, _, least), Value::Long(number)) => {
-                number == special || number >= least
+            (ValidRange::AtLeast(min), Value::Long(number)) => number >= min,
+            (ValidRange::Between(min, max), Value::Long(number)) => (min..=max).contains(&number),
+            (ValidRange::SpecialOrAtLeast(special, _, min), Value::Long(number)) => number == special || number >= min,
+            (ValidRange::SpecialOrBetween(special, _, min, max), Value::Long(number)) => {
+                number == special || (min..=max).contains(&number)
             }
-            (ValidRange::SpecialOrBetween(special, _, least, most), Value::Long(number)) => {
-                number == special || (least..=most).contains(&number)
-            }
-            (ValidRange::Fraction(least, most), Value::Double(number)) => (least..=most).contains(&number),
+            (ValidRange::Fraction(min, max), Value::Double(number)) => (min..=max).contains(&number),
             (ValidRange::OneOf(words), Value::Text(text)) if config_type == ConfigType::List => {
                 split_list(text).iter().all(|word| words.contains(&word.as_str()))
             }
@@ -376,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_throttled_replicas_names_some_or_all() {
+    fn throttled_replicas_match_listed_pairs_or_wildcard() {
         let some = ThrottledReplicas::of(&split_list("0:1, 2:3,,4:99999999999"));
         assert!(some.holds(0, 1) && some.holds(2, 3));
         assert!(!some.holds(0, 3) && !some.holds(1, 0) && !some.holds(4, i32::MAX));

@@ -119,7 +119,7 @@ impl ConfigValues {
         K: AsRef<str>,
         V: AsRef<str>,
     {
-        ConfigValues::alone(ConfigScope::Broker, ConfigSource::StaticBroker, pairs)
+        ConfigValues::standalone(ConfigScope::Broker, ConfigSource::StaticBroker, pairs)
     }
 
     /// Creates the configuration of a client of this scope ([`ConfigScope::Producer`], [`ConfigScope::Consumer`],
@@ -131,7 +131,7 @@ impl ConfigValues {
         V: AsRef<str>,
     {
         let NormalizedClientSettings { pairs, mut notices, .. } = adopt(scope, ClientSettingOrigin::Own, pairs)?;
-        let (values, others) = ConfigValues::alone(scope, ConfigSource::Client, pairs)?;
+        let (values, others) = ConfigValues::standalone(scope, ConfigSource::Client, pairs)?;
         notices.extend(others);
         notices.extend(rules::unused_security(&values));
         Ok((values, notices))
@@ -163,7 +163,7 @@ impl ConfigValues {
         ConfigValues { owner, layers, foreign: BTreeMap::new(), of_listeners: ListenerOverrides::new(), base }
     }
 
-    fn alone<P, K, V>(
+    fn standalone<P, K, V>(
         scope: ConfigScope,
         source: ConfigSource,
         pairs: P,

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_forget_what_the_count_remembers() {
+    fn quantiles_cover_recent_window_but_count_is_cumulative() {
         let histogram = Histogram::default();
         let (short, long) = (Duration::from_micros(100), Duration::from_secs(1));
         let median = |at| histogram.read(Duration::from_secs(at)).quantile(0.5);

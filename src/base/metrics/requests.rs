@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_kinds_can_be_added() {
+    fn request_counts_of_two_types_can_be_merged() {
         let requests = RequestMetrics::default();
         let local = Duration::from_millis(2);
         requests.record(1, 17, RequestDurations { local, ..RequestDurations::default() });

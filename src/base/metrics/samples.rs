@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_label_is_left_out() {
+    fn empty_label_is_omitted() {
         let mut samples = MetricSamples::default();
         samples.add(Metric::Lag, &["billing", "", "0"], 17);
         let line = samples.of(Metric::Lag).next().unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn no_metric_has_more_labels_than_fit() {
+    fn no_metric_exceeds_max_labels() {
         assert!(Metric::ALL.iter().all(|metric| metric.row().labels.len() <= MAX_LABELS));
     }
 }

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_accept_header_decides_about_the_format() {
+    fn accept_header_selects_format() {
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for (accept, format) in [
             (prometheus, ExpositionFormat::OpenMetrics),

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_topics_are_forgotten_although_no_metrics_are_read() {
+    fn deleted_topics_are_swept_even_if_metrics_are_never_read() {
         let topics = TopicMetrics::default();
         (0..1_000).for_each(|number| topics.of(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
         assert!(topics.open.lock().len() < 3);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_its_own_number() {
+    fn counter_kinds_are_listed_in_discriminant_order() {
         assert!(TopicCounterKind::ALL.into_iter().enumerate().all(|(number, flow)| flow as usize == number));
     }
 }

@@ -33,7 +33,7 @@ impl CloudProvider {
         let Some((scheme, rest)) = url.split_once("://").filter(|_| self == CloudProvider::Azure) else {
             return Ok(url.to_owned());
         };
-        let (container, folder) = rest.split_once('/').unwrap_or((rest, ""));
+        let (container, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if container.contains('@') {
             return Ok(if scheme == "abfs" { url.to_owned() } else { format!("abfss://{rest}") });
         }
@@ -41,10 +41,11 @@ impl CloudProvider {
         let get = |key| settings.get(key);
         // An emulator needs no account.
         let Some(account) = get(AzureConfigKey::AccountName) else { return Ok(url.to_owned()) };
-        let of_endpoint = get(AzureConfigKey::Endpoint).and_then(|url| url.split_once(".blob.")?.1.split('/').next());
+        let endpoint_domain =
+            get(AzureConfigKey::Endpoint).and_then(|url| url.split_once(".blob.")?.1.split('/').next());
         let is_fabric = settings.is_true(AzureConfigKey::UseFabricEndpoint);
-        let domain = of_endpoint.unwrap_or(if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" });
-        Ok(format!("abfss://{container}@{account}.dfs.{domain}/{folder}"))
+        let domain = endpoint_domain.unwrap_or(if is_fabric { "fabric.microsoft.com" } else { "core.windows.net" });
+        Ok(format!("abfss://{container}@{account}.dfs.{domain}/{prefix}"))
     }
 
     /// Returns the kind for the scheme of a URL.
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn incomplete_azure_credentials_do_not_count() {
+    fn incomplete_azure_credentials_are_treated_as_missing() {
         for (options, expected) in [
             ("access_key=k", true),
             ("client_secret=s,client_id=c,tenant_id=t", true),

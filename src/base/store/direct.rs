@@ -17,16 +17,16 @@ const ALIGNMENT: usize = 4096;
 
 /// Creates a file and the folders above it. Fails if the file exists.
 pub(super) fn create(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        create_folder(folder)?;
+    if let Some(parent) = path.parent() {
+        create_dir_synced(parent)?;
     }
     File::create_new(path)
 }
 
-fn create_folder(folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
-    create_folder(parent)?;
-    fs::create_dir_all(folder)?;
+fn create_dir_synced(dir: &Path) -> io::Result<()> {
+    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
+    create_dir_synced(parent)?;
+    fs::create_dir_all(dir)?;
     sync_dir(parent)
 }
 
@@ -38,21 +38,22 @@ pub(super) fn sync(file: &File, path: &Path) -> io::Result<()> {
 
 /// Writes bytes at a position.
 pub(super) fn write_at(file: &File, bytes: &[u8], position: u64) -> io::Result<()> {
-    let done =
-        directly(file, bytes.as_ptr().addr(), bytes.len(), position, |len| file.write_all_at(&bytes[..len], position))?;
+    let done = transfer_direct(file, bytes.as_ptr().addr(), bytes.len(), position, |len| {
+        file.write_all_at(&bytes[..len], position)
+    })?;
     file.write_all_at(&bytes[done..], position + done as u64)
 }
 
 /// Fills a buffer with the bytes at a position.
 pub(super) fn read_at(file: &File, buffer: &mut [u8], position: u64) -> io::Result<()> {
     let (address, len) = (buffer.as_ptr().addr(), buffer.len());
-    let done = directly(file, address, len, position, |len| file.read_exact_at(&mut buffer[..len], position))?;
+    let done = transfer_direct(file, address, len, position, |len| file.read_exact_at(&mut buffer[..len], position))?;
     file.read_exact_at(&mut buffer[done..], position + done as u64)
 }
 
 /// Transfers the whole blocks of `len` bytes at this address without the page cache, if that is possible. Returns how many
 /// bytes these were.
-fn directly(
+fn transfer_direct(
     file: &File,
     address: usize,
     len: usize,
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_of_any_alignment_are_read_as_they_were_written() {
+    fn aligned_and_unaligned_writes_round_trip() {
         let (dir, buffers) = (tempfile::tempdir().unwrap(), BufferPool::new(0));
         let mut aligned = buffers.take(100_000).unwrap();
         aligned.bytes_mut().iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251) as u8);

@@ -54,7 +54,7 @@ impl fmt::Display for FaultyStore {
     }
 }
 
-fn lost() -> Error {
+fn injected_error() -> Error {
     Error::Generic { store: "faulty", source: "the connection was closed on purpose".into() }
 }
 
@@ -78,19 +78,19 @@ impl FaultyStore {
         *self.choose.lock() = Box::new(choose);
     }
 
-    fn fate(&self, what: &str, path: &Path) -> InjectedStoreFault {
-        (self.choose.lock())(what, path)
+    fn fault_for(&self, operation: &str, path: &Path) -> InjectedStoreFault {
+        (self.choose.lock())(operation, path)
     }
 
-    async fn request<T>(&self, what: &str, path: &Path, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.clone().suffer(self.fate(what, path), work).await
+    async fn request<T>(&self, operation: &str, path: &Path, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.clone().run_with_fault(self.fault_for(operation, path), work).await
     }
 
-    async fn suffer<T>(self, fate: InjectedStoreFault, work: impl Future<Output = Result<T>>) -> Result<T> {
-        match fate {
+    async fn run_with_fault<T>(self, fault: InjectedStoreFault, work: impl Future<Output = Result<T>>) -> Result<T> {
+        match fault {
             InjectedStoreFault::Works => work.await,
-            InjectedStoreFault::Refused => Err(lost()),
-            InjectedStoreFault::AnswerLost => work.await.and(Err(lost())),
+            InjectedStoreFault::Refused => Err(injected_error()),
+            InjectedStoreFault::AnswerLost => work.await.and(Err(injected_error())),
             InjectedStoreFault::Hangs => pending().await,
             InjectedStoreFault::Waits => {
                 let _closed = self.gate.acquire().await;
@@ -169,8 +169,8 @@ impl ObjectStore for FaultyStore {
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (fate, objects) = (self.fate("list", prefix.unwrap_or(&Path::default())), self.under.list(prefix));
-        futures_util::stream::once(self.clone().suffer(fate, async { Ok(objects) })).try_flatten().boxed()
+        let (fate, objects) = (self.fault_for("list", prefix.unwrap_or(&Path::default())), self.under.list(prefix));
+        futures_util::stream::once(self.clone().run_with_fault(fate, async { Ok(objects) })).try_flatten().boxed()
     }
 
     fn list_with_delimiter<'a, 'b, 'c>(&'a self, prefix: Option<&'b Path>) -> BoxFuture<'c, Result<ListResult>>
@@ -208,9 +208,9 @@ struct FaultyUpload {
 
 impl MultipartUpload for FaultyUpload {
     fn put_part(&mut self, data: PutPayload) -> UploadPart {
-        let fate = self.store.fate("upload", &self.path);
+        let fate = self.store.fault_for("upload", &self.path);
         let part = self.upload.put_part(data);
-        Box::pin(self.store.clone().suffer(fate, part))
+        Box::pin(self.store.clone().run_with_fault(fate, part))
     }
 
     fn complete<'a, 'c>(&'a mut self) -> BoxFuture<'c, Result<PutResult>>
@@ -218,8 +218,8 @@ impl MultipartUpload for FaultyUpload {
         'a: 'c,
         Self: 'c,
     {
-        let fate = self.store.fate("upload", &self.path);
-        Box::pin(async move { self.store.clone().suffer(fate, self.upload.complete()).await })
+        let fate = self.store.fault_for("upload", &self.path);
+        Box::pin(async move { self.store.clone().run_with_fault(fate, self.upload.complete()).await })
     }
 
     fn abort<'a, 'c>(&'a mut self) -> BoxFuture<'c, Result<()>>

@@ -136,10 +136,10 @@ impl Store {
     /// # Errors
     /// [`OpenStoreError`].
     pub fn open(url: &str, options: &ObjectStoreOptions) -> Result<Store, OpenStoreError> {
-        let Some((scheme, rest)) = url.split_once("://") else { return Store::in_folder(FilePath::new(url)) };
+        let Some((scheme, rest)) = url.split_once("://") else { return Store::open_local(FilePath::new(url)) };
         let unknown = || OpenStoreError::Url(url.to_owned());
         if let Some(folder) = folder_of(url) {
-            return Store::in_folder(&folder);
+            return Store::open_local(&folder);
         }
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.split('@').next().is_some_and(|user| user.contains(':')) && rest.contains('@') {
@@ -227,17 +227,17 @@ impl Store {
     /// Removes the folder `path` as far as it has no files, and the empty folders above it. Other stores have no folders.
     /// An empty folder does no harm, so errors are ignored.
     pub async fn remove_empty_folders(&self, path: &Path) {
-        fn remove(folder: &FilePath) {
-            let inside = std::fs::read_dir(folder).into_iter().flatten().flatten();
+        fn remove(dir: &FilePath) {
+            let inside = std::fs::read_dir(dir).into_iter().flatten().flatten();
             inside
                 .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
                 .for_each(|entry| remove(&entry.path()));
-            let _ = std::fs::remove_dir(folder);
+            let _ = std::fs::remove_dir(dir);
         }
-        let (Ok(Some(folder)), depth) = (self.file_of(path), path.parts().count()) else { return };
+        let (Ok(Some(dir)), depth) = (self.file_of(path), path.parts().count()) else { return };
         let removing = read::blocking(move || {
-            remove(&folder);
-            folder.ancestors().take(depth).skip(1).try_for_each(std::fs::remove_dir)
+            remove(&dir);
+            dir.ancestors().take(depth).skip(1).try_for_each(std::fs::remove_dir)
         });
         let _ = removing.await;
     }
@@ -248,12 +248,12 @@ impl Store {
         files.path_to_filesystem(path).map(Some)
     }
 
-    fn in_folder(folder: &FilePath) -> Result<Store, OpenStoreError> {
-        let failed = |source| OpenStoreError::Folder { path: folder.to_owned(), source };
-        std::fs::create_dir_all(folder).map_err(failed)?;
-        let folder = folder.canonicalize().map_err(failed)?;
-        let url = os::file_url(&folder);
-        let objects = LocalFileSystem::new_with_prefix(&folder)
+    fn open_local(dir: &FilePath) -> Result<Store, OpenStoreError> {
+        let failed = |source| OpenStoreError::Folder { path: dir.to_owned(), source };
+        std::fs::create_dir_all(dir).map_err(failed)?;
+        let dir = dir.canonicalize().map_err(failed)?;
+        let url = os::file_url(&dir);
+        let objects = LocalFileSystem::new_with_prefix(&dir)
             .map_err(|source| OpenStoreError::Refused { url: url.clone(), source })?
             .with_fsync(true);
         Ok(Store {
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_credentials_never_change_the_endpoint() {
+    async fn with_credentials_keeps_original_endpoint() {
         let first = parse("access_key_id=old,secret_access_key=s,token=t,endpoint=http://127.0.0.1:1").unwrap();
         let second = parse("aws_access_key_id=new,aws_secret_access_key=s,aws_endpoint=http://127.0.0.1:2").unwrap();
         let store = Store::open("s3://bucket", &first.alone()).unwrap().with_credentials(&second).unwrap();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_on_azure_name_the_account() {
+    fn azure_table_urls_include_account_name() {
         let china = ",azure_storage_endpoint=https://shop.blob.core.chinacloudapi.cn/";
         for (url, more, expected) in [
             ("az://lake/a/b", "", "abfss://lake@shop.dfs.core.windows.net/a/b"),
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_store_is_an_error_with_the_right_form() {
+    fn invalid_url_or_option_error_describes_valid_form() {
         for url in ["ftp://host/folder", "s3://", "http://host/folder"] {
             assert!(error(url, "").contains("is not the URL of an object store"), "{url}");
         }
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn new_options_reach_all_clones_unless_they_are_wrong() {
+    fn set_options_updates_all_clones_only_if_valid() {
         let keys = |id: &str| parse(&format!("aws_access_key_id={id},aws_secret_access_key=s")).unwrap().alone();
         let store = Store::open("s3://bucket", &keys("first")).unwrap();
         let (clone, first) = (store.clone(), store.objects());
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_without_keys_sends_no_request_for_them() {
+    fn open_without_credentials_fails_immediately() {
         for (url, key) in [("s3://b", "aws_access_key_id"), ("gs://b", "google_service"), ("az://b", "azure_storage")] {
             let error = error(url, if url == "az://b" { "azure_storage_account_name=a" } else { "" });
             assert!(error.contains("needs keys") && error.contains(key), "{error}");

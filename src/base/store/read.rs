@@ -62,7 +62,7 @@ mod tests {
     use crate::Store;
 
     #[tokio::test]
-    async fn a_folder_and_a_remote_store_return_the_same_parts() {
+    async fn range_reads_match_for_local_and_in_memory_stores() {
         let dir = tempfile::tempdir().unwrap();
         let whole: Vec<u8> = (0..300_000).map(|at| (at % 251) as u8).collect();
         let (path, buffers) = (Path::from("a/b"), BufferPool::new(1 << 20));

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn given_options_replace_their_group_in_the_environment() {
+    fn explicit_options_override_their_whole_environment_group() {
         let (keys, session) = ("access_key_id secret_access_key", "AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN");
         for (environment, given, expected) in [
             (session, keys, 0),

@@ -16,9 +16,9 @@ use super::read::blocking;
 use super::{Store, direct};
 
 /// How many bytes are read back with one request. A request may take 30 s.
-const READ_BACK: u64 = 16 << 20;
+const READ_BACK_REQUEST_BYTES: u64 = 16 << 20;
 /// How many bytes of a file are read at once: so few that they stay in the processor's cache.
-const READ_AT_ONCE: usize = 4 << 20;
+const FILE_CHUNK_BYTES: usize = 4 << 20;
 
 impl Store {
     /// Stores an object with a new name. `pace` is called before each part with its size. All parts but the last must
@@ -61,15 +61,15 @@ impl Store {
     /// Those of the store.
     pub async fn checksum(&self, path: &Path, len: u64, buffers: &BufferPool) -> Result<u32> {
         let mut crc = 0;
-        for start in (0..len).step_by(READ_BACK as usize) {
-            let range = start..len.min(start + READ_BACK);
+        for start in (0..len).step_by(READ_BACK_REQUEST_BYTES as usize) {
+            let range = start..len.min(start + READ_BACK_REQUEST_BYTES);
             crc = match self.file_of(path)? {
                 Some(file) => {
                     let buffers = buffers.clone();
                     blocking(move || {
-                        let (file, mut buffer) = (File::open(file)?, buffers.take(READ_AT_ONCE)?);
-                        range.clone().step_by(READ_AT_ONCE).try_fold(crc, |crc, at| {
-                            let bytes = &mut buffer.bytes_mut()[..READ_AT_ONCE.min((range.end - at) as usize)];
+                        let (file, mut buffer) = (File::open(file)?, buffers.take(FILE_CHUNK_BYTES)?);
+                        range.clone().step_by(FILE_CHUNK_BYTES).try_fold(crc, |crc, at| {
+                            let bytes = &mut buffer.bytes_mut()[..FILE_CHUNK_BYTES.min((range.end - at) as usize)];
                             direct::read_at(&file, bytes, at).map(|()| crc32c::crc32c_append(crc, bytes))
                         })
                     })
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_object_has_its_parts_and_their_checksum_in_each_kind_of_store() {
+    async fn upload_and_checksum_work_for_local_and_in_memory_stores() {
         let (dir, buffers) = (tempfile::tempdir().unwrap(), BufferPool::new(0));
         let whole: Bytes = (0..=250).collect::<Vec<u8>>().repeat(70_000).into();
         for url in [&*dir.path().to_string_lossy(), "memory://"] {
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_list_finds_what_an_interrupted_upload_leaves_in_a_folder() {
+    async fn interrupted_local_upload_is_visible_to_list() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().to_string_lossy(), &Default::default()).unwrap();
         let (path, interrupted) = (Path::from("a/b"), tokio::sync::Notify::new());

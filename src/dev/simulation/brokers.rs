@@ -26,7 +26,7 @@ use super::commits::Coordinator;
 use super::{CONTROLLER, MIN_IN_SYNC, NOW, TOPIC, World, Wrong};
 
 /// How many of its turns a follower waits for a response.
-const PATIENCE: usize = 8;
+const FETCH_TIMEOUT_TURNS: usize = 8;
 /// The path of a broker's log dir. Each broker has a disk of its own.
 pub(super) const DATA: &str = "/data";
 
@@ -231,7 +231,8 @@ impl World {
         if up.image.broker(id).is_none_or(|known| known.epoch != epoch) {
             return;
         }
-        let ends: Vec<_> = plan::leaderless(&up.image, id).iter().map(|it| up.manager.log_end(it)).collect();
+        let ends: Vec<_> =
+            plan::leaderless(&up.image, id).iter().map(|partition| up.manager.log_end(partition)).collect();
         self.controllers.log_ends.report(&self.controllers.image, (id, epoch), &ends, now);
         let (image, patience) = (&self.controllers.image, self.patience());
         let records = match self.wrong {
@@ -326,7 +327,7 @@ impl World {
                 Err(error) => return self.stop_on(id, &error),
             },
         };
-        up.patience = PATIENCE;
+        up.patience = FETCH_TIMEOUT_TURNS;
         self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });
     }
 

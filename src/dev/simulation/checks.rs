@@ -29,14 +29,14 @@ impl World {
     /// Checks that the logs agree, that offsets and sequences have no gaps, and that no acknowledged record is lost.
     pub(super) fn check_logs(&mut self) {
         self.check_commits();
-        let logs: Vec<Held> =
-            NODES.iter().filter_map(|id| Some(Held::of(*id, &*self.partition(*id)?, &self.readable))).collect();
+        let logs: Vec<LogSnapshot> =
+            NODES.iter().filter_map(|id| Some(LogSnapshot::of(*id, &*self.partition(*id)?, &self.readable))).collect();
         for id in NODES.into_iter().filter(|id| !self.corrupted.contains(id)) {
             let damage = self.partition(id).and_then(|partition| partition.log_reader().damage().pop());
             assert!(damage.is_none(), "{id} reports that it lacks records, although its disk is sound: {damage:?}");
         }
         for log in &logs {
-            let Held { id, start, end, .. } = log;
+            let LogSnapshot { id, start, end, .. } = log;
             assert_eq!(log.start + offset(log.values.len()), *end, "{id} lacks offsets before its end");
             let deleted = self.deleted;
             assert!(*start <= deleted, "{id} lacks the records before {start}, and only {deleted} was deleted");
@@ -56,7 +56,7 @@ impl World {
         for log in &logs {
             let known = offset(self.readable.len());
             let shown = log.start..log.mark.min(known);
-            let is_same = log.records(&shown) == self.readable.get(places(&shown)).unwrap_or_default();
+            let is_same = log.records(&shown) == self.readable.get(index_range(&shown)).unwrap_or_default();
             assert!(is_same, "{} shows readers other records than they were shown", log.id);
             self.readable.extend_from_slice(log.records(&(known..log.mark)));
         }
@@ -66,7 +66,7 @@ impl World {
         for log in logs.iter().filter(|log| must_have(&log.id)) {
             let (id, all) = (log.id, log.start..offset(self.readable.len()));
             assert!(
-                log.end >= all.end && log.records(&all) == &self.readable[places(&all)],
+                log.end >= all.end && log.records(&all) == &self.readable[index_range(&all)],
                 "{id} lacks records that readers were shown"
             );
             for (at, value) in self.acknowledged.range(log.start..) {
@@ -79,7 +79,7 @@ impl World {
     /// Returns whether a broker is the leader according to the image, and knows it.
     pub(super) fn truly_leads(&self, id: NodeId) -> bool {
         let truth = self.controllers.image.partition(TOPIC, 0).unwrap();
-        let knows = |it: &Partition| it.is_leader() && it.leader_epoch() == truth.leader_epoch;
+        let knows = |replica: &Partition| replica.is_leader() && replica.leader_epoch() == truth.leader_epoch;
         truth.leader == id && self.partition(id).is_some_and(|partition| knows(&partition))
     }
 
@@ -96,14 +96,14 @@ impl World {
             && self.corrupted.is_empty()
             && all.len() == partition.replicas.len()
             && NODES.iter().all(is_gone)
-            && all.iter().all(|it| it.log_end_offset() == all[0].log_end_offset())
-            && all.iter().all(|it| it.high_watermark() == all[0].log_end_offset())
+            && all.iter().all(|replica| replica.log_end_offset() == all[0].log_end_offset())
+            && all.iter().all(|replica| replica.high_watermark() == all[0].log_end_offset())
             && !self.messages.iter().any(|message| matches!(message, Message::AlterIsr { .. }))
     }
 
     /// Checks that the records of each idempotent producer up to `good` are there once and in order. This begins with
     /// the first record that is still there.
-    fn check_sequences(&self, log: &Held, good: Offset) {
+    fn check_sequences(&self, log: &LogSnapshot, good: Offset) {
         let mut next: BTreeMap<ProducerId, i32> = BTreeMap::new();
         for (producer, sequence) in log.records(&(log.start..good)).iter().map(|value| parse_value(value)) {
             if producer < 0 {
@@ -118,7 +118,7 @@ impl World {
 }
 
 /// The log of a broker.
-struct Held {
+struct LogSnapshot {
     id: NodeId,
     start: Offset,
     end: Offset,
@@ -126,16 +126,16 @@ struct Held {
     values: Vec<String>,
 }
 
-impl Held {
-    fn of(id: NodeId, partition: &Partition, committed: &[String]) -> Held {
+impl LogSnapshot {
+    fn of(id: NodeId, partition: &Partition, committed: &[String]) -> LogSnapshot {
         let (start, end, mark) = (partition.log_start_offset(), partition.log_end_offset(), partition.high_watermark());
-        Held { id, start, end, mark, values: values(partition, committed) }
+        LogSnapshot { id, start, end, mark, values: values(partition, committed) }
     }
 
     /// Returns the records at these offsets, as far as the log has them.
     fn records(&self, offsets: &Range<Offset>) -> &[String] {
         let from = |at: Offset| (at - self.start).clamp(0, offset(self.values.len()));
-        &self.values[places(&(from(offsets.start)..from(offsets.end.max(offsets.start))))]
+        &self.values[index_range(&(from(offsets.start)..from(offsets.end.max(offsets.start))))]
     }
 }
 
@@ -148,7 +148,7 @@ fn values(partition: &Partition, committed: &[String]) -> Vec<String> {
             let Some(damage) = reader.damage().into_iter().find(|damage| damage.offsets.contains(&offset)) else {
                 break;
             };
-            values.extend_from_slice(committed.get(places(&(offset..damage.offsets.end))).unwrap_or_default());
+            values.extend_from_slice(committed.get(index_range(&(offset..damage.offsets.end))).unwrap_or_default());
             offset = damage.offsets.end;
             continue;
         };
@@ -179,7 +179,7 @@ fn unreadable(offset: Offset, error: &BatchError) -> ! {
 }
 
 /// Converts a range of offsets to indexes.
-fn places(offsets: &Range<Offset>) -> Range<usize> {
+fn index_range(offsets: &Range<Offset>) -> Range<usize> {
     let place = |offset| usize::try_from(offset).unwrap();
     place(offsets.start)..place(offsets.end.max(offsets.start))
 }

@@ -177,7 +177,7 @@ pub(super) fn coordinator<C: Coordinator>(
 }
 
 /// Does the work of a coordinator that is due.
-fn keep_time<C: Coordinator>(running: Option<&Running<C>>, now: i64) {
+fn run_due_timers<C: Coordinator>(running: Option<&Running<C>>, now: i64) {
     let Some((shard, _)) = running else { return };
     while shard.look(Coordinator::next_deadline).unwrap().is_some_and(|deadline| deadline <= now) {
         shard.step(now, C::on_time);
@@ -343,13 +343,13 @@ impl Cluster {
     }
 
     /// Reads from the group coordinator, if it runs.
-    pub(super) fn look_at_groups<R>(&self, look: impl FnOnce(&GroupCoordinatorShard) -> R) -> Option<R> {
-        self.groups.as_ref().map(|(groups, _)| groups.look(look).unwrap())
+    pub(super) fn look_at_groups<R>(&self, inspect: impl FnOnce(&GroupCoordinatorShard) -> R) -> Option<R> {
+        self.groups.as_ref().map(|(groups, _)| groups.look(inspect).unwrap())
     }
 
     /// Reads from the transaction coordinator, if it runs.
-    pub(super) fn look_at_transactions<R>(&self, look: impl FnOnce(&TxnCoordinatorShard) -> R) -> Option<R> {
-        self.transactions.as_ref().map(|(transactions, _)| transactions.look(look).unwrap())
+    pub(super) fn look_at_transactions<R>(&self, inspect: impl FnOnce(&TxnCoordinatorShard) -> R) -> Option<R> {
+        self.transactions.as_ref().map(|(transactions, _)| transactions.look(inspect).unwrap())
     }
 
     /// Returns a new producer id.
@@ -445,8 +445,8 @@ impl Cluster {
     pub(super) fn pass(&mut self, time: Duration) {
         self.clock.advance(time);
         let now = self.now();
-        keep_time(self.transactions.as_ref(), now);
-        keep_time(self.groups.as_ref(), now);
+        run_due_timers(self.transactions.as_ref(), now);
+        run_due_timers(self.groups.as_ref(), now);
         self.take_calls();
     }
 

@@ -123,7 +123,7 @@ impl World {
 
     /// Drops a coordinator whose broker no longer leads, or leads in another epoch.
     pub(super) fn resign(&mut self, node: NodeId) {
-        let led = self.partition(node).filter(|partition| partition.is_leader()).map(|it| it.leader_epoch());
+        let led = self.partition(node).filter(|partition| partition.is_leader()).map(|leader| leader.leader_epoch());
         if let Some(up) = self.up(node)
             && up.coordinator.take_if(|coordinator| Some(coordinator.epoch) != led).is_some()
         {
@@ -160,7 +160,8 @@ impl World {
         }
         self.committer.waits = None;
         if error == ErrorCode::NONE {
-            let at = self.up(node).and_then(|up| up.coordinator.as_ref()).map(|it| it.written).unwrap();
+            let at =
+                self.up(node).and_then(|up| up.coordinator.as_ref()).map(|coordinator| coordinator.written).unwrap();
             self.committer.committed = Some((offset, at));
             self.seen.committed += 1;
             self.trace(|| format!("{node} has committed {offset}, at {at}"));
@@ -190,7 +191,8 @@ impl World {
         for node in NODES.into_iter().filter(|node| self.truly_leads(*node)).collect::<Vec<_>>() {
             let Some(coordinator) = self.coordinate(node) else { continue };
             let fetched = coordinator.groups.fetch_offsets(GROUP, &OffsetFetchSelection::All);
-            let found = fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|it| it.offset);
+            let found =
+                fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|committed| committed.offset);
             assert!(found >= Some(offset), "{offset} was committed, and {node}, where it is {found:?}, lacks it");
         }
     }

@@ -63,7 +63,7 @@ impl World {
         }
         let id = leaders[self.one_of(leaders.len())];
         let partition = self.partition(id).unwrap();
-        let (from, to) = (partition.log_start_offset(), self.may_go().min(partition.high_watermark()));
+        let (from, to) = (partition.log_start_offset(), self.deletable_offset().min(partition.high_watermark()));
         if to <= from {
             return;
         }
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Returns the offset up to which records may be deleted: no producer may need them, and none is the last commit.
-    fn may_go(&self) -> Offset {
+    fn deletable_offset(&self) -> Offset {
         let committed = self.committer.committed.map_or(Offset::MAX, |(_, at)| at);
         let producers = self.producers.iter().filter(|producer| producer.id >= 0);
         let mut counts: BTreeMap<ProducerId, usize> = producers.map(|producer| (producer.id, 0)).collect();

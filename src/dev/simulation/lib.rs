@@ -388,8 +388,10 @@ impl World {
             }
         }
         let partition = self.controllers.image.partition(TOPIC, 0).cloned();
-        let ends: Vec<_> =
-            NODES.iter().map(|id| self.partition(*id).map(|it| (it.log_end_offset(), it.high_watermark()))).collect();
+        let ends: Vec<_> = NODES
+            .iter()
+            .map(|id| self.partition(*id).map(|replica| (replica.log_end_offset(), replica.high_watermark())))
+            .collect();
         panic!("it does not heal: {partition:?}, ends and high watermarks {ends:?}");
     }
 }

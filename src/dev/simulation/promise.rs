@@ -62,7 +62,7 @@ impl World {
 
     /// Returns how long the last leader waits for other replicas: for ever if it may have lost power.
     pub(super) fn patience(&self) -> Duration {
-        let last = &self.controllers.image.partition(TOPIC, 0).map(|it| it.last_known_eligible.clone());
+        let last = &self.controllers.image.partition(TOPIC, 0).map(|partition| partition.last_known_eligible.clone());
         let has_fallen = last.iter().flatten().any(|id| self.damaged.contains_key(id));
         Duration::from_secs(if has_fallen { u32::MAX.into() } else { 2 })
     }
@@ -77,10 +77,10 @@ impl World {
     }
 
     /// Returns whether enough replicas have the acknowledged records, according to an image, if one more broker falls.
-    fn holds(&self, image: &MetadataImage, falls: Option<NodeId>) -> bool {
+    fn holds(&self, image: &MetadataImage, crashing: Option<NodeId>) -> bool {
         let PartitionImage { replicas, isr, eligible, leader, .. } = image.partition(TOPIC, 0).unwrap();
         let min = usize::try_from(MIN_IN_SYNC).unwrap();
-        let survives = |other: NodeId| Some(other) != falls && self.survives(other, image);
+        let survives = |other: NodeId| Some(other) != crashing && self.survives(other, image);
         // The leader may have received a fetch of a broker that has fallen since, and add it to the ISR.
         let leads = self.nodes.get(leader).is_some_and(|node| node.up.is_some());
         let is_active = |other: &NodeId| image.broker(*other).is_some_and(BrokerImage::is_active);
@@ -88,9 +88,9 @@ impl World {
         // A broker whose disk is full may still join the ISR before it stops.
         let is_full = |other: &NodeId| replicas.contains(other) && self.nodes[other].full;
         let counts = |other: &NodeId| isr.contains(other) || may_join(other) || is_full(other);
-        let fallen = NODES.into_iter().filter(counts).filter(|other| !survives(*other)).count();
+        let crashed = NODES.into_iter().filter(counts).filter(|other| !survives(*other)).count();
         let holders = isr.iter().chain(eligible).filter(|other| survives(**other)).count();
-        holders > 0 && (fallen < min || !leads && isr.len() < min)
+        holders > 0 && (crashed < min || !leads && isr.len() < min)
     }
 
     /// Returns whether all brokers are running and in sync, and the controller knows it.

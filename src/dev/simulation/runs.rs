@@ -3,17 +3,17 @@
 use super::{STEPS, Seen, WEATHER, World, Wrong, number};
 
 /// Runs a seed, and returns what happened in it.
-fn run(seed: u64, wrong: Wrong, aloud: bool) -> Seen {
-    run_with(seed, wrong, aloud, |_| {})
+fn run(seed: u64, wrong: Wrong, verbose: bool) -> Seen {
+    run_with(seed, wrong, verbose, |_| {})
 }
 
 /// As [`run`], and regularly injects additional `faults`.
-fn run_with(seed: u64, wrong: Wrong, aloud: bool, faults: fn(&mut World)) -> Seen {
+fn run_with(seed: u64, wrong: Wrong, verbose: bool, faults: fn(&mut World)) -> Seen {
     let mut world = World::new(seed, wrong);
-    if aloud {
+    if verbose {
         world.story.reserve(STEPS);
     }
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut calm = true;
         for step in 0..STEPS {
             if step % WEATHER == 0 {
@@ -29,10 +29,10 @@ fn run_with(seed: u64, wrong: Wrong, aloud: bool, faults: fn(&mut World)) -> See
         world.check_logs();
         Seen { acknowledged: world.acknowledged.len(), ..world.seen }
     }));
-    if aloud {
+    if verbose {
         world.story.iter().for_each(|line| println!("{line}"));
     }
-    match lived {
+    match result {
         Ok(seen) => seen,
         Err(panic) => {
             if wrong == Wrong::Nothing {
@@ -44,7 +44,7 @@ fn run_with(seed: u64, wrong: Wrong, aloud: bool, faults: fn(&mut World)) -> See
 }
 
 #[test]
-fn simulation() {
+fn simulation_preserves_invariants_under_random_faults() {
     if let Some(seed) = number("STRANDLINE_SEED") {
         println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
         return;
@@ -117,7 +117,7 @@ fn records_acknowledged_by_the_leader_alone_are_lost() {
 }
 
 #[test]
-fn a_follower_that_starts_at_the_leaders_end_lacks_acknowledged_records() {
+fn follower_resuming_at_leader_log_end_loses_acknowledged_records() {
     some_seed_notices(Wrong::BeginsAtTheEnd, 15);
 }
 
@@ -127,7 +127,7 @@ fn records_wrongly_counted_as_synced_are_lost() {
 }
 
 #[test]
-fn a_replica_wrongly_counted_in_sync_lacks_acknowledged_records() {
+fn replica_counted_in_sync_too_early_loses_acknowledged_records() {
     some_seed_notices(Wrong::MovesTooSoon, 0);
 }
 
@@ -137,16 +137,16 @@ fn loading_only_up_to_the_high_watermark_misses_commits() {
 }
 
 #[test]
-fn a_broker_that_forgets_batches_in_flight_refuses_their_retries() {
+fn broker_forgetting_in_flight_batches_rejects_retries() {
     some_seed_reports(Wrong::ForgetsBatchesInFlight, 1, "lacks batch");
 }
 
 #[test]
-fn the_last_leader_with_an_empty_disk_lacks_acknowledged_records() {
+fn electing_last_leader_with_empty_disk_loses_acknowledged_records() {
     some_seed_notices(Wrong::ElectsTheLastLeader, 54);
 }
 
 #[test]
-fn a_follower_that_refuses_the_batch_around_the_log_start_never_catches_up() {
+fn follower_rejecting_batch_spanning_log_start_never_catches_up() {
     some_seed_reports(Wrong::RefusesAnEarlierBatch, 16, "does not heal");
 }

@@ -383,9 +383,10 @@ impl Simulation {
         if own.is_empty() {
             return;
         }
-        let (at, most) = (self.one_of(own.len()), 1 + self.one_of(8));
+        let (at, max_records) = (self.one_of(own.len()), 1 + self.one_of(8));
         let first = own[at];
-        let neighbours = (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(most);
+        let neighbours =
+            (first..).zip(&own[at..]).take_while(|(expected, offset)| expected == *offset).take(max_records);
         let last = first + neighbours.count() as Offset - 1;
         self.next_token += 1;
         let (token, now, offsets) = (PendingRequestId(self.next_token), self.clock.now(), first..=last);
@@ -481,7 +482,7 @@ impl Simulation {
 /// Runs a seed, and returns the number of accepted records.
 fn run(seed: u64, answers_early: bool) -> usize {
     let mut simulation = Simulation::new(seed, answers_early);
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut accepted = 0;
         for _ in 0..3 {
             (0..STEPS).for_each(|_| simulation.live());
@@ -489,7 +490,7 @@ fn run(seed: u64, answers_early: bool) -> usize {
         }
         accepted
     }));
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         if !answers_early {
             println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
         }
@@ -498,7 +499,7 @@ fn run(seed: u64, answers_early: bool) -> usize {
 }
 
 #[test]
-fn each_record_is_processed_whatever_is_killed() {
+fn share_group_processes_every_record_despite_failures() {
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 60);
     let accepted: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
@@ -506,6 +507,6 @@ fn each_record_is_processed_whatever_is_killed() {
 }
 
 #[test]
-fn a_response_before_the_decision_is_stored_is_noticed() {
+fn detects_response_sent_before_acknowledgement_is_persisted() {
     assert!((0..50).any(|seed| std::panic::catch_unwind(|| run(seed, true)).is_err()));
 }

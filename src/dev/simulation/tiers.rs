@@ -86,7 +86,7 @@ fn name() -> RemotePartitionDir {
 }
 
 /// Carries out a task, as a broker does.
-async fn carry_out(
+async fn execute_task(
     files: &RemoteSegmentStore,
     partition: &Partition,
     epoch: LeaderEpoch,
@@ -210,16 +210,16 @@ impl Simulation {
     }
 
     /// Chooses what happens to the requests of the next task.
-    fn choose_fates(&mut self) {
-        let fates = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
-        let (fate, at, ends) = (fates[self.one_of(fates.len())], self.one_of(8), self.one_of(2) == 0);
+    fn choose_store_faults(&mut self) {
+        let faults = [InjectedStoreFault::Refused, InjectedStoreFault::AnswerLost, InjectedStoreFault::Hangs];
+        let (fault, at, ends) = (faults[self.one_of(faults.len())], self.one_of(8), self.one_of(2) == 0);
         let (weather, mut count) = (self.weather, 0);
         self.store.set(move |_, _| {
             count += 1;
             match weather {
                 Weather::Fine => InjectedStoreFault::Works,
                 Weather::Away => InjectedStoreFault::Refused,
-                Weather::Rough if count - 1 == at => fate,
+                Weather::Rough if count - 1 == at => fault,
                 // The connection is gone.
                 Weather::Rough if count > at && ends => InjectedStoreFault::Refused,
                 Weather::Rough => InjectedStoreFault::Works,
@@ -233,8 +233,8 @@ impl Simulation {
         let local = examined(&partition, RemoteTopicMetadata::default(), self.manager.stored_end(), now).unwrap();
         assert_eq!(self.manager.lacking(&local), None, "{:#?}", self.story);
         let Some(task) = self.manager.next(&local, now) else { return false };
-        self.choose_fates();
-        let done = carry_out(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
+        self.choose_store_faults();
+        let done = execute_task(&self.files, &partition, self.manager.epoch(), &task).now_or_never();
         self.story.push(format!("{task:?}: {done:?}"));
         let Some(outcome) = done else {
             // The broker ends while it waits.
@@ -260,8 +260,8 @@ impl Simulation {
         let local =
             examined(&partition, RemoteTopicMetadata::default(), manager.stored_end(), self.clock.now()).unwrap();
         let Some(task) = manager.next(&local, self.clock.now()) else { return };
-        self.choose_fates();
-        let done = carry_out(&self.files, &partition, manager.epoch(), &task).now_or_never();
+        self.choose_store_faults();
+        let done = execute_task(&self.files, &partition, manager.epoch(), &task).now_or_never();
         self.story.push(format!("late, in epoch {}: {task:?}: {done:?}", manager.epoch()));
         if let Some(outcome) = done {
             manager.done(&task, outcome);
@@ -366,7 +366,7 @@ impl Simulation {
 /// Runs a seed, and returns how many segments were copied.
 fn run(seed: u64, forgets_the_state: bool) -> usize {
     let mut simulation = Simulation::new(seed, forgets_the_state);
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         for _ in 0..3 {
             for step in 0..STEPS {
                 simulation.live();
@@ -378,7 +378,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
         }
         simulation.copied
     }));
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         if !forgets_the_state {
             println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.story.join("\n"));
         }
@@ -387,7 +387,7 @@ fn run(seed: u64, forgets_the_state: bool) -> usize {
 }
 
 #[test]
-fn no_acknowledged_record_is_lost_between_the_disks_and_the_store() {
+fn tiering_never_loses_acknowledged_records() {
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 25);
     let copied: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
@@ -395,6 +395,6 @@ fn no_acknowledged_record_is_lost_between_the_disks_and_the_store() {
 }
 
 #[test]
-fn a_segment_that_leaves_the_disk_before_the_state_lists_it_is_noticed() {
+fn detects_local_segment_deleted_before_state_lists_its_copy() {
     assert!((0..50).any(|seed| std::panic::catch_unwind(|| run(seed, true)).is_err()));
 }

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_drops_packets_delays_the_next_one_briefly() {
+    fn unresponsive_address_delays_next_attempt_only_briefly() {
         let clock = ManualClock::new(0);
         let mut connecting = connect_to_any(addresses(&[SILENT, CLOSED, OPEN]), clock.clone(), connect).boxed();
         assert!((&mut connecting).now_or_never().is_none());

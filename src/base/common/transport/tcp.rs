@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_host_is_every_address() {
+    async fn empty_host_binds_all_interfaces() {
         let listener = TcpTransport.bind("", 0).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let _client = TcpTransport.connect("127.0.0.1", port).await.unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn accepted_connections_have_the_limited_send_buffer() {
+    async fn accepted_connections_inherit_send_buffer_limit() {
         let acceptor = acceptor();
         acceptor.limit_send_buffer(50_000).unwrap();
         let _client = TcpTransport.connect("127.0.0.1", acceptor.local_addr().unwrap().port()).await.unwrap();

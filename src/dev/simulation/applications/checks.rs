@@ -123,7 +123,7 @@ impl Simulation {
 
     /// Returns how long a group may take until all partitions are read again: after failures, or only after its members
     /// have changed.
-    fn patience(&self, has_failed: bool) -> Duration {
+    fn recovery_timeout(&self, has_failed: bool) -> Duration {
         let (session, heartbeat) = match self.assignor {
             Some(_) => (SESSION, HEARTBEAT),
             None => (COORDINATOR_SESSION, COORDINATOR_HEARTBEAT),
@@ -140,7 +140,7 @@ impl Simulation {
         let now = self.now();
         for group in self.groups() {
             for name in self.orders() {
-                let read_at = self.progress.get(&(group, name.clone())).map_or(Duration::ZERO, |it| it.read_at);
+                let read_at = self.progress.get(&(group, name.clone())).map_or(Duration::ZERO, |entry| entry.read_at);
                 let idle = now - read_at;
                 assert!(idle <= POLL, "{when}, no member of {group} reads {name} for {} ms", idle.as_millis());
             }
@@ -159,11 +159,11 @@ impl Simulation {
     /// Waits until everything has recovered, changes the members of the groups, and compares the logs with what the
     /// programs know.
     pub(super) fn settle(&mut self) {
-        self.pass(self.patience(true));
+        self.pass(self.recovery_timeout(true));
         self.check_readers("after the failures");
         for _ in 0..3 {
             self.change_members();
-            self.pass(self.patience(false));
+            self.pass(self.recovery_timeout(false));
             self.check_readers("after a change of members");
         }
         self.programs.is_closing_time = true;
@@ -223,7 +223,8 @@ impl Simulation {
         for sent in &self.programs.sent {
             let at = PARTITIONS.iter().position(|place| *place == (sent.topic, sent.partition)).unwrap();
             let is_same = |found: &&String| **found == sent.value;
-            let offsets: Vec<Offset> = logs[at].iter().filter(|(_, found)| is_same(found)).map(|it| *it.0).collect();
+            let offsets: Vec<Offset> =
+                logs[at].iter().filter(|(_, found)| is_same(found)).map(|entry| *entry.0).collect();
             assert!(offsets.len() <= 1, "{} is in the log at {offsets:?}", sent.value);
             if let Some(offset) = offsets.first() {
                 let before = last.insert((sent.client, at), *offset);

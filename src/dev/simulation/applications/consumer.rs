@@ -27,9 +27,9 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `close` may take, and commits before partitions are revoked.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a commit waits for the end of a rebalance.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(2);
+const COMMIT_REBALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Later versions commit and fetch offsets by topic id.
-const BY_NAME: i16 = 9;
+const LAST_TOPIC_NAME_VERSION: i16 = 9;
 
 /// Offsets to commit.
 pub(super) type Offsets = HashMap<TopicPartition, CommittedOffset>;
@@ -313,8 +313,9 @@ impl Simulation {
         let is_unknown =
             |position: &Position| position.next.is_none() && position.lookup.is_none() && position.not_before <= now;
         let unknown: Vec<_> =
-            consumer.positions.iter().filter(|it| is_unknown(it.1)).map(|(name, _)| name.clone()).collect();
-        let known: Vec<_> = consumer.positions.iter().filter_map(|(name, it)| Some((name.clone(), it.next?))).collect();
+            consumer.positions.iter().filter(|entry| is_unknown(entry.1)).map(|(name, _)| name.clone()).collect();
+        let known: Vec<_> =
+            consumer.positions.iter().filter_map(|(name, state)| Some((name.clone(), state.next?))).collect();
         if !unknown.is_empty() {
             self.look_up(id, unknown);
         }
@@ -358,7 +359,7 @@ impl Simulation {
                 Ok(node) => node,
                 Err(error) => return answered(simulation, Err(error)),
             };
-            let version = simulation.release.version(ApiKey::OffsetFetch, BY_NAME);
+            let version = simulation.release.version(ApiKey::OffsetFetch, LAST_TOPIC_NAME_VERSION);
             let Some(consumer) = simulation.consumers.get(&id) else { return };
             let request = offsets::committed_request(consumer.group, Some(&names), true, version);
             let line = Line { client: id, node, purpose: Purpose::Group };
@@ -453,12 +454,12 @@ impl Simulation {
         let (committer, offsets) = (commit.committer.clone(), commit.offsets.clone());
         self.commit_once(id, committer, offsets, move |simulation, result| match result {
             Ok(()) => (commit.then)(simulation, Ok(())),
-            Err(error) => simulation.not_committed(id, commit, error),
+            Err(error) => simulation.handle_commit_error(id, commit, error),
         });
     }
 
     /// Decides how a commit continues after an error.
-    fn not_committed(&mut self, id: usize, mut commit: Commit, error: ClientError) {
+    fn handle_commit_error(&mut self, id: usize, mut commit: Commit, error: ClientError) {
         let Some(consumer) = self.consumers.get(&id) else { return (commit.then)(self, Err(error)) };
         let (retry, waited) = (consumer.settings.retry, self.now() - commit.began);
         commit.failures += 1;
@@ -472,7 +473,7 @@ impl Simulation {
                 commit.committer = current;
                 self.at(self.now(), move |simulation| simulation.try_commit(id, commit));
             }
-            CommitErrorAction::RepeatLater if waited < commit.within.min(COMMIT_PATIENCE) => {
+            CommitErrorAction::RepeatLater if waited < commit.within.min(COMMIT_REBALANCE_TIMEOUT) => {
                 self.at(self.now() + retry.first, move |simulation| simulation.try_commit(id, commit));
             }
             CommitErrorAction::Repeat(_) | CommitErrorAction::RepeatLater => (commit.then)(self, Err(error)),
@@ -508,7 +509,7 @@ impl Simulation {
                 Ok(node) => node,
                 Err(error) => return then(simulation, Err(error)),
             };
-            let version = simulation.release.version(ApiKey::OffsetCommit, BY_NAME);
+            let version = simulation.release.version(ApiKey::OffsetCommit, LAST_TOPIC_NAME_VERSION);
             let request = offsets::commit_request(&committer, &offsets, version);
             let line = Line { client: id, node, purpose: Purpose::Group };
             simulation.call(line, (&request, version), REQUEST_TIMEOUT, move |simulation, response| {

@@ -370,7 +370,7 @@ impl Simulation {
 
 /// Runs a seed, and returns what happened in it.
 fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
-    let lived = std::panic::catch_unwind(|| {
+    let result = std::panic::catch_unwind(|| {
         let mut simulation = Simulation::new(seed, wrong, is_narrated);
         simulation.start_programs();
         simulation.is_calm = false;
@@ -380,7 +380,7 @@ fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
         simulation.settle();
         simulation.seen
     });
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         if wrong == Wrong::Nothing {
             println!("seed {seed} fails: STRANDLINE_SEED={seed} shows its events");
         }
@@ -389,7 +389,7 @@ fn run(seed: u64, wrong: Wrong, is_narrated: bool) -> Seen {
 }
 
 #[test]
-fn applications_get_what_their_client_promises() {
+fn client_guarantees_hold_under_random_faults() {
     if let Some(seed) = number("STRANDLINE_SEED") {
         println!("seed {seed}: {:?}", run(seed, Wrong::Nothing, true));
         return;
@@ -402,7 +402,7 @@ fn applications_get_what_their_client_promises() {
 }
 
 #[test]
-fn invalid_records_break_no_promise_and_fail_alone_on_a_healthy_cluster() {
+fn invalid_records_fail_individually_and_preserve_guarantees() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 4) {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed, Wrong::Nothing, false);
@@ -439,31 +439,31 @@ fn some_seed_notices(wrong: Wrong, first: u64) {
 }
 
 #[test]
-fn a_removed_member_that_commits_as_anyone_is_noticed() {
+fn detects_removed_member_committing_without_identity() {
     some_seed_notices(Wrong::ForgetsWhoItWas, 3);
 }
 
 #[test]
-fn a_member_that_reads_lost_partitions_is_noticed() {
+fn detects_member_reading_lost_partitions() {
     some_seed_notices(Wrong::ReadsLostPartitions, 3);
 }
 
 #[test]
-fn a_joining_member_that_does_not_leave_is_noticed() {
+fn detects_joining_member_closing_without_leaving() {
     some_seed_notices(Wrong::LeavesSilently, 0);
 }
 
 #[test]
-fn a_batch_that_is_renumbered_without_an_answer_is_noticed() {
+fn detects_batch_renumbered_after_missing_response() {
     some_seed_notices(Wrong::TrustsSilence, 25);
 }
 
 #[test]
-fn a_failed_record_that_its_transaction_does_not_learn_of_is_noticed() {
+fn detects_transaction_committed_despite_failed_record() {
     some_seed_notices(Wrong::ForgetsFailedRecords, 2);
 }
 
 #[test]
-fn a_request_that_outlives_its_transaction_is_noticed() {
+fn detects_late_request_outliving_its_transaction() {
     some_seed_notices(Wrong::ForgetsStrays, 66);
 }

@@ -86,16 +86,16 @@ impl Simulation {
         Duration::from_millis(1 + ms as u64)
     }
 
-    /// Sends a request in the highest version that the brokers have, up to `most`. `then` gets the answer, or the reason
+    /// Sends a request in the highest version that the brokers have, up to `max_version`. `then` gets the answer, or the reason
     /// why there is none within `timeout`.
     pub(super) fn call<R: Request>(
         &mut self,
         line: Line,
-        (request, most): (&R, i16),
+        (request, max_version): (&R, i16),
         timeout: Duration,
         then: impl FnOnce(&mut Simulation, Result<R::Response>) + 'static,
     ) {
-        let version = self.release.version(R::KEY, most);
+        let version = self.release.version(R::KEY, max_version);
         let frame = encode_request(request, version, 0, None);
         let frame = frame.unwrap_or_else(|error| panic!("{} {version} cannot carry a request: {error}", R::KEY));
         let frame = content(&frame);
@@ -153,7 +153,7 @@ impl Simulation {
     /// Breaks all connections of a broker.
     pub(super) fn disconnect(&mut self, node: usize) {
         let ids: Vec<u64> =
-            self.network.connections.iter().filter(|it| it.1.line.node == node).map(|it| *it.0).collect();
+            self.network.connections.iter().filter(|entry| entry.1.line.node == node).map(|entry| *entry.0).collect();
         ids.into_iter().for_each(|id| self.end(id, true, None));
     }
 

@@ -61,11 +61,13 @@ impl Producer {
     /// Returns whether it may have lost its epoch through the failures around it.
     pub(super) fn may_be_fenced(&self, strays: &BTreeMap<String, Duration>, now: Duration) -> bool {
         let stray = strays.get(&self.transactional_id);
-        self.was_open(now) >= TRANSACTION_TIMEOUT || self.has_lost_epoch || stray.is_some_and(|at| *at >= self.since)
+        self.longest_transaction(now) >= TRANSACTION_TIMEOUT
+            || self.has_lost_epoch
+            || stray.is_some_and(|at| *at >= self.since)
     }
 
     /// Returns how long its longest transaction was open.
-    fn was_open(&self, now: Duration) -> Duration {
+    fn longest_transaction(&self, now: Duration) -> Duration {
         self.began.map_or(Duration::ZERO, |began| now - began).max(self.longest)
     }
 }
@@ -318,7 +320,7 @@ impl Simulation {
         self.transact(id, call, move |simulation, begun| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
-                producer.longest = producer.was_open(now);
+                producer.longest = producer.longest_transaction(now);
                 producer.began = begun.is_ok().then_some(now);
             }
             then(simulation, begun);
@@ -359,7 +361,7 @@ impl Simulation {
         let then: Then = Box::new(move |simulation, ended| {
             let now = simulation.now();
             if let Some(producer) = simulation.producers.get_mut(&id) {
-                producer.longest = producer.was_open(now);
+                producer.longest = producer.longest_transaction(now);
                 producer.began = producer.began.filter(|_| ended.is_err());
             }
             then(simulation, ended);

@@ -221,12 +221,12 @@ impl Simulation {
                 let steps = simulation.cluster.one_of(4);
                 simulation.bill_more(id, number, steps);
             }
-            Err(error) => simulation.not_begun(id, &error, Simulation::bill, Simulation::start_billing),
+            Err(error) => simulation.handle_begin_error(id, &error, Simulation::bill, Simulation::start_billing),
         });
     }
 
     /// Decides how a program continues if it cannot begin a transaction: it tries again, or starts again.
-    fn not_begun(
+    fn handle_begin_error(
         &mut self,
         id: usize,
         error: &ClientError,
@@ -476,11 +476,11 @@ impl Simulation {
         // A consumer that is closed right after its start.
         let id = self.new_consumer("audit", None);
         let polls = self.cluster.one_of(5);
-        self.glance(id, polls);
+        self.poll_then_close(id, polls);
     }
 
     /// Polls a few times, and closes the consumer.
-    fn glance(&mut self, id: usize, polls: usize) {
+    fn poll_then_close(&mut self, id: usize, polls: usize) {
         if !self.is_open(id) {
             return;
         }
@@ -491,6 +491,6 @@ impl Simulation {
         let polled = self.poll(id).unwrap_or_else(|error| panic!("a poll of consumer {id} failed: {error}"));
         self.programs.read.extend(polled.records.iter().flat_map(|(_, values)| values.iter().cloned()));
         let ms = self.cluster.one_of(200);
-        self.after(ms, move |simulation| simulation.glance(id, polls - 1));
+        self.after(ms, move |simulation| simulation.poll_then_close(id, polls - 1));
     }
 }

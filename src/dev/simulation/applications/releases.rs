@@ -92,9 +92,9 @@ pub(super) const RELEASES: [Release; 5] = [
 ];
 
 impl Release {
-    /// Returns the version in which a client sends a request that it can send up to version `most`.
-    pub(super) fn version(&self, key: ApiKey, most: i16) -> i16 {
+    /// Returns the version in which a client sends a request that it can send up to version `max_version`.
+    pub(super) fn version(&self, key: ApiKey, max_version: i16) -> i16 {
         let known = self.highest.iter().find(|(api, _)| *api == key);
-        known.map_or(key.spec().served.max, |(_, highest)| *highest).min(most)
+        known.map_or(key.spec().served.max, |(_, highest)| *highest).min(max_version)
     }
 }

@@ -85,7 +85,7 @@ fn reply<A: 'static, T: TryFrom<A>>(
 }
 
 /// Returns the error as a client knows it that does not know PRODUCER_FENCED.
-fn fenced(version: i16, since: i16, code: ErrorCode) -> ErrorCode {
+fn downgrade_fenced_error(version: i16, since: i16, code: ErrorCode) -> ErrorCode {
     let is_old = version < since && code == ErrorCode::PRODUCER_FENCED;
     if is_old { ErrorCode::INVALID_PRODUCER_EPOCH } else { code }
 }
@@ -96,30 +96,46 @@ impl Simulation {
         let (header, body) = decode_request_header(frame).unwrap();
         let version = header.api_version;
         match header.api_key {
-            ApiKey::Produce => self.serve_as(version, body, |it, request| it.produce(node, version, request)),
-            ApiKey::JoinGroup => self.serve_as(version, body, |it, request| it.join(node, version, request)),
-            ApiKey::SyncGroup => self.serve_as(version, body, |it, request| it.sync(node, version, request)),
-            ApiKey::Heartbeat => self.serve_as(version, body, |it, request| it.beat(node, request)),
-            ApiKey::LeaveGroup => self.serve_as(version, body, |it, request| it.leave(node, version, request)),
+            ApiKey::Produce => {
+                self.serve_as(version, body, |simulation, request| simulation.produce(node, version, request))
+            }
+            ApiKey::JoinGroup => {
+                self.serve_as(version, body, |simulation, request| simulation.join(node, version, request))
+            }
+            ApiKey::SyncGroup => {
+                self.serve_as(version, body, |simulation, request| simulation.sync(node, version, request))
+            }
+            ApiKey::Heartbeat => self.serve_as(version, body, |simulation, request| simulation.beat(node, request)),
+            ApiKey::LeaveGroup => {
+                self.serve_as(version, body, |simulation, request| simulation.leave(node, version, request))
+            }
             ApiKey::ConsumerGroupHeartbeat => {
-                self.serve_as(version, body, |it, request| it.consumer_beat(node, version, request))
+                self.serve_as(version, body, |simulation, request| simulation.consumer_beat(node, version, request))
             }
             ApiKey::OffsetCommit => {
-                self.serve_as(version, body, |it, request| it.store_offsets(node, version, request))
+                self.serve_as(version, body, |simulation, request| simulation.store_offsets(node, version, request))
             }
-            ApiKey::OffsetFetch => self.serve_as(version, body, |it, request| it.committed(node, version, request)),
-            ApiKey::ApiVersions => self.serve_as(version, body, |it, _: ApiVersionsRequest| it.features()),
-            ApiKey::InitProducerId => self.serve_as(version, body, |it, request| it.init(node, version, request)),
+            ApiKey::OffsetFetch => {
+                self.serve_as(version, body, |simulation, request| simulation.committed(node, version, request))
+            }
+            ApiKey::ApiVersions => {
+                self.serve_as(version, body, |simulation, _: ApiVersionsRequest| simulation.features())
+            }
+            ApiKey::InitProducerId => {
+                self.serve_as(version, body, |simulation, request| simulation.init(node, version, request))
+            }
             ApiKey::AddPartitionsToTxn => {
-                self.serve_as(version, body, |it, request| it.add_partitions(node, version, request))
+                self.serve_as(version, body, |simulation, request| simulation.add_partitions(node, version, request))
             }
             ApiKey::AddOffsetsToTxn => {
-                self.serve_as(version, body, |it, request| it.add_offsets(node, version, request))
+                self.serve_as(version, body, |simulation, request| simulation.add_offsets(node, version, request))
             }
-            ApiKey::TxnOffsetCommit => {
-                self.serve_as(version, body, |it, request| it.commit_in_transaction(node, version, request))
+            ApiKey::TxnOffsetCommit => self.serve_as(version, body, |simulation, request| {
+                simulation.commit_in_transaction(node, version, request)
+            }),
+            ApiKey::EndTxn => {
+                self.serve_as(version, body, |simulation, request| simulation.decide(node, version, request))
             }
-            ApiKey::EndTxn => self.serve_as(version, body, |it, request| it.decide(node, version, request)),
             other => panic!("no simulated client sends {other}"),
         }
     }
@@ -258,10 +274,10 @@ impl Simulation {
             partitions: topic
                 .partitions
                 .into_iter()
-                .map(|one| PartitionOffsetCommit {
-                    partition: one.partition_index,
-                    offset: one.committed_offset,
-                    leader_epoch: one.committed_leader_epoch,
+                .map(|partition| PartitionOffsetCommit {
+                    partition: partition.partition_index,
+                    offset: partition.committed_offset,
+                    leader_epoch: partition.committed_leader_epoch,
                     metadata: None,
                 })
                 .collect(),
@@ -386,7 +402,9 @@ impl Simulation {
             Ok(ProducerIdAndEpoch { id, epoch }) => {
                 InitProducerIdResponse { producer_id: id, producer_epoch: epoch, ..Default::default() }
             }
-            Err(code) => InitProducerIdResponse { error_code: fenced(version, 4, code), ..Default::default() },
+            Err(code) => {
+                InitProducerIdResponse { error_code: downgrade_fenced_error(version, 4, code), ..Default::default() }
+            }
         })
     }
 
@@ -415,7 +433,7 @@ impl Simulation {
             let code = reply.map_or_else(|code| code, |Joined(code)| code);
             let result = |partition_index: &i32| AddPartitionsToTxnPartitionResult {
                 partition_index: *partition_index,
-                partition_error_code: fenced(version, 2, code),
+                partition_error_code: downgrade_fenced_error(version, 2, code),
             };
             let results = topics.iter().map(|topic| AddPartitionsToTxnTopicResult {
                 name: topic.name.clone(),
@@ -441,7 +459,7 @@ impl Simulation {
         let pending = self.ask_transactions(node, |shard, token, now| shard.join(token.into(), &join, now));
         map(pending, move |reply: Result<Joined, _>| {
             let code = reply.map_or_else(|code| code, |Joined(code)| code);
-            AddOffsetsToTxnResponse { error_code: fenced(version, 2, code), ..Default::default() }
+            AddOffsetsToTxnResponse { error_code: downgrade_fenced_error(version, 2, code), ..Default::default() }
         })
     }
 
@@ -458,7 +476,7 @@ impl Simulation {
                 let next = next.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
                 EndTxnResponse { producer_id: next.id, producer_epoch: next.epoch, ..Default::default() }
             }
-            Err(code) => EndTxnResponse { error_code: fenced(version, 2, code), ..Default::default() },
+            Err(code) => EndTxnResponse { error_code: downgrade_fenced_error(version, 2, code), ..Default::default() },
         })
     }
 
@@ -525,10 +543,10 @@ impl Simulation {
             partitions: topic
                 .partitions
                 .iter()
-                .map(|one| PartitionOffsetCommit {
-                    partition: one.partition_index,
-                    offset: one.committed_offset,
-                    leader_epoch: one.committed_leader_epoch,
+                .map(|partition| PartitionOffsetCommit {
+                    partition: partition.partition_index,
+                    offset: partition.committed_offset,
+                    leader_epoch: partition.committed_leader_epoch,
                     metadata: None,
                 })
                 .collect(),
@@ -599,7 +617,7 @@ impl Simulation {
                     Ok((offset, replication)) => {
                         result.base_offset = offset;
                         let epoch = self.cluster.brokers[at].epoch();
-                        waiting.extend(replication.map(|it| ((responses.len(), results.len()), (at, epoch), it)));
+                        waiting.extend(replication.map(|ack| ((responses.len(), results.len()), (at, epoch), ack)));
                     }
                     Err(code) => result.error_code = code,
                 }
@@ -616,8 +634,9 @@ impl Simulation {
             waiting.retain(|((topic, index), (at, epoch), replication)| {
                 let broker = &simulation.cluster.brokers[*at];
                 let partition = broker.partition().filter(|_| broker.epoch() == *epoch);
-                let done = partition
-                    .map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |it| it.replication_result(*replication));
+                let done = partition.map_or(Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)), |leader| {
+                    leader.replication_result(*replication)
+                });
                 let done = done.or(is_late.then_some(Err(ErrorCode::REQUEST_TIMED_OUT)));
                 if let Some(Err(code)) = done {
                     let result: &mut PartitionProduceResponse = &mut responses[*topic].partition_responses[*index];

@@ -186,7 +186,7 @@ async fn run(seed: u64) -> usize {
 }
 
 #[test]
-fn a_cluster_heals_after_outages_and_never_shows_an_older_state() {
+fn cluster_recovers_from_outages_with_monotonic_reads() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 4) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         assert!(runtime.block_on(run(seed)) >= 3, "no reader saw records arrive, so seed {seed} proves nothing");

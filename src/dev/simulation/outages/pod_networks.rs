@@ -81,7 +81,7 @@ fn nodes_reconnect_after_an_address_change_leaves_their_connections_half_open() 
 }
 
 #[test]
-fn a_cluster_forms_although_each_lookup_outlasts_the_connect_timeouts() {
+fn cluster_forms_when_dns_lookups_outlast_connect_timeouts() {
     for voters in [&REPLICAS[..], &[3]] {
         simulate(async {
             let wires = Wires::new(0);
@@ -118,7 +118,7 @@ fn failed_lookups_back_off_and_known_addresses_stay_in_use() {
 }
 
 #[test]
-fn a_cluster_recovers_from_names_that_point_to_other_nodes() {
+fn cluster_recovers_from_stale_dns_records() {
     for seed in seed_range("STRANDLINE_OUTAGES", 2) {
         simulate(async {
             let wires = Wires::new(seed);
@@ -179,7 +179,7 @@ fn a_controller_that_no_broker_can_reach_resigns() {
 }
 
 #[test]
-fn brokers_that_all_fall_silent_are_fenced_without_an_election() {
+fn all_brokers_unreachable_are_fenced_without_controller_election() {
     simulate(async {
         let cluster = Cluster::start(0, &CONTROLLERS).await;
         cluster.until_healed("the start").await;

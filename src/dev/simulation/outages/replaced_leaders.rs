@@ -39,7 +39,7 @@ async fn check_refers_clients(cluster: &Cluster, old: NodeId, partition: i32) {
 }
 
 #[test]
-fn an_isolated_leader_refers_its_clients_until_it_rejoins() {
+fn isolated_leader_redirects_clients_until_it_rejoins() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 3) {
         simulate(async {
             let cluster = Cluster::start(seed, &REPLICAS).await;

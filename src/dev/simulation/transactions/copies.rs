@@ -31,7 +31,7 @@ impl Simulation {
                 epochs.insert(partition.id(), partition.leader_epoch);
                 ends.insert(partition.id(), partition.log_end);
                 open.extend(partition.has_open_transaction.then(|| partition.id()));
-                carry(disk.as_ref(), copy.as_ref(), &Path::new(COPY).join(partition.id().to_string()));
+                copy_partition_files(disk.as_ref(), copy.as_ref(), &Path::new(COPY).join(partition.id().to_string()));
             }
             disk.remove_dir_all(Path::new(COPY)).unwrap();
         }
@@ -55,7 +55,7 @@ impl Simulation {
 }
 
 /// Copies the files of a partition to another disk.
-fn carry(from: &dyn FileSystem, to: &dyn FileSystem, dir: &Path) {
+fn copy_partition_files(from: &dyn FileSystem, to: &dyn FileSystem, dir: &Path) {
     to.create_dir_all(dir).unwrap();
     for entry in from.list(dir).unwrap() {
         let path = dir.join(entry.name);

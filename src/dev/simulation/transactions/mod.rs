@@ -43,7 +43,7 @@ const TOPIC: &str = "t";
 /// How long a transaction may be open.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The steps between two copies of the cluster.
-const COPIED_EACH: usize = 30;
+const STEPS_PER_SNAPSHOT: usize = 30;
 /// The steps between two moments without failures.
 const STEPS: usize = 150;
 
@@ -166,13 +166,13 @@ impl Simulation {
 /// Runs a seed, and returns the number of committed transactions.
 fn run(seed: u64, skips_coordinator: bool) -> usize {
     let mut simulation = Simulation::new(seed, skips_coordinator);
-    let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         let mut committed = 0;
         for _ in 0..4 {
             for step in 0..STEPS {
                 simulation.live();
                 simulation.read();
-                if step % COPIED_EACH == 0 {
+                if step % STEPS_PER_SNAPSHOT == 0 {
                     simulation.check_copy();
                 }
             }
@@ -181,7 +181,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
         }
         committed
     }));
-    lived.unwrap_or_else(|panic| {
+    result.unwrap_or_else(|panic| {
         if !skips_coordinator {
             println!("{}\nseed {seed} fails: STRANDLINE_FIRST_SEED={seed}", simulation.cluster.story.join("\n"));
         }
@@ -190,7 +190,7 @@ fn run(seed: u64, skips_coordinator: bool) -> usize {
 }
 
 #[test]
-fn transactions_are_whole_or_absent_whatever_is_killed() {
+fn transactions_are_atomic_despite_failures() {
     let first = strandline_common::soak::first_seed();
     let seeds = strandline_common::soak::seeds("STRANDLINE_SEEDS", 100);
     let committed: usize = (first..first + seeds).map(|seed| run(seed, false)).sum();
@@ -198,6 +198,6 @@ fn transactions_are_whole_or_absent_whatever_is_killed() {
 }
 
 #[test]
-fn a_partition_that_the_coordinator_does_not_know_is_noticed() {
+fn detects_partition_not_added_to_transaction() {
     assert!((0..20).any(|seed| std::panic::catch_unwind(|| run(seed, true)).is_err()));
 }

@@ -61,7 +61,7 @@ pub(super) struct Late {
 }
 
 /// Errors that pass: the client repeats the request.
-const PASSING: [ErrorCode; 6] = [
+const RETRIABLE_ERRORS: [ErrorCode; 6] = [
     ErrorCode::CONCURRENT_TRANSACTIONS,
     ErrorCode::NOT_COORDINATOR,
     ErrorCode::COORDINATOR_NOT_AVAILABLE,
@@ -102,7 +102,7 @@ impl Simulation {
                     "{program} writes in {number} as {producer:?}: {done:?}, {:?}",
                     self.written[number]
                 ));
-                let passes = done.err().is_none_or(|code| PASSING.contains(&code));
+                let passes = done.err().is_none_or(|code| RETRIABLE_ERRORS.contains(&code));
                 self.programs[program].has_failed = !passes;
             }
         }
@@ -250,7 +250,7 @@ impl Simulation {
                 }
                 self.programs[program] = Program { producer: next, ..Program::default() };
             }
-            Err(code) if PASSING.contains(&code) => {}
+            Err(code) if RETRIABLE_ERRORS.contains(&code) => {}
             // The coordinator has aborted the transaction, or another program has the id.
             Err(_) => self.programs[program] = Program::default(),
         }
